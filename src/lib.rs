@@ -93,6 +93,8 @@ mod codec;
 pub mod config;
 #[cfg(feature = "replica")]
 pub mod consensus;
+#[cfg(feature = "replica")]
+mod cow;
 #[cfg(feature = "document")]
 pub mod document;
 #[cfg(feature = "replica")]

@@ -12,7 +12,7 @@ use imports::Imports;
 
 /// Layers from the bottom up. A module may import from its own line and from lines above it.
 const LAYERS: &[&[&str]] = &[
-    &["error", "id", "mutant", "time", "codec", "member", "pending", "text"],
+    &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "text"],
     &["keys"],
     &["transport"],
     &["protocol"],

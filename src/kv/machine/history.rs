@@ -10,12 +10,10 @@
 //! Pure. Invariants: changes are sorted by revision, and those of one revision by key; a key has at most one
 //! change in each revision.
 
-use std::cmp::Ordering;
 use std::iter::{once, successors};
 
-use imbl::Vector;
-
 use super::version::Version;
+use crate::cow::Queue;
 
 /// Changes of which the first of each key is marked.
 const BLOCK: u64 = 1_024;
@@ -89,7 +87,7 @@ fn distance(from: u64, to: u64) -> u32 {
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
-    events: Vector<Event>,
+    events: Queue<Event>,
     /// Changes that were before them.
     forgotten: u64,
 }
@@ -109,7 +107,7 @@ impl History {
     }
 
     pub(super) fn oldest(&self) -> Option<&Event> {
-        self.events.front()
+        self.events.get(0)
     }
 
     /// Forgets the oldest change, if it is not after a revision.
@@ -130,21 +128,17 @@ impl History {
         start: usize,
         end: usize,
     ) -> impl DoubleEndedIterator<Item = &Event> {
-        self.events.focus().narrow(start..end).into_iter()
+        self.events.range(start..end)
     }
 
-    /// From the newest back. Begins at once, where an iterator of the vector has to be made first.
+    /// From the newest back.
     pub(super) fn newest(&self) -> impl Iterator<Item = &Event> {
-        (0..self.len()).rev().map_while(|place| self.get(place))
+        self.events.iter().rev()
     }
 
     /// The place of the first change that is not before a revision.
     pub(super) fn place(&self, revision: u64) -> usize {
-        let order = |event: &Event| match event.revision() < revision {
-            true => Ordering::Less,
-            false => Ordering::Greater,
-        };
-        self.events.binary_search_by(order).unwrap_or_else(|place| place)
+        self.events.partition_point(|event| event.revision() < revision)
     }
 
     /// The newest version up to a revision, which may be a clearing.

@@ -55,9 +55,22 @@ impl fmt::Debug for Key {
 impl Eq for Key {}
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.bytes().cmp(other.bytes())
+        match (self, other) {
+            (Self::Short { len, bytes }, Self::Short { len: other_len, bytes: other }) => {
+                (numbers(bytes), len).cmp(&(numbers(other), other_len))
+            }
+            _ => self.bytes().cmp(other.bytes()),
+        }
     }
+}
+
+/// The first and the last bytes of a short key, with the zeros after it. As numbers they compare without a call.
+#[inline]
+fn numbers(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
+    let first = bytes.first_chunk().copied().map_or(0, u128::from_be_bytes);
+    (first, bytes.last_chunk().copied().map_or(0, u64::from_be_bytes))
 }
 
 impl PartialEq for Key {
@@ -82,9 +95,11 @@ mod tests {
         /// The maps are searched with bytes and sorted by keys: the two orders must be one.
         #[test]
         fn keys_are_ordered_as_their_bytes(
-            left in prop::collection::vec(0_u8..3, 0..30),
-            right in prop::collection::vec(0_u8..3, 0..30),
+            start in prop::collection::vec(0_u8..3, 0..25),
+            left in prop::collection::vec(0_u8..3, 0..6),
+            right in prop::collection::vec(0_u8..3, 0..6),
         ) {
+            let (left, right) = ([&start[..], &left].concat(), [start, right].concat());
             let keys = (Key::new(&left), Key::new(&right));
             prop_assert_eq!(keys.0.cmp(&keys.1), left.cmp(&right));
             prop_assert_eq!(keys.0 == keys.1, left == right);

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use imbl::OrdMap;
 
 use super::super::command::{Command, Failure, Lease};
 use super::key::Key;
 use super::version::Version;
+use crate::cow::Map;
 use crate::replica::{Alarm, Effects};
 
 /// The shortest time to live, whatever was asked for.
@@ -30,7 +30,7 @@ pub const LEASE_KEYS_MAX: usize = 65_536;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     /// Shares its nodes with images that are being written.
-    pub(super) open: OrdMap<u64, Terms>,
+    pub(super) open: Map<u64, Terms>,
     attached: BTreeMap<u64, BTreeSet<Key>>,
 }
 
@@ -140,7 +140,7 @@ impl Terms {
 impl PartialEq for Leases {
     fn eq(&self, other: &Self) -> bool {
         // The attached keys follow from the store.
-        self.open == other.open
+        self.open.iter().eq(other.open.iter())
     }
 }
 

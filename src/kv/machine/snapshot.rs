@@ -16,14 +16,13 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use imbl::OrdMap;
-
 use super::super::command::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 use super::KvMachine;
 use super::key::Key;
 use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, Leases, Terms};
 use super::store::Store;
 use super::version::{Change, Numbers, Version};
+use crate::cow::Map;
 use crate::replica::{Image, InvalidSnapshot};
 
 /// The version of the format.
@@ -35,12 +34,12 @@ pub(super) fn image(store: &Store, leases: &Leases) -> Image {
     Box::new(move |out| write(&store, &leases, out))
 }
 
-fn write(store: &Store, leases: &OrdMap<u64, Terms>, out: &mut dyn Write) -> io::Result<()> {
+fn write(store: &Store, leases: &Map<u64, Terms>, out: &mut dyn Write) -> io::Result<()> {
     out.write_all(&[FORMAT])?;
     write_numbers(out, &[store.revision, store.first])?;
     write_numbers(out, &store.limits.numbers())?;
     write_numbers(out, &[leases.len() as u64])?;
-    for (id, terms) in leases {
+    for (id, terms) in leases.iter() {
         let ttl = u64::try_from(terms.ttl.as_millis()).unwrap_or(u64::MAX);
         write_numbers(out, &[*id, ttl, terms.kept])?;
     }
@@ -93,7 +92,7 @@ fn read_leases(input: &mut dyn Read) -> Result<Leases, InvalidSnapshot> {
         let (id, ttl, kept) = (number(input)?, number(input)?, number(input)?);
         let ttl = Duration::from_millis(ttl);
         let is_sound = (LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&ttl) && kept >= id && id > 0;
-        let last = leases.open.get_max().map_or(0, |(last, _)| *last);
+        let last = leases.open.iter().next_back().map_or(0, |(last, _)| *last);
         ensure(is_sound && id > last, "impossible lease")?;
         leases.open.insert(id, Terms { ttl, kept });
     }

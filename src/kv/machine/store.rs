@@ -13,12 +13,12 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use imbl::OrdMap;
 
 use super::super::command::{Failure, KeyRange, Limits, State};
 use super::history::{Event, History, Latest};
 use super::key::Key;
 use super::version::{Numbers, Version};
+use crate::cow::Map;
 
 /// The most changes that one command drops beyond what makes room for itself, so that lower limits do not
 /// hold up everything else.
@@ -27,8 +27,8 @@ const FORGET_MAX: usize = 10_000;
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
-    pub(super) live: OrdMap<Key, Latest>,
-    pub(super) cleared: OrdMap<Key, Latest>,
+    pub(super) live: Map<Key, Latest>,
+    pub(super) cleared: Map<Key, Latest>,
     pub(super) events: History,
     /// The revision of the last change.
     pub(super) revision: u64,
@@ -57,7 +57,7 @@ impl Store {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Version> {
-        self.live.get(key).map(|latest| &latest.version)
+        self.live.get(&Key::new(key)).map(|latest| &latest.version)
     }
 
     /// The revision at which to answer a query, if that is possible; 0 means the present one.
@@ -79,7 +79,8 @@ impl Store {
     }
 
     fn latest(&self, key: &[u8]) -> Option<&Latest> {
-        self.live.get(key).or_else(|| self.cleared.get(key))
+        let key = Key::new(key);
+        self.live.get(&key).or_else(|| self.cleared.get(&key))
     }
 
     /// The versions of a key that are known, after a revision, the oldest first.
@@ -118,13 +119,13 @@ impl Store {
         &self,
         range: &KeyRange,
     ) -> impl DoubleEndedIterator<Item = &Version> + use<'_> {
-        self.live.range::<_, [u8]>(bounds(range)).map(|(_, latest)| &latest.version)
+        self.live.range::<[u8]>(bounds(range)).map(|(_, latest)| &latest.version)
     }
 
     /// The first key of a range that has a value or had one, or the last.
     pub(super) fn any_key(&self, range: &KeyRange, is_last: bool) -> Option<&[u8]> {
-        let mut live = self.live.range::<_, [u8]>(bounds(range)).map(|(key, _)| key.bytes());
-        let mut cleared = self.cleared.range::<_, [u8]>(bounds(range)).map(|(key, _)| key.bytes());
+        let mut live = self.live.range::<[u8]>(bounds(range)).map(|(key, _)| key.bytes());
+        let mut cleared = self.cleared.range::<[u8]>(bounds(range)).map(|(key, _)| key.bytes());
         match is_last {
             true => live.next_back().max(cleared.next_back()),
             false => match (live.next(), cleared.next()) {
@@ -158,13 +159,13 @@ impl Store {
     /// Gives a key a new version, which depends on its present one.
     fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) -> Event {
         let number = self.events.next();
-        if let Some(latest) = self.live.get_mut(key) {
+        if let Some(latest) = self.live.get_mut(&Key::new(key)) {
             let now = make(Some(&latest.version));
             return latest.change(now, number);
         }
         let now = make(None);
         let (latest, event) = match self.cleared.remove(key) {
-            Some(mut latest) => {
+            Some((_, mut latest)) => {
                 let event = latest.change(now, number);
                 (latest, event)
             }
@@ -176,7 +177,7 @@ impl Store {
 
     /// Clears a key, if it has a value.
     fn clear(&mut self, key: &[u8], make: impl FnOnce(&Version) -> Version) -> Option<Event> {
-        let (key, mut latest) = self.live.remove_with_key(key)?;
+        let (key, mut latest) = self.live.remove(key)?;
         let event = latest.change(make(&latest.version), self.events.next());
         self.cleared.insert(key, latest);
         Some(event)
@@ -302,9 +303,5 @@ impl Eq for Store {}
 
 fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
     let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
-    // A range that ends before it begins has no keys, as one that begins at its end.
-    match range.is_empty() {
-        true => (Bound::Included(&range.end[..]), end),
-        false => (Bound::Included(&range.start[..]), end),
-    }
+    (Bound::Included(&range.start[..]), end)
 }

@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use imbl::Vector;
 
 use super::SessionLimits;
+use crate::cow::Queue;
 use crate::replica::submission::{CommandId, SessionError};
 
 /// For each session that there may be, so many names are kept, and bytes for so many sessions: by default
@@ -25,7 +25,7 @@ const NAME_BYTES: usize = 100;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Names {
     /// In the order in which they were applied. Shared with images that are being written.
-    kept: Vector<Named>,
+    kept: Queue<Named>,
     /// The log index of each.
     indexes: BTreeMap<CommandId, u64>,
     bytes: usize,
@@ -55,13 +55,13 @@ impl Names {
     }
 
     /// Those that are kept, in the order in which they were applied.
-    pub(super) fn kept(&self) -> Vector<Named> {
+    pub(super) fn kept(&self) -> Queue<Named> {
         self.kept.clone()
     }
 
     pub(super) fn find(&self, id: CommandId) -> Option<&Named> {
         let index = self.indexes.get(&id)?;
-        self.kept.get(self.kept.binary_search_by_key(index, |named| named.index).ok()?)
+        self.kept.get(self.kept.partition_point(|named| named.index < *index))
     }
 
     /// The command as it was applied before; none if it certainly was not.

@@ -17,11 +17,10 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::Vector;
-
 use super::super::machine::InvalidSnapshot;
 use super::names::{Named, Names};
 use super::{Fingerprint, Kept, Session, SessionLimits};
+use crate::cow::Queue;
 use crate::replica::submission::{CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
 /// The version for a state whose numbers are log indexes, the one for any other, and the one for a state that
@@ -34,7 +33,7 @@ type Map = BTreeMap<u64, Arc<Session>>;
 
 pub(super) fn write(
     lift: u64,
-    (forgotten, names): (u64, &Vector<Named>),
+    (forgotten, names): (u64, &Queue<Named>),
     sessions: &Map,
     out: &mut dyn Write,
 ) -> io::Result<()> {
@@ -52,7 +51,7 @@ pub(super) fn write(
     if version >= NAMED {
         out.put_u64(forgotten)?;
         out.put_u64(names.len() as u64)?;
-        for Named { id, index, began, response } in names {
+        for Named { id, index, began, response } in names.iter() {
             for number in [id.session, id.serial, *index, *began, response.len() as u64] {
                 out.put_u64(number)?;
             }
