@@ -26,7 +26,7 @@ use zmesh::{Address, Node, NodeId, Time, Wall, transport};
 use crate::clients::START_OF_2020;
 use crate::desk::{ECHO, NOTE};
 use crate::oracle::Oracle;
-use crate::plan::{Mutant, Plan};
+use crate::plan::Plan;
 use crate::slow_disk::{SlowDisk, Slowness};
 use crate::trace::Trace;
 use crate::wire::Wire;
@@ -230,8 +230,8 @@ impl Computer {
             ..ReplicaSettings::new(&self.data_dir, site.members.clone())
         };
         let slowness = Arc::clone(&self.slowness);
-        let (inner, lies) = (self.disk.clone(), site.plan.mutant == Some(Mutant::LyingDisk));
-        let disk: Arc<dyn Disk> = Arc::new(SlowDisk { inner, slowness, lies });
+        let (inner, mutant) = (self.disk.clone(), site.plan.mutant);
+        let disk: Arc<dyn Disk> = Arc::new(SlowDisk { inner, slowness, mutant });
         Host::start_on(disk, node, &settings, LOG_GROUPS)
     }
 

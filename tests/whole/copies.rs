@@ -12,6 +12,7 @@ use zmesh::wal::{Disk, MemoryDisk, OpenMode};
 
 use crate::ending::SERVICES;
 use crate::nemesis::restart;
+use crate::plan::Mutant;
 use crate::world::World;
 
 /// Copies the files of a computer; the next time they are replaced by the copy.
@@ -28,6 +29,10 @@ pub(crate) fn copy_or_restore(world: &mut World, number: usize) {
         }
         Some(copy) => {
             world.site.trace.line("its files are those of a copy");
+            if world.site.plan.mutant == Some(Mutant::CopyVotes) {
+                computer.disk = copy;
+                return restart(world, number);
+            }
             let dir = computer.data_dir.clone();
             computer.data_dir = dir.join("again");
             let disk: Arc<dyn Disk> = Arc::new(copy.clone());
@@ -47,6 +52,17 @@ pub(crate) fn copy_or_restore(world: &mut World, number: usize) {
         }
     }
     restart(world, number);
+}
+
+/// Of three computers, the first goes back in time. The second is cut off until then, and the third from then on:
+/// the two that hear each other both lack what was written meanwhile.
+pub(crate) fn among_laggards(world: &mut World) {
+    let alone = if world.computers[0].copy.is_none() { 1 } else { 2 };
+    copy_or_restore(world, 0);
+    let others = (0..3).filter(|other| *other != alone);
+    world.cuts = others.flat_map(|other| [(alone, other), (other, alone)]).collect();
+    world.site.network.heal();
+    world.apply_cuts();
 }
 
 /// What a computer has in its directory and in those of its replicas.

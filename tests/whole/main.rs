@@ -40,7 +40,7 @@ use std::process::Command;
 
 use parking_lot::Mutex;
 
-use plan::Mutant;
+use plan::{Mutant, Plan};
 use trace::Trace;
 use world::{Report, World};
 
@@ -67,7 +67,7 @@ fn attempt(seed: u64) -> Result<Report, String> {
         let logs = logs.with_env_filter(filter).with_writer(move || writer.clone());
         tracing::subscriber::set_default(logs.finish())
     });
-    let lived = World::run(seed, None, trace.clone());
+    let lived = World::run(seed, |plan| plan, trace.clone());
     let file = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("whole-{seed}.txt"));
     if lived.is_err() || number("ZMESH_SEED").is_some() {
         std::fs::write(&file, trace.text()).unwrap();
@@ -172,11 +172,12 @@ fn same_seed_sends_the_same_bytes() {
 #[test]
 fn planted_mistakes_are_caught() {
     for mutant in Mutant::ALL {
-        let failure = |seed| World::run(seed, Some(mutant), Trace::default()).err();
+        let plant = |plan| Plan { mutant: Some(mutant), ..mutant.aim(plan) };
+        let failure = |seed| World::run(seed, plant, Trace::default()).err();
         let caught = (0..60).find_map(|seed| Some((seed, failure(seed)?)));
         let (seed, failure) = caught.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
         println!("{mutant:?} is caught by seed {seed}: {}", failure.lines().next().unwrap());
         // It has to be the mistake that was caught.
-        run(seed);
+        World::run(seed, |plan| mutant.aim(plan), Trace::default()).unwrap();
     }
 }

@@ -87,6 +87,7 @@ impl Nemesis {
                 spoil(world, world.site.plan.victim, kind);
             }
             Kind::OldCopy => copies::copy_or_restore(world, world.site.plan.victim),
+            Kind::OldCopyAmongLaggards => copies::among_laggards(world),
         }
     }
 

@@ -40,6 +40,8 @@ pub(crate) enum Kind {
     Wiped,
     /// The files of one computer are copied, or replaced by a copy that was made before.
     OldCopy,
+    /// The same at the worst time: of three members, the one that has the newer writes as well is cut off.
+    OldCopyAmongLaggards,
 }
 
 const ALL: [Kind; 12] = [
@@ -92,10 +94,14 @@ pub(crate) enum Mutant {
     RevisionOfAnyCluster,
     /// Members say that they understand the second feature level, and do not.
     LevelTooHigh,
+    /// A member whose files come from an older copy starts as if nothing had happened, and votes.
+    CopyVotes,
+    /// A write for which a disk has no room is taken for done.
+    FullDiskIgnored,
 }
 
 impl Mutant {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::LyingDisk,
         Self::RetryAnew,
         Self::StaleReads,
@@ -106,7 +112,27 @@ impl Mutant {
         Self::OffsetOfAnyTopic,
         Self::RevisionOfAnyCluster,
         Self::LevelTooHigh,
+        Self::CopyVotes,
+        Self::FullDiskIgnored,
     ];
+
+    /// A plan in which this mistake matters, where chance seldom draws one.
+    pub(crate) fn aim(self, plan: Plan) -> Plan {
+        if self != Self::CopyVotes {
+            return plan;
+        }
+        let (kinds, sync) = (vec![Kind::OldCopyAmongLaggards], SyncMode::Always);
+        Plan {
+            computers: 3,
+            victim: 0,
+            older: 0,
+            rebuild: None,
+            calm: ms(4_000),
+            kinds,
+            sync,
+            ..plan
+        }
+    }
 }
 
 /// What a seed draws before anything begins.

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use zmesh::wal::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
 
+use crate::plan::Mutant;
+
 /// How slow it is, and what the computer has to stand still for.
 #[derive(Debug, Default)]
 pub(crate) struct Slowness {
@@ -37,15 +39,14 @@ impl Slowness {
 pub(crate) struct SlowDisk {
     pub(crate) inner: MemoryDisk,
     pub(crate) slowness: Arc<Slowness>,
-    /// Whether it says that it has synced, and has not.
-    pub(crate) lies: bool,
+    pub(crate) mutant: Option<Mutant>,
 }
 
 #[derive(Debug)]
 struct SlowFile {
     inner: Box<dyn DiskFile>,
     slowness: Arc<Slowness>,
-    lies: bool,
+    mutant: Option<Mutant>,
 }
 
 impl Disk for SlowDisk {
@@ -59,7 +60,7 @@ impl Disk for SlowDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let (inner, slowness) = (self.inner.open(path, mode)?, Arc::clone(&self.slowness));
-        Ok(Box::new(SlowFile { inner, slowness, lies: self.lies }))
+        Ok(Box::new(SlowFile { inner, slowness, mutant: self.mutant }))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -88,13 +89,21 @@ impl Disk for SlowDisk {
     }
 }
 
+impl SlowFile {
+    fn unless_ignored(&self, result: io::Result<()>) -> io::Result<()> {
+        let is_full =
+            result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
+        if is_full && self.mutant == Some(Mutant::FullDiskIgnored) { Ok(()) } else { result }
+    }
+}
+
 impl DiskFile for SlowFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.inner.read_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.inner.write_at(bytes, offset)
+        self.unless_ignored(self.inner.write_at(bytes, offset))
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -106,11 +115,11 @@ impl DiskFile for SlowFile {
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        self.inner.allocate(bytes)
+        self.unless_ignored(self.inner.allocate(bytes))
     }
 
     fn sync_data(&self) -> io::Result<()> {
         self.slowness.sync();
-        if self.lies { Ok(()) } else { self.inner.sync_data() }
+        if self.mutant == Some(Mutant::LyingDisk) { Ok(()) } else { self.inner.sync_data() }
     }
 }

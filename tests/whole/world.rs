@@ -61,12 +61,16 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Lives through what `seed` draws, and says in `trace` what happens.
-    pub(crate) fn run(seed: u64, mutant: Option<Mutant>, trace: Trace) -> Result<Report, String> {
+    /// Lives through what `seed` draws and `change` makes of it, and says in `trace` what happens.
+    pub(crate) fn run(
+        seed: u64,
+        change: impl FnOnce(Plan) -> Plan,
+        trace: Trace,
+    ) -> Result<Report, String> {
         // What the crate draws without caring how: where it begins to ask, and how long it pauses.
         fastrand::seed(seed);
         let mut rng = fastrand::Rng::with_seed(seed);
-        let plan = Plan { mutant, ..Plan::draw(&mut rng) };
+        let plan = change(Plan::draw(&mut rng));
         trace.line(format_args!("{plan:?}"));
         let mut world = Self::new(plan, trace.clone(), rng);
         let lived = world.live();
