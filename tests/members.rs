@@ -386,3 +386,19 @@ async fn changes_that_would_do_harm_are_refused_with_their_reason() {
     assert_eq!(code(refused), ErrorCode::QuorumAtRisk, "two of three are needed");
     replica.remove(&leader_id, timeout).await.expect("the silent one may go");
 }
+
+#[tokio::test]
+async fn leadership_goes_to_its_zone_while_a_member_is_there() {
+    let mut cluster = cluster().await;
+    let east = (cluster.leader().await.unwrap() + 1) % 3;
+    for number in 0..3 {
+        let zone = if number == east { "east" } else { "west" };
+        let labels = [("zone", zone), ("leader-zone", "east")];
+        let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        cluster.node(number).set_labels(labels.into()).unwrap();
+    }
+    until("the east leads", async || cluster.leader().await.ok().filter(|it| *it == east)).await;
+    cluster.kill(east);
+    assert_ne!(cluster.leader().await.unwrap(), east);
+    cluster.kv().set("without", "the east").await.unwrap();
+}

@@ -34,6 +34,7 @@ use zmesh::host::{GroupsDisagree, Host, HostError};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::protocol::handlers::Pattern;
 use zmesh::replica::{ReplicaSettings, StopCause, Stopped, SyncMode};
+use zmesh::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use zmesh::status::{self, Build};
 use zmesh::transport::BindError;
 use zmesh::transport::libzmq::check_descriptors;
@@ -212,7 +213,10 @@ fn start(config: &Config, id: &NodeId, keyring: Option<&Keyring>) -> Result<Node
         builder = builder.uplink(uplink);
     }
     if let Some(zone) = &given.node.zone {
-        builder = builder.label("zone", zone);
+        builder = builder.label(ZONE_LABEL, zone);
+    }
+    if let Some(zone) = &given.node.leader_zone {
+        builder = builder.label(LEADER_ZONE_LABEL, zone);
     }
     for (name, value) in labels {
         builder = builder.label(name, value);

@@ -146,6 +146,12 @@ settings! {
         #[arg(long, env = "ZMESH_ZONE", value_name = "NAME")]
         zone: String;
 
+        /// Zone in which the leaders should be: the label `leader-zone` [default: any].
+        ///
+        /// Give all members the same. A member in another zone leads only while none in that zone can.
+        #[arg(long, env = "ZMESH_LEADER_ZONE", value_name = "NAME")]
+        leader_zone: String;
+
         /// Collector of OpenTelemetry that gets traces, such as http://localhost:4318 [default: none].
         ///
         /// They have spans of requests, handlers, publications, commits and HTTP, sent as OTLP over

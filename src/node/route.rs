@@ -14,6 +14,12 @@ use std::sync::Arc;
 use crate::id::NodeId;
 use crate::protocol::system::Labels;
 
+/// The label that says where a node is, such as a data centre. Messages for any node stay in the sender's zone if
+/// they can.
+pub const ZONE_LABEL: &str = "zone";
+/// The label that says in which zone the leaders should be. Give all members the same.
+pub const LEADER_ZONE_LABEL: &str = "leader-zone";
+
 /// A joined peer, as routing sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {

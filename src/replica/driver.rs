@@ -303,6 +303,7 @@ impl<M: Machine> Driver<M> {
         self.core.turn(now);
         if self.known.1 <= now {
             self.known = (self.status(), now + STATUS_INTERVAL);
+            self.core.prefer_as_leader(&labels::preferred_leaders(&self.node));
         }
         let mut work = Work::beside(self.syncing.is_some());
         if let Some(written) = self.written.take() {

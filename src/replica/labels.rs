@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::levels::understood;
 use crate::id::NodeId;
 use crate::node::Node;
+use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use crate::protocol::system::Labels;
 
 /// The label with the services for which a node has, or had, a member's directory. There is one for all of
@@ -14,6 +15,22 @@ pub(super) const MEMBERS_LABEL: &str = "_members";
 /// The label in which the leader announces its role.
 pub(super) fn role_label(name: &str) -> String {
     format!("_{name}.role")
+}
+
+/// The linked nodes in the zone for leaders, if this node is not in it. Those that name another zone for leaders
+/// are left out: they would hand the leadership back.
+pub(super) fn preferred_leaders(node: &Node) -> Vec<NodeId> {
+    let (own, mut preferred) = (node.labels(), Vec::new());
+    let wanted = own.get(LEADER_ZONE_LABEL);
+    if wanted.is_some() && wanted != own.get(ZONE_LABEL) {
+        node.look_at_peers(|peer, labels| {
+            let agrees = labels.get(LEADER_ZONE_LABEL).or(wanted) == wanted;
+            if agrees && labels.get(ZONE_LABEL) == wanted {
+                preferred.push(peer.clone());
+            }
+        });
+    }
+    preferred
 }
 
 /// Whether a linked node announces that its directory belongs, or belonged, to a member.

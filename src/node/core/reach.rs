@@ -5,13 +5,12 @@ use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 use crate::node::error::{RequestError, TickError};
 use crate::node::event::{Event, Source};
+use crate::node::route::ZONE_LABEL;
 use crate::node::route::{Candidate, Choice, Filter};
 use crate::protocol::system::Labels;
 use crate::time::Time;
 
 /// The label that says where a node is, such as a data centre or a rack. Messages for any node stay there if they
-/// can.
-pub(crate) const ZONE_LABEL: &str = "zone";
 
 /// The label of a node that finishes what it has and takes no more. It belongs to the system.
 pub(crate) const DRAINING_LABEL: &str = "_draining";

@@ -111,7 +111,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Hands over the leadership if another replica is better suited.
     pub(super) fn shun_leadership(&mut self) {
-        if !self.is_leader() || self.now < self.succession.due || self.consensus.is_transferring() {
+        if !self.may_start_transfer() {
             return;
         }
         let reason = if self.scrub.damage.is_some() {
@@ -128,6 +128,25 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.consensus.is_transferring() {
             tracing::warn!(reason, "handing the leadership on");
         }
+    }
+
+    /// Hands the leadership to one of these nodes, if one can take over at once.
+    pub(in crate::replica) fn prefer_as_leader(&mut self, nodes: &[NodeId]) {
+        if !self.may_start_transfer() {
+            return;
+        }
+        let able = nodes.iter().filter_map(|node| self.may_hand_over(node).ok());
+        let able = able.filter(|to| self.consensus.has_room(*to) != Some(false));
+        if let Some(successor) = able.min_by_key(|to| self.lag(*to)) {
+            tracing::info!("handing the leadership to a member in the zone for leaders");
+            self.succession.due = self.now + self.pause();
+            self.begin_transfer(successor);
+            self.has_more = true;
+        }
+    }
+
+    fn may_start_transfer(&self) -> bool {
+        self.is_leader() && self.succession.due <= self.now && !self.consensus.is_transferring()
     }
 
     /// Compares the disk of this leader with those of the others.
