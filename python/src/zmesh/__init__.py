@@ -14,7 +14,8 @@ from ._envelope import Raw
 from ._group import GroupOptions
 from ._link import Peer
 from ._log import Record, Topic, TopicOptions
-from ._sync import Delivery, Lease, Lock, Log, Member, Node, Store, Watch
+from ._subscription import Publication
+from ._sync import Delivery, Lease, Lock, Log, Member, Node, Store, Subscription, Watch
 from .errors import (
     Conflict,
     DeadlineExceeded,
@@ -46,10 +47,12 @@ __all__ = [
     "Node",
     "Outcome",
     "Peer",
+    "Publication",
     "Raw",
     "Record",
     "Revision",
     "Store",
+    "Subscription",
     "Topic",
     "TopicOptions",
     "Unreachable",

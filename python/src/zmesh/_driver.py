@@ -24,6 +24,7 @@ from zmq.utils.monitor import parse_monitor_message
 
 from ._link import Identity, Link, Message, Peer, Sent, Target
 from ._mesh import Mesh
+from ._publishing import Publishing, announced
 from .errors import error_of
 from .keys import Keys
 
@@ -61,7 +62,7 @@ class Driver:
         ping_interval: float,
         silence: float,
     ) -> None:
-        self.deliver = deliver
+        self._to_handlers, self._changed = deliver, changed
         self._keys = keys
         self._context = zmq.Context()
         self._poller = zmq.Poller()
@@ -86,6 +87,7 @@ class Driver:
             except zmq.ZMQError as error:
                 self._context.destroy(linger=0)
                 raise error_of("BIND_FAILED", f"{bind} cannot be bound: {error}") from error
+        labels = {**labels, **announced(incarnation)}
         me = Identity(mesh, node_id, incarnation, self.address, labels)
         now = time.monotonic()
         self._mesh = Mesh(
@@ -96,9 +98,10 @@ class Driver:
             ping_interval=ping_interval,
             silence=silence,
             allow=allow if keys else None,
-            changed=changed,
+            changed=self._peers_changed,
         )
-        self._open = True
+        self.publishing = Publishing(self._mesh, Peer(node_id, incarnation, self.address, labels), now)
+        self.is_open = True
         self._thread = threading.Thread(target=self._run, name=f"zmesh {node_id}", daemon=True)
         self._thread.start()
         _RUNNING.add(self)
@@ -110,7 +113,7 @@ class Driver:
                 "SHUTTING_DOWN", "the node belongs to the process before the fork", next_step=_ANOTHER
             )
         with self._lock:
-            if not self._open:
+            if not self.is_open:
                 raise error_of("SHUTTING_DOWN", "the node is closed", next_step=_ANOTHER)
             self._actions.append(action)
         if not self._rung:
@@ -125,7 +128,7 @@ class Driver:
         """Says goodbye and ends the thread."""
         _RUNNING.discard(self)
         with self._lock:
-            self._open = False
+            self.is_open = False
         if self._process == os.getpid():
             self._ring()
             if threading.current_thread() is not self._thread:
@@ -136,7 +139,7 @@ class Driver:
     def _run(self) -> None:
         mesh = self._mesh
         try:
-            while self._open:
+            while self.is_open:
                 wake = self._tick()
                 timeout = max(0, int((wake - time.monotonic()) * 1000) + 1)
                 for ready, _ in self._poller.poll(timeout):
@@ -147,8 +150,9 @@ class Driver:
                 self._act()
         finally:
             with self._lock:  # Nothing comes after this that nobody would answer.
-                self._open = False
+                self.is_open = False
             self._act()
+            self.publishing.close()
             mesh.close(time.monotonic())
             self._act()
             self._context.destroy(linger=200)
@@ -157,10 +161,22 @@ class Driver:
 
     def _tick(self) -> float:
         try:
-            return self._mesh.tick(time.monotonic())
+            now = time.monotonic()
+            return min(self.publishing.tick(now), self._mesh.tick(now))
         except Exception:
             _LOG.exception("something that was due was not done; this is a defect of zmesh")
             return time.monotonic() + 1
+
+    def _peers_changed(self, peers: dict[str, Peer]) -> None:
+        self.publishing.linked(peers, time.monotonic())
+        self._changed(peers)
+
+    def deliver(self, message: Message) -> None:
+        """Hands a message to whoever it is for."""
+        if message.subject.startswith("_"):
+            self.publishing.deliver(message, time.monotonic())
+        else:
+            self._to_handlers(message)
 
     def _act(self) -> None:
         while self._actions:

@@ -220,6 +220,17 @@ def check_subject(subject: str, *, system: bool = False) -> None:
         raise error_of("INVALID_SUBJECT", f"{subject!r} is no subject of an application")
 
 
+def check_pattern(pattern: str) -> None:
+    """Refuses what is no subject with ``*`` for some words, and perhaps ``>`` for the last."""
+    *words, last = ("x" if word == "*" else word for word in pattern.split("."))
+    subject = ".".join([*words, "x" if last == ">" else last])
+    if "*" in subject or ">" in subject:
+        raise error_of(
+            "INVALID_SUBJECT", f"{pattern[:80]!r}: `*` is a whole word, and `>` the whole last one"
+        )
+    check_subject(subject)
+
+
 def write(value: Any) -> bytes:
     """A system payload."""
     packed: bytes = msgpack.packb(value)

@@ -33,7 +33,7 @@ class Handlers:
     def __init__(self, runtime: Runtime, reply: Callable[[Message, Answer], None]) -> None:
         self._runtime, self._reply = runtime, reply
         self._known: dict[tuple[bool, tuple[str, ...]], Handler] = {}
-        self._lanes: dict[int, deque[tuple[Message, Handler]]] = {}
+        self._queues: dict[int, deque[tuple[Message, Handler]]] = {}
         self._lock = threading.Lock()
         self._waiting = self._waiting_bytes = 0
         self.counters: Counter[str] = Counter()
@@ -66,11 +66,11 @@ class Handlers:
             full = self._waiting >= WAITING_MAX or self._waiting_bytes + size > WAITING_BYTES_MAX
             if not full:
                 self._waiting, self._waiting_bytes = self._waiting + 1, self._waiting_bytes + size
-                lane = self._lanes.get(sender)
-                is_new = lane is None
-                if lane is None:
-                    lane = self._lanes[sender] = deque()
-                lane.append((message, handler))
+                queue = self._queues.get(sender)
+                is_new = queue is None
+                if queue is None:
+                    queue = self._queues[sender] = deque()
+                queue.append((message, handler))
         if full:
             self._refuse(message, "BUSY", "too many messages wait for handlers")
         elif is_new:
@@ -85,16 +85,16 @@ class Handlers:
         """Handles what one peer has sent, until nothing is left."""
         while True:
             with self._lock:
-                lane = self._lanes[sender]
-                if not lane:
-                    del self._lanes[sender]
+                queue = self._queues[sender]
+                if not queue:
+                    del self._queues[sender]
                     return
-                message, handler = lane.popleft()
+                message, handler = queue.popleft()
             try:
                 await self._handle(message, handler)
             except BaseException:  # The event loop ends. Should it not, later messages are handled.
                 with self._lock:
-                    self._settled(*(waiting for waiting, _ in self._lanes.pop(sender)))
+                    self._settled(*(waiting for waiting, _ in self._queues.pop(sender)))
                 raise
             finally:
                 with self._lock:

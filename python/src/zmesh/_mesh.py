@@ -100,6 +100,11 @@ class Mesh:
         self._turn += 1
         return found[self._turn % len(found)]
 
+    def is_starting(self, now: float) -> bool:
+        """Whether the node has just begun, and is dialing some address for the first time."""
+        untried = any(not target.problem and not target.leads_to for target in self.targets.values())
+        return untried and now < self._started + _STARTING
+
     def problems(self) -> str:
         """Why addresses are not connected, for people."""
         given = [target for target in self.targets.values() if target.given and target.problem]
@@ -118,7 +123,7 @@ class Mesh:
             else:
                 call.done(self.missing(call.to))
             return
-        limit = PAYLOAD_BYTES + (REPLICATED_EXTRA_BYTES if call.subject.startswith("_") else 0)
+        limit = _payload_max(call.subject)
         left = call.deadline - now
         if len(call.payload) > limit:
             text = f"the payload has {len(call.payload)} bytes, and may have {limit}"
@@ -417,9 +422,9 @@ class Mesh:
             refusal = "PROTOCOL_NOT_READY"
         elif envelope.time_left and left <= 0:
             refusal = "EXPIRED"
-        elif len(envelope.payload) > PAYLOAD_BYTES:
+        elif len(envelope.payload) > _payload_max(envelope.subject):
             refusal = "PAYLOAD_TOO_LARGE"
-        elif envelope.subject.startswith("_"):
+        elif envelope.subject.startswith("_") and not envelope.subject.startswith("_publish."):
             refusal = "NO_HANDLER"
         if refusal is None:
             self.wire.deliver(message)
@@ -535,6 +540,10 @@ class Mesh:
 
     def _refuse(self, link: Link, envelope: Envelope, reason: str, now: float) -> None:
         self._send(link, now, Kind.REFUSE, to=envelope.sender, payload=write([reason]))
+
+
+def _payload_max(subject: str) -> int:
+    return PAYLOAD_BYTES + (REPLICATED_EXTRA_BYTES if subject.startswith("_") else 0)
 
 
 def _whole(value: Any) -> int:

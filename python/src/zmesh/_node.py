@@ -5,21 +5,27 @@ from __future__ import annotations
 import contextlib
 import secrets
 import time
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from types import MappingProxyType, TracebackType
-from typing import Any, Callable, TypeVar
+from typing import Any, Callable, TypeVar, get_args
 
 from ._driver import Driver
-from ._envelope import check_headers, check_subject, pack, unpack
+from ._envelope import PAYLOAD_BYTES, check_headers, check_pattern, check_subject, pack, unpack
 from ._handlers import Answer, Handler, Handlers
 from ._link import Call, Message, Peer, To, fits, is_address
 from ._log import Log
 from ._mesh import Mesh
+from ._publisher import LABEL, Content, Offer
+from ._publishing import RELAY
 from ._runtime import Loop, Runtime, Signal
 from ._service import Service
 from ._store import Store
+from ._subscriber import Inbox, OnSlow
+from ._subscription import Subscription
+from ._wire import Fields
 from .errors import Error, error_of
 from .keys import Keys
 
@@ -96,6 +102,7 @@ class Node:
         self._peers: dict[str, Peer] = {}
         self._waiting: set[Signal] = set()
         self._avoided: dict[int, float] = {}
+        self._relay, self._is_starting = "", True
         self._driver = Driver(
             mesh=mesh,
             node_id=self.id,
@@ -242,6 +249,88 @@ class Node:
 
         return register
 
+    # Publish and subscribe
+
+    async def publish(
+        self,
+        subject: str,
+        payload: Any = None,
+        *,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Sends a message to whoever has subscribed to its subject, and returns how many there were.
+
+        A node without ``bind`` has one of its peers publish for it, and so reaches others without ``bind``.
+
+        >>> await node.publish("orders.eu.created", {"id": 7})
+        2
+        """
+        check_subject(subject)
+        packed, raw = pack(payload)
+        if len(packed) > PAYLOAD_BYTES:
+            text = f"the payload has {len(packed)} bytes, and may have {PAYLOAD_BYTES}"
+            raise error_of("PAYLOAD_TOO_LARGE", text)
+        content, deadline = Content(raw, subject, packed, check_headers(headers)), self._deadline(timeout)
+        await self._started(deadline)
+        if self._driver.address is None:
+            relay = await self._relaying_peer()
+            reply, _ = await self._ask(
+                relay, RELAY, content.encode(), True, deadline, headers=content.headers
+            )
+            return Fields(reply, "unknown").number()
+        sent: Future[int] = Future()
+        offer = Offer(self.id, content, time.monotonic(), deadline, partial(_settle, sent))
+        self._driver.do(lambda mesh, now: self._driver.publishing.publisher.publish(offer))
+        return await self._runtime.wait(sent)
+
+    def subscribe(
+        self,
+        pattern: str,
+        *,
+        group: str = "",
+        echo: bool = False,
+        on_slow: OnSlow = "drop_oldest",
+        limit: int = 10_000,
+        wait: float = 1.0,
+        timeout: float | None = None,
+    ) -> Subscription:
+        """The messages whose subject fits: ``*`` stands for one word, and a last ``>`` for one or more.
+
+        :param group: the subscriptions of a group share the messages
+        :param echo: also what this node publishes itself
+        :param on_slow: what happens when ``limit`` messages, or 64 MiB, wait for the program:
+            ``drop_oldest``; ``keep_latest`` of each subject; ``fail`` with `Gone`; or ``block`` each
+            publisher for up to ``wait`` seconds
+        :param timeout: the loop ends after so many seconds without a message
+
+        >>> async with node.subscribe("orders.>") as orders:
+        ...     async for order in orders:
+        ...         print(order.subject, order.payload)
+        """
+        check_pattern(pattern)
+        if on_slow not in get_args(OnSlow):
+            raise ValueError(f"on_slow is one of {get_args(OnSlow)}, not {on_slow!r}")
+        if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
+            raise ValueError("limit is 1 or more, wait from 0 to a day, and group up to 255 bytes")
+        return Subscription(self, Inbox(pattern, group, echo, on_slow, wait, int(limit)), timeout)
+
+    async def _relaying_peer(self) -> str:
+        """The peer that publishes for this node: the same one as long as it is there, to keep the order."""
+        able = [peer.id for peer in self.peers() if LABEL in peer.labels]
+        if not able:
+            problems = await self._look(Mesh.problems) or "its peers are of an earlier release"
+            raise error_of("NODE_NOT_FOUND", f"no peer can publish for this node ({problems})")
+        if self._relay not in able:
+            self._relay = able[0]
+        return self._relay
+
+    async def _started(self, deadline: float) -> None:
+        """Waits for the first links, so that the first messages are not for nobody."""
+        while self._is_starting and time.monotonic() < deadline:
+            await self._runtime.signal().wait(0.005)
+            self._is_starting = await self._look(lambda mesh: mesh.is_starting(time.monotonic()))
+
     # Peers
 
     def peers(self) -> list[Peer]:
@@ -278,7 +367,8 @@ class Node:
 
     async def counters(self) -> dict[str, int]:
         """What was dropped, refused or lost, by reason."""
-        return dict(await self._look(lambda mesh: mesh.counters + self._handlers.counters))
+        dropped = Counter(publications_dropped=self._driver.publishing.publisher.dropped)
+        return dict(await self._look(lambda mesh: mesh.counters + self._handlers.counters + dropped))
 
     # What the store and the log are built on
 

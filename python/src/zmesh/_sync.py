@@ -14,6 +14,7 @@ from ._link import Peer
 from ._log import Record
 from ._node import H
 from ._runtime import Runtime, Threads, arguments_of, blocking, plain, run, wrapping
+from ._subscription import Publication
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -62,6 +63,27 @@ class _Entered(_Counterpart[C]):
         run(self._inner.__aexit__(*error))
 
 
+class Subscription(_Entered[aio.Subscription]):
+    __doc__ = plain(aio.Subscription.__doc__)
+
+    def __init__(self, inner: aio.Subscription) -> None:
+        super().__init__(inner)
+        run(inner._begin())  # So that a message right after this line is not missed.
+
+    def __iter__(self) -> Subscription:
+        return self
+
+    def __next__(self) -> Publication:
+        return next(Steps(self._inner))
+
+    @property
+    def missed(self) -> int:
+        """How many messages were lost so far: dropped here, at their publisher, or on the way."""
+        return self._inner.missed
+
+    close = blocking(aio.Subscription.close)
+
+
 class _Node(aio.Node):
     def _new_runtime(self, workers: int) -> Runtime:
         return Threads(workers)
@@ -103,7 +125,9 @@ class Node(_Entered[aio.Node]):
 
     close = blocking(aio.Node.close)
     counters = blocking(aio.Node.counters)
+    publish = blocking(aio.Node.publish)
     request = blocking(aio.Node.request)
+    subscribe = wrapping(aio.Node.subscribe, Subscription)
     tick = blocking(aio.Node.tick)
     tick_all = blocking(aio.Node.tick_all)
     wait_for = blocking(aio.Node.wait_for)

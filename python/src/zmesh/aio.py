@@ -11,5 +11,6 @@ from ._locks import Lease, Lock
 from ._log import Log, Tail
 from ._node import Node
 from ._store import Store, Watch
+from ._subscription import Subscription
 
-__all__ = ["Delivery", "Lease", "Lock", "Log", "Member", "Node", "Store", "Tail", "Watch"]
+__all__ = ["Delivery", "Lease", "Lock", "Log", "Member", "Node", "Store", "Subscription", "Tail", "Watch"]

@@ -1,0 +1,139 @@
+"""Publish and subscribe, among nodes of this client and with those of the binary."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+
+import pytest
+from conftest import BINARY, Cluster
+
+import zmesh
+import zmesh.aio
+from zmesh._link import Peer
+from zmesh._publisher import Content, Offer, Publisher
+from zmesh._subscriber import Inbox, Subscriber, Waiting
+from zmesh._wire import Fields
+
+
+@pytest.fixture
+def shop() -> Iterator[zmesh.Node]:
+    with zmesh.Node("shop", bind="tcp://127.0.0.1:0", timeout=30) as node:
+        node.on_request("ping")(lambda sender, value: None)
+        yield node
+
+
+@pytest.fixture
+def office(shop: zmesh.Node) -> Iterator[zmesh.Node]:
+    with zmesh.Node("office", connect=shop.address, timeout=30) as node:
+        node.wait_for("shop")
+        yield node
+
+
+def test_messages_reach_who_wants_them(shop: zmesh.Node, office: zmesh.Node) -> None:
+    assert shop.publish("orders.eu.created", 0) == 0
+    with office.subscribe("orders.*.created", timeout=30) as orders, shop.subscribe("orders.>") as own:
+        assert shop.publish("orders.eu.paid", 1) == 0
+        assert shop.publish("orders.eu.created", {"id": 2}, headers={"tenant": "a"}) == 1
+        assert next(orders) == zmesh.Publication("orders.eu.created", {"id": 2}, "shop", {"tenant": "a"}, 0)
+        assert office.publish("orders.eu.created", 3) == 1
+        assert next(own).sender == "office"
+    assert list(orders) == []
+    with shop.subscribe("mine", echo=True, timeout=30) as mine:
+        assert shop.publish("mine", 4) == 1
+        assert next(mine).payload == 4
+
+
+def test_groups_share_a_subject(shop: zmesh.Node, office: zmesh.Node) -> None:
+    members = [office.subscribe("jobs", group="workers", timeout=30) for _ in range(2)]
+    assert [shop.publish("jobs", job) for job in range(4)] == [1] * 4
+    assert [next(member).payload for member in members * 2] == [0, 1, 2, 3]
+
+
+def test_slow_subscribers_choose(shop: zmesh.Node, office: zmesh.Node) -> None:
+    newest = office.subscribe("n.*", limit=2, timeout=0)
+    latest = office.subscribe("n.*", on_slow="keep_latest", timeout=0)
+    failing = office.subscribe("n.*", on_slow="fail", limit=2, timeout=0)
+    stalled = office.subscribe("n.*", on_slow="block", wait=0.05, limit=2, timeout=0)
+    for value in range(6):
+        shop.publish(f"n.{value % 2}", value)
+    office.request("shop", "ping")  # Its reply comes behind them.
+    assert [(it.payload, it.missed) for it in newest] == [(4, 4), (5, 0)]
+    assert [(it.payload, it.missed) for it in latest] == [(4, 2), (5, 2)]
+    with pytest.raises(zmesh.Gone, match="3 messages waited"):
+        list(failing)
+    assert [it.payload for it in stalled] == [0, 1]
+    assert (newest.missed, shop.counters()["publications_dropped"]) == (4, 4)
+
+
+@pytest.mark.parametrize("bind", [None, "tcp://127.0.0.1:0"])
+def test_publishers_wait_for_who_wants_everything(
+    cluster: Cluster, node: zmesh.Node, bind: str | None
+) -> None:
+    """Without an address of its own, a member of the cluster publishes for a node."""
+    with cluster.node(bind=bind, timeout=30) as source:
+        for name in ["n1", "n2", "n3", *([source.id] if bind else [])]:
+            node.wait_for(name, timeout=30)
+        numbers = node.subscribe("numbers", on_slow="block", wait=30, limit=3, timeout=30)
+        sending = threading.Thread(target=lambda: [source.publish("numbers", it) for it in range(200)])
+        sending.start()
+        assert [next(numbers).payload for _ in range(200)] == list(range(200))
+        sending.join()
+
+
+def test_the_binary_is_heard_and_hears(shop: zmesh.Node) -> None:
+    there = ["--connect", shop.address, "--json"]
+    with shop.subscribe("from.>", timeout=30) as heard:
+        subprocess.run([BINARY, "publish", "from.rust", "[1]", "--message-pack", *there], check=True)
+        assert next(heard).payload == [1]
+    with subprocess.Popen(
+        [BINARY, "subscribe", "to.*", "--count", "1", *there], stdout=subprocess.PIPE
+    ) as other:
+        try:
+            deadline = time.monotonic() + 30
+            while not shop.publish("to.rust", {"a": 1}) and time.monotonic() < deadline:
+                time.sleep(0.01)
+            assert json.loads(other.communicate(timeout=30)[0])["value"] == {"a": 1}
+        finally:
+            other.kill()
+
+
+def test_what_is_missed_without_a_link_is_told() -> None:
+    def send(peer: Peer, payload: bytes, headers: object) -> bool:
+        if arrives:
+            subscriber.receive(1, Fields(payload), {})
+        return True
+
+    publisher = Publisher(1, send)
+    subscriber = Subscriber(lambda peer, payload, done: done(publisher.interest(2, Fields(payload))))
+    inbox = Inbox("a", "", False, "drop_oldest", 0, 10)
+    subscriber.add(inbox)
+    for linked, state in [(True, True), (True, False), (False, False), (True, True)]:
+        arrives = state
+        publisher.linked({2: Peer("b", 2, None, {})} if linked else {}, 0)
+        subscriber.linked({1: Peer("a", 1, None, {})} if linked else {}, 0)
+        subscriber.tick(0)
+        publisher.publish(Offer("a", Content(True, "a", b"", {}), 0, 5, lambda sent: None))
+        publisher.tick(0)
+    assert [it.missed for it in iter(inbox.take, None) if isinstance(it, Waiting)] == [0, 2]
+
+
+def test_with_asyncio(shop: zmesh.Node) -> None:
+    async def main() -> None:
+        async with zmesh.aio.Node(connect=shop.address) as node:
+            await node.wait_for("shop", timeout=30)
+            async with node.subscribe("a", echo=True, timeout=30) as messages:
+                assert await node.publish("a", 7) == 1
+                assert (await messages.__anext__()).payload == 7
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("pattern", ["", "a.>.b", "a*", "_kv.>", "a" * 300])
+def test_what_is_no_pattern_is_refused(shop: zmesh.Node, pattern: str) -> None:
+    with pytest.raises(zmesh.Error, match="INVALID_SUBJECT"):
+        shop.subscribe(pattern)
