@@ -102,6 +102,19 @@ pub struct Overview {
     /// Addresses that it was given and has no link to, and why.
     #[serde(default)]
     pub unlinked: Vec<Unlinked>,
+    /// How long its work took since the start: `handler`, and with replicas `commit` and `sync`.
+    #[serde(default)]
+    pub latencies: BTreeMap<String, Latency>,
+}
+
+/// How often something was done, and how long that took in all.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Latency {
+    /// How often.
+    pub count: u64,
+    /// All times together.
+    pub seconds: f64,
 }
 
 /// One peer of a node.

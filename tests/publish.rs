@@ -435,3 +435,50 @@ async fn every_message_is_delivered_or_told_over_a_bad_network() {
         lose_and_reconnect(seed).await;
     }
 }
+
+#[tokio::test]
+async fn subscriber_that_is_waited_for_loses_nothing_of_several_publishers() {
+    let nodes = mesh(&["a", "b", "c", "d"]).await;
+    let subscribe = nodes[0].subscribe("n").on_slow(OnSlow::Block(DEADLINE));
+    let mut numbers = subscribe.queue(4, 4).await.unwrap();
+    for node in &nodes[1..] {
+        for value in 0..4_u64 {
+            assert_eq!(node.publish("n", &value).await, Ok(1));
+        }
+        // It is refused when the messages before it have arrived.
+        node.request::<_, ()>("a", "nothing", &()).await.unwrap_err();
+    }
+    for value in 0..12 {
+        assert_eq!(number(&mut numbers).await, value % 4);
+    }
+}
+
+/// Whatever shares a burst and whatever ends one, each gets its own, in order, also the last before a stop.
+#[tokio::test]
+async fn messages_in_bursts_are_as_single_ones() {
+    let nodes = mesh(&["a", "b", "c"]).await;
+    let mut all = nodes[1].subscribe(">").await.unwrap();
+    let mut rare = nodes[2].subscribe("rare").await.unwrap();
+    let subject =
+        |value: u64| if value % 700 == 9 { "rare".to_owned() } else { format!("n.{}", value % 3) };
+    for value in 0..3_000 {
+        let publish = nodes[0].publish(&subject(value), &value);
+        let publish = if value == 50 { publish.header("tenant", "a") } else { publish };
+        assert_eq!(publish.await, Ok(1 + usize::from(subject(value) == "rare")));
+        if value == 100 {
+            nodes[0].publish("_kv.raft", &0).await.unwrap_err();
+        }
+    }
+    nodes[0].stop().await;
+    let sent = nodes[0].subscribers().into_iter().map(|subscriber| subscriber.sent);
+    assert_eq!(sent.collect::<Vec<_>>(), [3_000, 5]);
+    assert!(nodes[0].status().counters.sent < 300, "they did not travel together");
+    for value in 0..3_000 {
+        let message = next(&mut all).await.unwrap().unwrap();
+        assert_eq!((message.subject(), message.decode().unwrap()), (&*subject(value), value));
+        assert_eq!(message.headers.is_empty(), value != 50);
+        if subject(value) == "rare" {
+            assert_eq!(number(&mut rare).await, value);
+        }
+    }
+}

@@ -7,7 +7,7 @@ use zmesh::Effect;
 use zmesh::config::Period;
 use zmesh::log::Log;
 use zmesh::protocol::envelope::Format;
-use zmesh::protocol::json::{encoded, to_json};
+use zmesh::protocol::json::to_json;
 use zmesh::publish::{History, Loss, Message, OnSlow, SubscribeError, Subscription};
 
 use super::client::{Client, VISITOR_LABEL};
@@ -138,25 +138,10 @@ async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Mes
 /// A line: on a terminal with subject and sender, and otherwise the value alone, byte for byte.
 fn print(message: &Message, out: Output) -> Result<(), Failure> {
     let (subject, from) = (message.subject(), &message.from);
-    let value = to_json(message.format, &message.payload);
     if out.is_json() {
-        let (value, encoding) = match message.format {
-            Format::MessagePack => (value, "message-pack"),
-            Format::Raw => {
-                let (text, encoding) = encoded(&message.payload);
-                (text.into(), encoding)
-            }
-        };
-        let mut line =
-            json!({ "subject": subject, "from": from, "value": value, "encoding": encoding });
-        if let Some(offset) = message.offset {
-            line["offset"] = offset.into();
-        }
-        if !message.headers.is_empty() {
-            line["headers"] = json!(message.headers);
-        }
-        return out.json(&line);
+        return out.json(&message.to_json());
     }
+    let value = to_json(message.format, &message.payload);
     let mut line = match out.is_terminal() {
         true => format!("{subject}  {from}  ").into_bytes(),
         false => Vec::new(),

@@ -109,7 +109,7 @@ impl Driver {
 
     /// Feeds the core and takes what it wants done.
     fn advance(&mut self) {
-        let mut state = self.shared.state.lock();
+        let mut state = self.shared.lock();
         let now = self.shared.clock.now();
         for event in self.incoming.drain(..) {
             state.core.handle_transport(now, event);
@@ -165,7 +165,7 @@ impl Driver {
 
     /// Hands replies to the core and messages to the transport; returns whether there were any.
     fn flush(&mut self) -> bool {
-        let mut state = self.shared.state.lock();
+        let mut state = self.shared.lock();
         let now = self.shared.clock.now();
         self.dispatcher.answer(&mut state.core, now);
         let mut sent = 0;
@@ -185,7 +185,7 @@ impl Driver {
     /// Registers every waker; returns whether there is truly nothing to do.
     fn sleep(&mut self, cx: &mut Context<'_>) -> bool {
         *self.shared.transport.lock() = self.transport.counters();
-        let mut state = self.shared.state.lock();
+        let mut state = self.shared.lock();
         if state.core.has_work() {
             return false;
         }
@@ -216,7 +216,7 @@ impl Driver {
 
     /// Whether the node is stopped and its goodbyes have left, or have had their time.
     fn is_finished(&mut self) -> bool {
-        let state = self.shared.state.lock();
+        let state = self.shared.lock();
         if !state.core.is_stopped() {
             return false;
         }
@@ -253,7 +253,7 @@ impl Future for Driver {
             if !busy && events_max > 0 {
                 if driver.busy_poll.goes_on(now) {
                     // A message that is sent meanwhile leaves before resting tasks continue.
-                    driver.shared.state.lock().waker = Some(cx.waker().clone());
+                    driver.shared.lock().waker = Some(cx.waker().clone());
                     look_again(cx);
                     return Poll::Pending;
                 }

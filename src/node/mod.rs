@@ -6,6 +6,7 @@
 mod any;
 mod body;
 mod builder;
+mod burst;
 mod busy_poll;
 mod calls;
 mod core;
@@ -40,7 +41,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{broadcast, watch};
@@ -49,6 +50,7 @@ pub use self::any::Any;
 pub(crate) use self::body::{Body, Encoded};
 pub(crate) use self::builder::SiteSettings;
 pub use self::builder::{Builder, IntoAddress};
+pub(crate) use self::burst::Burst;
 pub use self::calls::{Request, RequestAll, Response, Undecoded};
 pub use self::error::{
     HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError, WaitError,
@@ -81,7 +83,6 @@ use crate::protocol::handlers::Verb;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{LABELS_MAX, Labels};
-#[cfg(feature = "http")]
 use crate::time::histogram::Durations;
 use crate::time::{Clock, Wall};
 use crate::transport::Address;
@@ -450,6 +451,16 @@ impl Node {
         })
     }
 
+    /// Sends a tick that may still grow; returns false, and sends nothing, unless all its peers can take it.
+    pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
+        self.handle.shared.begin_burst(burst)
+    }
+
+    /// Lets `write` add so many bytes to the last burst; returns false if that is full or has left.
+    pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
+        self.handle.shared.extend_burst(bytes, write)
+    }
+
     fn send_tick(
         &self,
         to: &str,
@@ -673,7 +684,6 @@ impl Node {
     }
 
     /// How long its handlers took for requests.
-    #[cfg(feature = "http")]
     pub(crate) fn handled(&self) -> Durations {
         self.handle.shared.handled.so_far()
     }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Waker;
 
-use parking_lot::{Mutex, RwLock};
+use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
 
+use super::burst::{BURST_BYTES_MAX, Burst};
 use super::core::{Core, Reply};
 use super::error::RequestError;
 use super::event::Event;
@@ -42,7 +44,7 @@ impl Ticket {
 /// What handles of a node and its driver share.
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
-    pub(super) state: Mutex<State>,
+    state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) events: broadcast::Sender<Event>,
     /// What the transport counted, as of the last turn.
@@ -60,6 +62,7 @@ pub(crate) struct Shared {
 
 pub(super) struct State {
     pub(super) core: Core<Ticket>,
+    burst: Option<Burst>,
     /// The driver's, while it sleeps.
     pub(super) waker: Option<Waker>,
     /// When the driver wakes up by itself.
@@ -82,7 +85,7 @@ impl Shared {
     pub(crate) fn new(clock: Clock, core: Core<Ticket>, events_max: usize) -> Self {
         Self {
             clock,
-            state: Mutex::new(State { core, waker: None, wakes_at: None }),
+            state: Mutex::new(State { core, burst: None, waker: None, wakes_at: None }),
             registry: RwLock::default(),
             events: broadcast::Sender::new(events_max),
             transport: Mutex::default(),
@@ -143,9 +146,38 @@ impl Shared {
         }
     }
 
+    /// The state, with everything in the core that was sent so far.
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        if let Some(burst) = state.burst.take() {
+            burst.send(&mut state.core, self.clock.now());
+        }
+        state
+    }
+
+    /// See [`Node::begin_burst`](super::Node::begin_burst).
+    pub(super) fn begin_burst(&self, burst: Burst) -> bool {
+        let mut state = self.lock();
+        if !burst.fits(&state.core) {
+            return false;
+        }
+        state.burst = Some(burst);
+        let waker = state.waker.take();
+        drop(state);
+        waker.into_iter().for_each(Waker::wake);
+        true
+    }
+
+    /// See [`Node::extend_burst`](super::Node::extend_burst).
+    pub(super) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
+        let mut state = self.state.lock();
+        let burst = state.burst.as_mut().filter(|it| it.tail.len() + bytes <= BURST_BYTES_MAX);
+        burst.map(|burst| write(&mut burst.tail)).is_some()
+    }
+
     /// Calls into the core and wakes the driver if that made work for it.
     pub(crate) fn with<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let result = call(&mut state.core, self.clock.now());
         let waker = match state.waker.is_some() && state.is_due() {
             true => state.waker.take(),

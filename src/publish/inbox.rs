@@ -22,6 +22,8 @@ const OVERTAKEN_MAX: Duration = Duration::from_secs(1);
 const EARLY_MAX: usize = 1_024;
 /// What a message costs besides subject and payload, roughly.
 const MESSAGE_BYTES: usize = 128;
+/// The same with the longest subject and the most headers.
+const BESIDE_PAYLOAD_MAX: usize = 9 << 10;
 
 /// What happens when a subscriber does not keep up with the publishers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -129,6 +131,11 @@ impl Inbox {
         if counts.sent <= source.counts.sent {
             return;
         }
+        let is_next = counts == Counts { sent: source.counts.sent + 1, ..source.counts };
+        if is_next && source.announced == source.counts {
+            (source.counts, source.announced) = (counts, counts);
+            return self.push(life, message);
+        }
         source.announce(counts);
         source.early_bytes += size(&message);
         let early = Early { since: now, dropped: counts.dropped, message };
@@ -183,6 +190,10 @@ impl Inbox {
     /// What is known of a publisher.
     pub(super) fn counts(&self, life: Incarnation) -> Counts {
         self.sources.get(&life).map_or_else(Counts::default, |source| source.counts)
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        !self.changed.is_empty()
     }
 
     /// Publishers of whose messages something has become since the last call.
@@ -318,9 +329,7 @@ impl Inbox {
 
     /// Makes room. One message may always wait, however large.
     fn shrink(&mut self) {
-        while self.waiting.len() > self.messages_max
-            || self.bytes > self.bytes_max && self.waiting.len() > 1
-        {
+        while self.is_over() {
             if self.on_slow == OnSlow::Fail {
                 self.ended = Some(self.waiting.len());
                 self.waiting.clear();
@@ -336,12 +345,27 @@ impl Inbox {
         }
     }
 
+    fn is_over(&self) -> bool {
+        let (mut publishers, mut items_max, mut bytes_max) = (1, self.messages_max, self.bytes_max);
+        if let OnSlow::Block(_) = self.on_slow {
+            // Each publisher keeps to the limits by itself, and counts payloads only.
+            publishers = self.sources.len().max(1);
+            bytes_max = bytes_max.saturating_add(items_max.saturating_mul(BESIDE_PAYLOAD_MAX));
+            // A loss may stand before each message.
+            items_max = items_max.saturating_mul(2);
+        }
+        self.waiting.len() > items_max.saturating_mul(publishers)
+            || self.bytes > bytes_max.saturating_mul(publishers) && self.waiting.len() > publishers
+    }
+
     fn pop(&mut self, is_lost: bool) -> Option<Item> {
         let item = self.waiting.pop_front()?;
         self.first += 1;
         if let Item::Message(life, message) = &item {
             self.bytes -= size(message);
-            self.latest.remove(message.subject());
+            if self.on_slow == OnSlow::KeepLatest {
+                self.latest.remove(message.subject());
+            }
             self.left(*life, is_lost);
         }
         Some(item)
@@ -357,8 +381,11 @@ impl Inbox {
         let Some(source) = self.sources.get_mut(&life) else { return };
         source.waiting -= 1;
         source.lost += u64::from(is_lost);
-        // Who does not wait needs to know of losses only.
-        if is_lost || matches!(self.on_slow, OnSlow::Block(_)) {
+        // Who does not wait needs to know of losses only. The first message that is taken plans a report, and
+        // half of the queue makes it urgent.
+        let taken = source.progress().taken - source.reported.taken;
+        let is_news = taken == 1 || taken == (self.messages_max as u64).div_ceil(2);
+        if is_lost || is_news && matches!(self.on_slow, OnSlow::Block(_)) {
             self.changed.insert(source.node.clone(), life);
         }
     }
@@ -383,7 +410,7 @@ impl Source {
 
 fn size(message: &Message) -> usize {
     let headers = message.headers.as_bytes();
-    message.payload.len() + message.subject().len() + headers.len() + MESSAGE_BYTES
+    message.payload.len() + message.subject.as_bytes().len() + headers.len() + MESSAGE_BYTES
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! Which subscriptions a subject matches.
 //!
 //! The patterns are those of [handlers](crate::protocol::handlers). Exact subjects are found by one lookup.
-//! Patterns with wildcards are tried one after the other, but each only once, however many subscribers share
-//! it.
+//! Patterns with wildcards are sorted, so a search follows the words of a subject as in a trie, and leaves every
+//! way with which no pattern begins.
 //!
 //! Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::ptr;
 
 use crate::protocol::handlers::Pattern;
 
@@ -14,7 +16,7 @@ use crate::protocol::handlers::Pattern;
 #[derive(Debug)]
 pub(super) struct Index<K> {
     exact: BTreeMap<Box<str>, BTreeSet<K>>,
-    wildcards: BTreeMap<Box<str>, (Pattern, BTreeSet<K>)>,
+    wildcards: BTreeMap<Box<str>, BTreeSet<K>>,
 }
 
 impl<K> Default for Index<K> {
@@ -25,43 +27,75 @@ impl<K> Default for Index<K> {
 
 impl<K: Ord> Index<K> {
     pub(super) fn insert(&mut self, pattern: Pattern, key: K) {
-        let text = pattern.as_str().into();
-        match pattern.is_exact() {
-            true => self.exact.entry(text).or_default().insert(key),
-            false => {
-                let entry = self.wildcards.entry(text);
-                entry.or_insert_with(|| (pattern, BTreeSet::new())).1.insert(key)
-            }
-        };
+        let patterns = if pattern.is_exact() { &mut self.exact } else { &mut self.wildcards };
+        patterns.entry(pattern.as_str().into()).or_default().insert(key);
     }
 
     pub(super) fn remove(&mut self, pattern: &str, key: &K) {
-        if let Some(keys) = self.exact.get_mut(pattern) {
-            keys.remove(key);
-            if keys.is_empty() {
-                self.exact.remove(pattern);
-            }
-        }
-        if let Some((_, keys)) = self.wildcards.get_mut(pattern) {
-            keys.remove(key);
-            if keys.is_empty() {
-                self.wildcards.remove(pattern);
+        for patterns in [&mut self.exact, &mut self.wildcards] {
+            if patterns.get_mut(pattern).is_some_and(|keys| keys.remove(key) && keys.is_empty()) {
+                patterns.remove(pattern);
             }
         }
     }
 
     /// Every subscription whose pattern matches, each once.
     pub(super) fn matching(&self, subject: &str) -> impl Iterator<Item = &K> {
-        let exact = self.exact.get(subject).into_iter();
-        let wildcards =
-            self.wildcards.values().filter(move |(pattern, _)| pattern.matches(subject));
-        exact.chain(wildcards.map(|(_, keys)| keys)).flatten()
+        self.by_pattern(subject).flatten()
+    }
+
+    /// Whether two subjects match the same patterns.
+    pub(super) fn match_alike(&self, one: &str, other: &str) -> bool {
+        self.by_pattern(one).map(ptr::from_ref).eq(self.by_pattern(other).map(ptr::from_ref))
+    }
+
+    fn by_pattern(&self, subject: &str) -> impl Iterator<Item = &BTreeSet<K>> {
+        let mut found = Vec::new();
+        self.search(&mut String::new(), subject, &mut found);
+        self.exact.get(subject).into_iter().chain(found)
+    }
+
+    /// Finds the patterns with wildcards that begin with `start`, and go on with something that matches `words`.
+    fn search<'a>(&'a self, start: &mut String, words: &str, found: &mut Vec<&'a BTreeSet<K>>) {
+        let mut after =
+            self.wildcards.range::<str, _>((Bound::Included(&**start), Bound::Unbounded));
+        if !after.next().is_some_and(|(pattern, _)| pattern.starts_with(&**start)) {
+            return;
+        }
+        let (length, (word, rest)) = (start.len(), words.split_once('.').unwrap_or((words, "")));
+        for next in [">", "*", word] {
+            start.push_str(next);
+            if next == ">" || rest.is_empty() {
+                found.extend(self.wildcards.get(&**start));
+            } else {
+                start.push('.');
+                self.search(start, rest, found);
+            }
+            start.truncate(length);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn search_finds_what_trying_each_pattern_finds(
+            patterns in proptest::collection::vec(r"((a|a!|b|\*)\.){0,3}(a|ab|\*|>)", 0..40),
+            subject in r"((a|a!|b)\.){0,3}(a|ab)",
+        ) {
+            let (mut index, mut expected) = (Index::default(), Vec::new());
+            for (key, pattern) in patterns.iter().map(|it| Pattern::new(it).unwrap()).enumerate() {
+                expected.extend(pattern.matches(&subject).then_some(key));
+                index.insert(pattern, key);
+            }
+            let mut found: Vec<usize> = index.matching(&subject).copied().collect();
+            found.sort_unstable();
+            assert_eq!(found, expected);
+        }
+    }
 
     /// The same words as for handlers, and nothing is left of what is removed.
     #[test]

@@ -33,6 +33,29 @@ pub struct Message {
 }
 
 impl Message {
+    /// As the command line and HTTP show it.
+    #[cfg(feature = "replica")]
+    pub fn to_json(&self) -> serde_json::Value {
+        use crate::protocol::json::{encoded, to_json};
+        let (value, encoding) = match self.format {
+            Format::MessagePack => (to_json(self.format, &self.payload), "message-pack"),
+            Format::Raw => {
+                let (text, encoding) = encoded(&self.payload);
+                (text.into(), encoding)
+            }
+        };
+        let mut json = serde_json::json!({
+            "subject": self.subject(), "from": self.from, "value": value, "encoding": encoding,
+        });
+        if let Some(offset) = self.offset {
+            json["offset"] = offset.into();
+        }
+        if !self.headers.is_empty() {
+            json["headers"] = serde_json::json!(self.headers);
+        }
+        json
+    }
+
     /// Its subject, with the words that `*` and `>` matched.
     pub fn subject(&self) -> &str {
         self.subject.as_str()

@@ -38,8 +38,7 @@
 //!
 //! # Limits
 //!
-//! A node has up to 10,000 subscriptions, and serves up to 250,000 of others. A publisher tries every pattern
-//! with a wildcard for each message, but patterns that are written the same only once.
+//! A node has up to 10,000 subscriptions, and serves up to 250,000 of others.
 
 mod error;
 mod inbox;

@@ -16,10 +16,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::index::Index;
-use super::wire::{Answer, Counts, Interest, Progress, Wanted};
+use super::wire::{Answer, Counts, Interest, Progress, TARGETS_MAX, Wanted};
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::handlers::{InvalidPattern, Pattern};
 use crate::time::{Time, earliest};
+
+mod bursts;
+
+pub(super) use bursts::Audience;
 
 /// The most subscriptions of one node.
 pub const SUBSCRIPTIONS_MAX: usize = 10_000;
@@ -29,8 +33,6 @@ pub const SUBSCRIPTIONS_SERVED_MAX: usize = 250_000;
 const AWAY_MAX: Duration = Duration::from_secs(300);
 /// How long messages wait for what a node wants that has just been linked.
 const EXPECTED_MAX: Duration = Duration::from_secs(1);
-/// Subscriptions that one message names at most; if a node has more of them, it gets several.
-const TARGETS_MAX: usize = 1_000;
 
 /// Names a subscription: whose, and which.
 type Key = (NodeId, u64);
@@ -60,6 +62,7 @@ pub(super) struct Link {
 struct Peer {
     life: Incarnation,
     revision: u64,
+    takes_bursts: bool,
     /// Since when it is not linked.
     away: Option<Time>,
     subscriptions: BTreeMap<u64, Subscription>,
@@ -216,6 +219,7 @@ impl Publisher {
         let peer = self.peers.entry(node.clone()).or_insert_with(|| Peer {
             life,
             revision: 0,
+            takes_bursts: interest.takes_bursts,
             away: None,
             subscriptions: BTreeMap::new(),
         });

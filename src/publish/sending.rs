@@ -22,15 +22,17 @@ use crate::protocol::envelope::Subject;
 #[must_use = "a message is published when it is awaited"]
 pub struct Publish {
     node: Node,
-    subject: Box<str>,
+    subject: Result<Subject, InvalidMessage>,
     body: Encoded,
     via: Option<Box<str>>,
-    topic: Option<Topic>,
+    topic: Option<Box<Topic>>,
 }
 
 impl Publish {
     pub(super) fn new(node: Node, subject: &str, body: Encoded) -> Self {
-        Self { node, subject: subject.into(), body, via: None, topic: None }
+        let subject =
+            Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()));
+        Self { node, subject, body, via: None, topic: None }
     }
 
     /// Sends a header with the message, which subscribers find in [`Message::headers`](super::Message).
@@ -54,28 +56,37 @@ impl Publish {
     /// Appends the message to a topic of the log first, where those find it who subscribe with a
     /// [`History`](super::History). They do not count among those that it is sent to.
     pub fn keep(mut self, topic: &Topic) -> Self {
-        self.topic = Some(topic.clone());
+        self.topic = Some(Box::new(topic.clone()));
         self
     }
 
     async fn send(self) -> Result<usize, PublishError> {
         let Self { node, subject, body, via, topic } = self;
         let Body { format, payload, headers, .. } = body?;
-        node.check(&subject, &payload)?;
-        let invalid = |_| InvalidMessage::Subject(subject.to_string());
-        let subject = Subject::new(&subject).map_err(invalid)?;
-        let mut content = Content { format, subject, payload, headers };
+        let mut content = Content { format, subject: subject?, payload, headers };
+        let check = |content: &Content| node.check(content.subject.as_str(), &content.payload);
+        // What a message in a burst does not need is in boxes, so that it does not pay for its size.
         if let Some(topic) = topic {
-            topic.append(kept::record(&node, &content)).await?;
+            check(&content)?;
+            Box::pin(topic.append(kept::record(&node, &content))).await?;
         }
-        // What is kept has only the headers that it was given.
         let span = Span::publication(content.subject.as_str(), &mut content.headers);
-        let sending = async {
+        if via.is_none()
+            && let Some((sent, messages)) = Service::of(&node).extend_burst(&node, &content)
+        {
+            // Four count as one operation, so the task yields after about one burst.
+            if messages % 4 == 0 {
+                tokio::task::consume_budget().await;
+            }
+            return Ok(sent);
+        }
+        check(&content)?;
+        let sending = Box::pin(async {
             match via {
                 Some(via) => relay(&node, &via, &content).await,
                 None => publish(&node, node.id(), &content).await,
             }
-        };
+        });
         span.run(sending).await
     }
 }

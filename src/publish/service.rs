@@ -11,19 +11,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::message::{Loss, Message};
-use super::publisher::{Batch, Link, Offer, Publisher, Sent, SubscriberView};
+use super::publisher::{Audience, Batch, Link, Offer, Publisher, Sent, SubscriberView};
 use super::subscriber::{Options, Question, Subscriber};
-use super::wire::{Answer, Content, Envelope, INTEREST, Interest, MESSAGE};
+use super::wire::{Answer, BURST, Content, Envelope, INTEREST, Interest, MESSAGE};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 use crate::node::{
-    Announced, Event, Events, HandlerError, Node, PUBLISH_LABEL, RequestError, SUBSCRIBES_LABEL,
-    TickError, WeakNode,
+    Announced, Burst, Event, Events, HandlerError, Node, PUBLISH_LABEL, RequestError,
+    SUBSCRIBES_LABEL, TickError, WeakNode,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
@@ -32,8 +32,6 @@ use crate::time::{Clock, Time};
 
 /// How long a publisher may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Payloads up to this size are copied: they would keep the whole frame in memory in which they came.
-const COPIED_MAX: usize = 4_096;
 /// How often a publisher looks for subscribers that are gone for good.
 const LOOK_AFTER: Duration = Duration::from_secs(60);
 
@@ -56,6 +54,8 @@ pub(super) struct Service {
 struct Publishing {
     table: Publisher,
     links: Arc<Links>,
+    /// Who gets the last burst, whose messages the table has not counted yet.
+    audience: Option<Audience>,
 }
 
 /// The linked nodes that understand us.
@@ -83,7 +83,11 @@ impl Service {
             own: node.id().clone(),
             life: node.incarnation(),
             clock: node.clock(),
-            publishing: Mutex::new(Publishing { table: publisher, links: Arc::default() }),
+            publishing: Mutex::new(Publishing {
+                table: publisher,
+                links: Arc::default(),
+                audience: None,
+            }),
             changed: Notify::new(),
             subscribing: Mutex::new(Subscribing {
                 table: subscriber,
@@ -150,11 +154,20 @@ impl Service {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.look(node, now, &mut publishing);
-        let Publishing { table, links } = &mut *publishing;
+        let Publishing { table, links, audience } = &mut *publishing;
         loop {
             let batches = table.batches(offer);
             if batches.is_empty() {
                 return Ok(table.wait_until(now, offer));
+            }
+            if offer.is_done()
+                && offer.sent == 0
+                && let Some(mut found) = table.audience(from, &content.subject, &batches)
+                && self.burst(links, &batches, from, content).is_some_and(|it| node.begin_burst(it))
+            {
+                found.add(content.payload.len());
+                offer.sent = audience.insert(found).len();
+                return Ok(None);
             }
             let from = (*from != self.own).then_some(from);
             let (spread, single) = match node.has_far() {
@@ -173,6 +186,43 @@ impl Service {
         }
     }
 
+    /// A burst that begins with this message; none if that has to travel alone, or is for this node too.
+    fn burst(
+        &self,
+        links: &Links,
+        batches: &[Batch],
+        from: &NodeId,
+        content: &Content,
+    ) -> Option<Burst> {
+        let mut tail = BytesMut::with_capacity(content.bytes_in_burst()?);
+        content.put_in_burst(&mut tail);
+        let from = (*from != self.own).then_some(from);
+        let heads = batches.iter().map(|batch| self.head(links, batch, from));
+        Some(Burst { subject: BURST, heads: heads.collect::<Option<_>>()?, tail })
+    }
+
+    /// Adds a message to the last burst if it can, and returns to how many subscriptions that goes, and how many
+    /// messages it has.
+    pub(super) fn extend_burst(&self, node: &Node, content: &Content) -> Option<(usize, usize)> {
+        let (in_burst, bytes) = (content.bytes_in_burst()?, content.payload.len());
+        let Publishing { table, audience, .. } = &mut *self.publishing.lock();
+        let audience = audience.as_mut()?;
+        let is_added = table.continues(audience, &self.own, &content.subject, bytes)
+            && node.extend_burst(in_burst, |tail| content.put_in_burst(tail));
+        is_added.then(|| (audience.len(), audience.add(bytes)))
+    }
+
+    /// What only one node gets of a message that goes to several.
+    fn head(
+        &self,
+        links: &Links,
+        batch: &Batch,
+        from: Option<&NodeId>,
+    ) -> Option<(NodeId, Announced, Bytes)> {
+        let announced = links.announced.get(&batch.node)?.clone();
+        Some((batch.node.clone(), announced, Envelope::head(self.life, &batch.targets, from)))
+    }
+
     /// Sends a message to nodes of which some are in other sites, where it crosses each line once.
     fn spread(
         &self,
@@ -185,12 +235,8 @@ impl Service {
         if batches.is_empty() {
             return Ok(Vec::new());
         }
-        let head = |batch: &Batch| {
-            let announced = links.announced.get(&batch.node)?.clone();
-            let head = Envelope::head(self.life, &batch.targets, from);
-            Some((batch.node.clone(), announced, head))
-        };
-        let heads: Vec<_> = batches.iter().filter_map(head).collect();
+        let heads: Vec<_> =
+            batches.iter().filter_map(|batch| self.head(links, batch, from)).collect();
         let subject = Subject::new(MESSAGE).map_err(|_| TickError::Stopped)?;
         let mut results =
             node.system_spread(&subject, heads, &content.encode(), &content.headers).into_iter();
@@ -210,7 +256,8 @@ impl Service {
         headers: &Headers,
     ) -> Result<Sent, TickError> {
         if *to == self.own {
-            return Ok(self.receive(to, bytes, headers).map_or(Sent::Gone, |()| Sent::Yes));
+            let taken = Envelope::decode(bytes, headers).map(|envelope| self.receive(to, envelope));
+            return Ok(taken.map_or(Sent::Gone, |()| Sent::Yes));
         }
         let Some(announced) = links.announced.get(to) else { return Ok(Sent::Gone) };
         sent(node.system_tick_with(to, MESSAGE, &bytes, headers, Some(announced)))
@@ -235,9 +282,10 @@ impl Service {
         publishing.table.subscribers()
     }
 
-    /// Takes in which nodes are linked, if that has changed.
+    /// Brings the table up to date: with the last burst, and with the nodes that are linked.
     fn look(&self, node: &Node, now: Time, publishing: &mut Publishing) {
-        let Publishing { table, links } = publishing;
+        let Publishing { table, links, audience } = publishing;
+        audience.take().into_iter().for_each(|audience| table.count(audience));
         let is_same = links.revision == Some(node.peers_revision());
         if is_same && now.saturating_since(links.looked) < LOOK_AFTER {
             return;
@@ -258,7 +306,7 @@ impl Service {
     ) -> Result<Answer, HandlerError> {
         let mut publishing = self.publishing.lock();
         self.look(node, self.clock.now(), &mut publishing);
-        let Publishing { table, links } = &mut *publishing;
+        let Publishing { table, links, .. } = &mut *publishing;
         let unknown =
             || HandlerError::new(ErrorCode::Busy, "its label _publish has not arrived yet");
         let link = links.nodes.get(from).ok_or_else(unknown)?;
@@ -302,7 +350,7 @@ impl Service {
     /// The next message or loss of a subscription; none when it has ended.
     pub(super) fn poll(&self, cx: &Context<'_>, id: u64) -> Poll<Option<Result<Message, Loss>>> {
         let mut subscribing = self.subscribing.lock();
-        let taken = subscribing.table.take(self.clock.now(), id);
+        let taken = subscribing.table.take(|| self.clock.now(), id);
         if taken.is_none() && !subscribing.has_stopped && !subscribing.table.has_ended(id) {
             subscribing.wakers.insert(id, cx.waker().clone());
             return Poll::Pending;
@@ -315,22 +363,10 @@ impl Service {
         Poll::Ready(taken)
     }
 
-    /// Takes a published message.
-    pub(super) fn receive(
-        &self,
-        from: &NodeId,
-        bytes: Bytes,
-        headers: &Headers,
-    ) -> Result<(), HandlerError> {
-        let invalid = |_| HandlerError::new(ErrorCode::InvalidPayload, "malformed message");
-        let mut envelope = Envelope::decode(bytes).map_err(invalid)?;
-        envelope.content.headers = headers.clone();
-        let payload = &mut envelope.content.payload;
-        if payload.len() <= COPIED_MAX {
-            *payload = Bytes::copy_from_slice(payload);
-        }
+    /// Takes published messages.
+    pub(super) fn receive(&self, from: &NodeId, envelope: Envelope) {
         let mut subscribing = self.subscribing.lock();
-        let taken = subscribing.table.receive(self.clock.now(), from, &envelope);
+        let taken = subscribing.table.receive(self.clock.now(), from, envelope);
         let wakers: Vec<Waker> =
             taken.iter().filter_map(|id| subscribing.wakers.remove(id)).collect();
         let is_due = subscribing.is_due();
@@ -339,7 +375,6 @@ impl Service {
         if is_due {
             self.work.notify_one();
         }
-        Ok(())
     }
 
     // ---- the task --------------------------------------------------------------------------

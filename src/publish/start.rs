@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::error::PublishError;
 use super::sending::publish;
 use super::service::Service;
-use super::wire::{Content, INTEREST, Interest, MESSAGE, RELAY};
+use super::wire::{BURST, Content, Envelope, INTEREST, Interest, MESSAGE, RELAY};
 use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::keys::Role;
@@ -36,8 +36,15 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     let taking = Arc::clone(service);
     let message = node.on_system(MESSAGE, Role::Client).concurrent(usize::MAX);
     message.tick_raw(move |call| {
-        let taken = taking.receive(call.peer.id(), call.payload, call.peer.headers());
-        std::future::ready(taken.map(|()| Bytes::new()))
+        let taken = Envelope::decode(call.payload, call.peer.headers())
+            .map(|it| taking.receive(call.peer.id(), it));
+        std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))
+    })?;
+    let taking = Arc::clone(service);
+    node.on_system(BURST, Role::Client).concurrent(usize::MAX).tick_raw(move |call| {
+        let taken =
+            Envelope::decode_burst(call.payload).map(|it| taking.receive(call.peer.id(), it));
+        std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))
     })?;
     let weak = node.downgrade();
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);

@@ -7,12 +7,13 @@
 //! Pure: time enters as `now`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::iter::repeat_n;
 use std::time::Duration;
 
 use super::inbox::{Inbox, OnSlow};
 use super::message::{Loss, Message};
 use super::publisher::{Link, SUBSCRIPTIONS_MAX};
-use super::wire::{Answer, Envelope, Interest, Progress, Wanted};
+use super::wire::{Answer, Content, Counts, Envelope, Interest, Progress, Wanted};
 use crate::id::{Incarnation, NodeId};
 use crate::time::{Time, earliest};
 
@@ -115,10 +116,15 @@ impl Subscriber {
     }
 
     /// The next message or loss of a subscription.
-    pub(super) fn take(&mut self, now: Time, id: u64) -> Option<Result<Message, Loss>> {
-        let taken = self.subscriptions.get_mut(&id)?.inbox.take();
-        if taken.is_some() {
-            self.note_progress(now, id);
+    pub(super) fn take(
+        &mut self,
+        now: impl FnOnce() -> Time,
+        id: u64,
+    ) -> Option<Result<Message, Loss>> {
+        let inbox = &mut self.subscriptions.get_mut(&id)?.inbox;
+        let taken = inbox.take();
+        if inbox.has_changed() {
+            self.note_progress(now(), id);
         }
         taken
     }
@@ -130,23 +136,21 @@ impl Subscriber {
 
     // ---- messages --------------------------------------------------------------------------
 
-    /// Takes a message; returns the subscriptions that got it.
-    pub(super) fn receive(&mut self, now: Time, from: &NodeId, envelope: &Envelope) -> Vec<u64> {
-        let mut taken = Vec::with_capacity(envelope.targets.len());
-        for (id, counts) in &envelope.targets {
-            let Some(subscription) = self.subscriptions.get_mut(id) else { continue };
-            let content = &envelope.content;
-            let message = Message {
-                from: envelope.from.as_ref().unwrap_or(from).clone(),
-                format: content.format,
-                payload: content.payload.clone(),
-                headers: content.headers.clone(),
-                replaced: 0,
-                offset: None,
-                subject: content.subject.clone(),
-            };
-            subscription.inbox.receive(now, from, envelope.origin, *counts, message);
-            self.soonest = earliest(self.soonest, subscription.inbox.due(envelope.origin));
+    /// Takes messages; returns the subscriptions that got them.
+    pub(super) fn receive(&mut self, now: Time, sender: &NodeId, envelope: Envelope) -> Vec<u64> {
+        let Envelope { origin, targets, from, contents } = envelope;
+        let from = from.as_ref().unwrap_or(sender);
+        let mut taken = Vec::with_capacity(targets.len());
+        for ((id, first), contents) in targets.iter().zip(repeat_n(contents, targets.len())) {
+            let Some(Subscription { inbox, .. }) = self.subscriptions.get_mut(id) else { continue };
+            for (sent, content) in (first.sent..u64::MAX).zip(contents) {
+                let Content { format, subject, payload, headers } = content;
+                let from = from.clone();
+                let message =
+                    Message { from, format, payload, headers, replaced: 0, offset: None, subject };
+                inbox.receive(now, sender, origin, Counts { sent, ..*first }, message);
+            }
+            self.soonest = earliest(self.soonest, inbox.due(origin));
             self.note_progress(now, *id);
             taken.push(*id);
         }
@@ -244,7 +248,7 @@ impl Subscriber {
             Some(Progress { id, ..progress })
         });
         let progress = progress.collect();
-        Interest { base, revision: self.revision, added, removed, progress }
+        Interest { base, revision: self.revision, added, removed, progress, takes_bursts: true }
     }
 
     /// Takes the answer of a publisher to what it was told, or why there is none.

@@ -17,6 +17,8 @@ pub(super) const INTEREST: &str = "_publish.interest";
 pub(super) const RELAY: &str = "_publish.relay";
 /// The tick that carries a published message.
 pub(super) const MESSAGE: &str = "_publish.message";
+/// The tick that carries several, for the same subscriptions.
+pub(super) const BURST: &str = "_publish.burst";
 
 /// What a node wants to hear, and how far it has come.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -28,6 +30,8 @@ pub(super) struct Interest {
     pub(super) added: Vec<Wanted>,
     pub(super) removed: Vec<u64>,
     pub(super) progress: Vec<Progress>,
+    /// Whether the node understands [`BURST`].
+    pub(super) takes_bursts: bool,
 }
 
 /// One subscription.
@@ -78,16 +82,16 @@ pub(super) enum Answer {
     Unknown,
 }
 
-/// A published message on its way to one node.
+/// Published messages on their way to one node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Envelope {
     /// The incarnation that sends and counts it.
     pub(super) origin: Incarnation,
-    /// The subscriptions that it is for, each with the counts that include this message.
+    /// The subscriptions that it is for, each with the counts that include the first message.
     pub(super) targets: Vec<(u64, Counts)>,
     /// The node that published it, if that is not the sender.
     pub(super) from: Option<NodeId>,
-    pub(super) content: Content,
+    pub(super) contents: Vec<Content>,
 }
 
 /// What is published.
@@ -130,6 +134,9 @@ impl Interest {
             out.put_u64_le(progress.taken);
             out.put_u64_le(progress.lost);
         });
+        if self.takes_bursts {
+            out.put_u8(1);
+        }
         out.freeze()
     }
 
@@ -154,6 +161,7 @@ impl Interest {
             progress: input.list(|input| {
                 Ok(Progress { id: input.u64()?, taken: input.u64()?, lost: input.u64()? })
             })?,
+            takes_bursts: input.first() == Some(&1),
         })
     }
 }
@@ -216,14 +224,44 @@ impl Envelope {
         out
     }
 
-    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+    /// Reads a [`MESSAGE`].
+    pub(super) fn decode(input: Bytes, headers: &Headers) -> Result<Self, Malformed> {
+        Self::decode_with(input, |input| {
+            let mut content = Content { headers: headers.clone(), ..Content::decode(input)? };
+            if content.payload.len() <= COPIED_MAX {
+                content.payload = Bytes::copy_from_slice(&content.payload);
+            }
+            Ok(vec![content])
+        })
+    }
+
+    /// Reads a [`BURST`].
+    pub(super) fn decode_burst(input: Bytes) -> Result<Self, Malformed> {
+        Self::decode_with(input, |input| {
+            let (mut input, mut contents) = (&input[..], Vec::new());
+            while !input.is_empty() && contents.len() < BURST_MESSAGES_MAX {
+                contents
+                    .push(Content::read_of_burst(&mut input, contents.last()).ok_or(Malformed)?);
+            }
+            if input.is_empty() { Ok(contents) } else { Err(Malformed) }
+        })
+    }
+
+    fn decode_with(
+        mut input: Bytes,
+        contents: impl FnOnce(Bytes) -> Result<Vec<Content>, Malformed>,
+    ) -> Result<Self, Malformed> {
         let origin = Incarnation(input.u64()?);
         let targets = targets(&mut input)?;
         let from = match &*input.text()? {
             "" => None,
             from => Some(NodeId::new(from).map_err(|_| Malformed)?),
         };
-        Ok(Self { origin, targets, from, content: Content::decode(input)? })
+        let contents = contents(input)?;
+        if contents.len() > 1 && targets.len() > TARGETS_MAX {
+            return Err(Malformed);
+        }
+        Ok(Self { origin, targets, from, contents })
     }
 }
 
@@ -246,8 +284,38 @@ impl Content {
         Ok(Self { format, subject, payload: input, headers: Headers::new() })
     }
 
+    /// The bytes that it takes in a burst; none if it has to travel alone.
+    pub(super) fn bytes_in_burst(&self) -> Option<usize> {
+        (self.headers.is_empty() && self.payload.len() <= COPIED_MAX).then(|| self.len() + 2)
+    }
+
+    pub(super) fn put_in_burst(&self, out: &mut BytesMut) {
+        out.put_u8(u8::from(self.format == Format::Raw));
+        out.put_name(self.subject.as_bytes());
+        out.put_key(&self.payload);
+    }
+
+    fn read_of_burst(input: &mut &[u8], before: Option<&Self>) -> Option<Self> {
+        let (&[format, subject_bytes], rest) = input.split_first_chunk()?;
+        let (subject, rest) = rest.split_at_checked(subject_bytes.into())?;
+        let (payload_bytes, rest) = rest.split_first_chunk()?;
+        let (payload, rest) = rest.split_at_checked(u16::from_le_bytes(*payload_bytes).into())?;
+        *input = rest;
+        let format = *[Format::MessagePack, Format::Raw].get(usize::from(format))?;
+        let subject = match before.filter(|before| before.subject.as_bytes() == subject) {
+            Some(before) => before.subject.clone(),
+            None => Subject::new(str::from_utf8(subject).ok()?).ok()?,
+        };
+        Some(Self {
+            format,
+            subject,
+            payload: Bytes::copy_from_slice(payload),
+            headers: Headers::new(),
+        })
+    }
+
     fn len(&self) -> usize {
-        2 + self.subject.as_str().len() + self.payload.len()
+        2 + self.subject.as_bytes().len() + self.payload.len()
     }
 }
 
@@ -267,6 +335,12 @@ impl Kept {
     }
 }
 
+/// Subscriptions that one message names at most; if a node has more of them, it gets several.
+pub(super) const TARGETS_MAX: usize = 1_000;
+/// The most messages of a burst.
+pub(super) const BURST_MESSAGES_MAX: usize = 512;
+/// Payloads up to this size are copied: they would keep the whole frame in memory in which they came.
+const COPIED_MAX: usize = 4_096;
 /// Bytes of a kept message without its content, at most.
 const KEPT_BYTES: usize = 8 + 1 + NODE_ID_BYTES_MAX;
 /// Bytes of a message without targets, publisher and content.
@@ -317,6 +391,7 @@ mod tests {
             }],
             removed: vec![1],
             progress: vec![Progress { id: 2, taken: 5, lost: 1 }],
+            takes_bursts: false,
         }
     }
 
@@ -334,10 +409,18 @@ mod tests {
             origin: Incarnation(0x1122),
             targets: vec![(3, Counts { sent: 8, dropped: 2 })],
             from: Some("ada".parse().unwrap()),
-            content: content.clone(),
+            contents: vec![content.clone()],
         };
         let (origin, from) = (envelope.origin, envelope.from.as_ref());
         let sent = Envelope::encode(origin, &envelope.targets, from, &content);
+        let mut burst = BytesMut::from(Envelope::head(origin, &envelope.targets, from));
+        (0..2).for_each(|_| content.put_in_burst(&mut burst));
+        let burst = burst.freeze();
+        assert_eq!(
+            Envelope::decode_burst(burst.clone()).unwrap().contents,
+            vec![content.clone(); 2]
+        );
+        assert_eq!(Envelope::decode_burst(burst.slice(..burst.len() - 1)), Err(Malformed));
         let kept = Kept { origin, from: "ada".parse().unwrap(), content: content.clone() };
         let known = Answer::Known(vec![(3, Counts { sent: 7, dropped: 2 })]);
         for (name, bytes) in [
@@ -345,6 +428,7 @@ mod tests {
             ("known", known.encode()),
             ("unknown", Answer::Unknown.encode()),
             ("message", sent.clone()),
+            ("burst", burst),
             ("relay", content.encode()),
             ("kept", kept.encode()),
         ] {
@@ -354,7 +438,7 @@ mod tests {
         assert_eq!(Interest::decode(interest().encode()), Ok(interest()));
         assert_eq!(Answer::decode(known.encode()), Ok(known));
         assert_eq!(Answer::decode(Answer::Unknown.encode()), Ok(Answer::Unknown));
-        assert_eq!(Envelope::decode(sent), Ok(envelope));
+        assert_eq!(Envelope::decode(sent, &Headers::new()), Ok(envelope));
         assert_eq!(Content::decode(content.encode()), Ok(content));
         assert_eq!(Kept::decode(kept.encode()), Ok(kept));
     }

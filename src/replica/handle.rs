@@ -25,7 +25,6 @@ use crate::id::NodeId;
 use crate::node::{HandlerError, Node, RegisterError, WeakNode};
 use crate::replica::error::{StopCause, Stopped};
 use crate::replica::submission::{Outcome, Submission};
-#[cfg(feature = "http")]
 use crate::time::histogram::Durations;
 use crate::wal::{Disk, RealDisk};
 
@@ -327,7 +326,6 @@ impl Replica {
     }
 
     /// How long commits, syncs of its disk and elections took.
-    #[cfg(feature = "http")]
     pub(crate) fn durations(&self) -> [Durations; 3] {
         let timings = &self.handle.shared.timings;
         let syncs = timings.syncs.get().map(|syncs| syncs.so_far()).unwrap_or_default();

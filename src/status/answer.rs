@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Build, Overview, Peer, ReplicaStatus, SUBJECT, Status};
+use super::{Build, Latency, Overview, Peer, ReplicaStatus, SUBJECT, Status};
 use crate::node::{HandlerError, Node, NodeStatus, PeerView, RegisterError};
+use crate::time::histogram::Durations;
 use crate::transport::Kind;
 use crate::{ErrorCode, keys};
 
@@ -27,7 +28,7 @@ pub(crate) fn introduce(node: &Node, transport: Kind) -> Result<(), RegisterErro
             Some(node) => {
                 let status = node.status();
                 let build = Build::of(&status, transport);
-                encode(&node, Status::new(status, None, Vec::new(), build))
+                encode(&Overview::new(&node, Status::new(status, None, Vec::new(), build)))
             }
             None => Err(gone()),
         };
@@ -36,8 +37,22 @@ pub(crate) fn introduce(node: &Node, transport: Kind) -> Result<(), RegisterErro
     Ok(())
 }
 
-pub(super) fn encode(node: &Node, status: Status) -> Result<Bytes, HandlerError> {
-    match serde_json::to_vec(&Overview { status, unlinked: node.unlinked() }) {
+impl Overview {
+    pub(super) fn new(node: &Node, status: Status) -> Self {
+        let mut overview = Self { status, unlinked: node.unlinked(), latencies: BTreeMap::new() };
+        overview.count("handler", &node.handled());
+        overview
+    }
+
+    pub(super) fn count(&mut self, work: &str, durations: &Durations) {
+        let Latency { count, seconds } = self.latencies.entry(work.to_owned()).or_default();
+        *count += durations.counts.iter().sum::<u64>();
+        *seconds += durations.sum;
+    }
+}
+
+pub(super) fn encode(overview: &Overview) -> Result<Bytes, HandlerError> {
+    match serde_json::to_vec(overview) {
         Ok(json) => Ok(Bytes::from(json)),
         Err(error) => Err(HandlerError::failed(error.to_string())),
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::answer::{ANSWERS_MAX, encode, gone};
-use super::{Build, Follower, ReplicaStatus, Running, SUBJECT, Status};
+use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status};
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
 use crate::{NodeId, keys};
@@ -30,12 +30,28 @@ pub fn serve(
                 let node = weak.upgrade().ok_or_else(gone)?;
                 let replica = replica.and_then(|replica| replica.upgrade());
                 let log: Vec<_> = log.iter().filter_map(|replica| replica.upgrade()).collect();
-                let status = Status::of(&node, replica.as_ref(), &log, build).await;
-                encode(&node, status)
+                encode(&Overview::of(&node, replica.as_ref(), &log, build).await)
             }
         },
     )?;
     Ok(())
+}
+
+impl Overview {
+    /// As [`Status::of`].
+    pub(crate) async fn of(
+        node: &Node,
+        replica: Option<&replica::Replica>,
+        log: &[replica::Replica],
+        build: Build,
+    ) -> Self {
+        let mut overview = Self::new(node, Status::of(node, replica, log, build).await);
+        for [commits, syncs, _] in replica.into_iter().chain(log).map(replica::Replica::durations) {
+            overview.count("commit", &commits);
+            overview.count("sync", &syncs);
+        }
+        overview
+    }
 }
 
 impl Status {

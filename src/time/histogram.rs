@@ -21,7 +21,6 @@ pub(crate) struct Histogram {
 
 /// What a histogram has counted since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only metrics show them"))]
 pub(crate) struct Durations {
     /// For each of the [`LIMITS`], those that took longer than the limit before, and at the end those above the last.
     pub(crate) counts: [u64; LIMITS.len() + 1],
@@ -38,7 +37,6 @@ impl Histogram {
         self.nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
-    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only metrics show them"))]
     pub(crate) fn so_far(&self) -> Durations {
         let counts = self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
         let sum = Duration::from_nanos(self.nanos.load(Ordering::Relaxed)).as_secs_f64();

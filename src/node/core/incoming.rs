@@ -394,6 +394,20 @@ impl<T> Core<T> {
         self.queues.has_room(route, bytes, self.settings.queue)
     }
 
+    /// Whether a linked peer can be sent a tick of so many bytes, as one of so many such ticks.
+    pub(crate) fn takes_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
+        let Ok(Some(way)) = self.way(to, Message::of_system("_", &[])) else {
+            return false;
+        };
+        // Twice as much leaves room for the headers of envelopes.
+        let (all, limits) = (2 * bytes * ticks, self.settings.queue);
+        self.queues.has_room(way.route, all, limits)
+            && all <= limits.total_bytes_max
+            && bytes <= self.payload_bytes_max(false)
+            && !self.stopped
+            && !self.peers.has_far()
+    }
+
     /// Puts a request or a tick into the queue of its route.
     pub(super) fn enqueue(
         &mut self,

@@ -10,8 +10,6 @@ use crate::node::route::{Candidate, Choice, Filter};
 use crate::protocol::system::Labels;
 use crate::time::Time;
 
-/// The label that says where a node is, such as a data centre or a rack. Messages for any node stay there if they
-
 /// The label of a node that finishes what it has and takes no more. It belongs to the system.
 pub(crate) const DRAINING_LABEL: &str = "_draining";
 

@@ -67,6 +67,10 @@ impl Subject {
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     /// Whether this is the empty subject of an envelope that has none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -103,21 +103,21 @@ fn progress_is_reported_when_somebody_may_wait_for_it() {
             origin: Incarnation(1),
             targets: vec![(id, Counts { sent, dropped: 0 })],
             from: None,
-            content: Content {
+            contents: vec![Content {
                 format: Format::Raw,
                 subject: Subject::new("a").unwrap(),
                 payload: bytes::Bytes::new(),
                 headers: Headers::new(),
-            },
+            }],
         };
-        assert_eq!(subscriber.receive(secs(0), &node("p"), &envelope), [id]);
+        assert_eq!(subscriber.receive(secs(0), &node("p"), envelope), [id]);
     }
     assert!(ask(&mut subscriber, secs(0)).is_none());
-    subscriber.take(secs(0), id).unwrap().unwrap();
+    subscriber.take(|| secs(0), id).unwrap().unwrap();
     assert!(ask(&mut subscriber, secs(0)).is_none());
     assert!(subscriber.is_due_before(None));
     assert_eq!(subscriber.poll_timeout(), Some(secs(0) + REPORT_DELAY));
-    subscriber.take(secs(0), id).unwrap().unwrap();
+    subscriber.take(|| secs(0), id).unwrap().unwrap();
     let progress = ask(&mut subscriber, secs(0)).unwrap().progress;
     assert_eq!(progress, [Progress { id, taken: 2, lost: 0 }]);
     assert!(ask(&mut subscriber, secs(9)).is_none());

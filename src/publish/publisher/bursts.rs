@@ -1,0 +1,116 @@
+//! Messages that follow each other to the same subscriptions. Who they are, and how much room they have, is found
+//! out once; each further message costs the same for any number of them.
+//!
+//! Pure. Invariant: nothing else is sent or subscribed between [`Publisher::audience`] and [`Publisher::count`].
+
+use super::{Batch, Key, Publisher};
+use crate::id::NodeId;
+use crate::protocol::envelope::Subject;
+use crate::publish::wire::BURST_MESSAGES_MAX;
+
+/// The subscriptions that get a burst.
+#[derive(Debug)]
+pub(in crate::publish) struct Audience {
+    from: NodeId,
+    subject: Subject,
+    keys: Vec<Key>,
+    /// Those that miss it, since they have no link.
+    away: Vec<Key>,
+    /// What all of them have room for.
+    messages_left: usize,
+    bytes_left: usize,
+    /// The bytes of each message so far.
+    sizes: Vec<usize>,
+}
+
+impl Audience {
+    /// Takes a message into the burst, and returns how many that has.
+    pub(in crate::publish) fn add(&mut self, bytes: usize) -> usize {
+        self.messages_left = self.messages_left.saturating_sub(1);
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        self.sizes.push(bytes);
+        self.sizes.len()
+    }
+
+    /// How many subscriptions it has.
+    pub(in crate::publish) fn len(&self) -> usize {
+        self.keys.len()
+    }
+}
+
+impl Publisher {
+    /// Who gets a message and those after it, if the batches have everybody who wants it, one for each node. There
+    /// is none where members of a group have to take turns, or where a node does not understand bursts.
+    pub(in crate::publish) fn audience(
+        &self,
+        from: &NodeId,
+        subject: &Subject,
+        batches: &[Batch],
+    ) -> Option<Audience> {
+        let (mut keys, mut away) = (Vec::new(), Vec::new());
+        let (mut messages_left, mut bytes_left) = (BURST_MESSAGES_MAX, usize::MAX);
+        for key in self.index.matching(subject.as_str()) {
+            let peer = self.peers.get(&key.0)?;
+            let subscription = peer.subscriptions.get(&key.1)?;
+            if key.0 == *from && !subscription.echo {
+                continue;
+            }
+            if !subscription.group.is_empty() || peer.away.is_none() && !peer.takes_bursts {
+                return None;
+            }
+            if let Some(credit) = subscription.credit.as_ref().filter(|_| peer.away.is_none()) {
+                let room = credit.messages_max.saturating_sub(credit.outstanding.len());
+                messages_left = messages_left.min(room);
+                bytes_left = bytes_left.min(credit.bytes_max.saturating_sub(credit.bytes));
+            }
+            if peer.away.is_some() { away.push(key.clone()) } else { keys.push(key.clone()) }
+        }
+        let is_all = batches.iter().map(|batch| batch.targets.len()).sum::<usize>() == keys.len();
+        let is_apart = batches.windows(2).all(|pair| pair[0].node != pair[1].node);
+        let (from, subject, sizes) = (from.clone(), subject.clone(), Vec::new());
+        (is_all && is_apart).then_some(Audience {
+            from,
+            subject,
+            keys,
+            away,
+            messages_left,
+            bytes_left,
+            sizes,
+        })
+    }
+
+    /// Whether another message is for the same subscriptions, and all have room for it.
+    pub(in crate::publish) fn continues(
+        &self,
+        audience: &Audience,
+        from: &NodeId,
+        subject: &Subject,
+        bytes: usize,
+    ) -> bool {
+        let first = &audience.subject;
+        audience.messages_left > 0
+            && bytes <= audience.bytes_left
+            && *from == audience.from
+            && (subject == first
+                || !subject.is_system() && self.index.match_alike(first.as_str(), subject.as_str()))
+    }
+
+    /// Counts the messages of a burst that has ended.
+    pub(in crate::publish) fn count(&mut self, audience: Audience) {
+        let (messages, bytes) = (audience.sizes.len() as u64, audience.sizes.iter().sum::<usize>());
+        for (node, id) in audience.keys.iter().chain(&audience.away) {
+            let Some(peer) = self.peers.get_mut(node) else { continue };
+            let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
+            if peer.away.is_some() {
+                // The first one was counted with its offer.
+                subscription.counts.dropped += messages - 1;
+                continue;
+            }
+            subscription.counts.sent += messages;
+            if let Some(credit) = &mut subscription.credit {
+                credit.outstanding.extend(&audience.sizes);
+                credit.bytes += bytes;
+            }
+        }
+    }
+}
