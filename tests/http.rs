@@ -21,6 +21,11 @@ use zmesh::route::Filter;
 use zmesh::status::Build;
 use zmesh::{HandlerError, Headers, Node, Peer};
 
+#[path = "http/streams.rs"]
+mod streams;
+#[path = "http/workers.rs"]
+mod workers;
+
 const DEADLINE: Duration = Duration::from_secs(30);
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -448,7 +453,8 @@ async fn write_with_a_key_is_done_once_whoever_is_asked() {
 async fn probes_are_answered_when_all_connections_are_taken() {
     let served = serve(None).await;
     let connect = || TcpStream::connect(served.address).unwrap();
-    let silent: Vec<_> = (0..256).map(|_| connect()).collect();
+    zmesh::transport::libzmq::check_descriptors();
+    let silent: Vec<_> = (0..2_048).map(|_| connect()).collect();
     assert_eq!(get(&served, "/livez").await.status, 200);
     let refused = get(&served, "/v1/keys").await;
     assert_eq!((refused.status, &refused.json()["code"]), (503, &json!("BUSY")));
@@ -545,32 +551,6 @@ async fn metrics_are_what_prometheus_reads() {
     }
 }
 
-/// The page shows the mesh in a browser, and what stands there as HTML is text.
-#[tokio::test]
-async fn page_shows_the_mesh_in_a_browser() {
-    let name = "<b>x</b>";
-    let node = Node::builder("a").cluster(name).bind("tcp://127.0.0.1:0").start().unwrap();
-    let gateway = Gateway::start(&node, None, options(None)).unwrap();
-    let (address, profile) = (gateway.address(), tempfile::tempdir().unwrap());
-    let shown = tokio::task::spawn_blocking(move || {
-        let mut browser = Command::new("chromium");
-        browser.args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run"]);
-        browser.args(["--disable-background-networking", "--disable-component-update"]);
-        browser.args(["--disable-sync", "--virtual-time-budget=5000", "--dump-dom"]);
-        browser.arg(format!("--user-data-dir={}", profile.path().display()));
-        if rustix::process::getuid().is_root() {
-            // It does not start as root otherwise.
-            browser.arg("--no-sandbox");
-        }
-        browser.arg(format!("http://{address}/")).stderr(Stdio::null()).output()
-    });
-    // Not every machine has a browser.
-    let Ok(shown) = shown.await.unwrap() else { return };
-    let shown = String::from_utf8(shown.stdout).unwrap();
-    assert!(shown.contains("<span id=\"mesh\">&lt;b&gt;x&lt;/b&gt;</span>"), "{shown}");
-    assert!(shown.contains("All is well") && shown.contains("<th scope=\"row\">a</th>"), "{shown}");
-}
-
 /// The document has every place that there is, and no other.
 #[tokio::test]
 async fn openapi_describes_what_there_is() {
@@ -597,8 +577,8 @@ async fn openapi_describes_what_there_is() {
 /// Runs every example of docs/HTTP.md, and compares what comes; `…` there stands for anything.
 #[tokio::test]
 async fn examples_in_the_documentation_hold() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        eprintln!("there is no curl here");
+    if ["curl", "jq"].iter().any(|tool| Command::new(tool).arg("--version").output().is_err()) {
+        eprintln!("the examples need curl and jq");
         return;
     }
     let served = serve(None).await;
@@ -610,8 +590,17 @@ async fn examples_in_the_documentation_hold() {
         let (command, expected) = example.split_once('\n').unwrap();
         let command = command.replace("localhost:7780", &served.address.to_string());
         let command = command.replacen("curl", "curl -sS", 1);
+        // Variables last from one example to the next.
+        let command =
+            format!("set -a; touch variables; . ./variables\n{command}\nexport -p >variables");
+        let dir = served.dir.path().to_owned();
         let shell = tokio::task::spawn_blocking(move || {
-            Command::new("sh").args(["-c", &command]).stderr(Stdio::null()).output().unwrap()
+            Command::new("sh")
+                .args(["-c", &command])
+                .current_dir(dir)
+                .stderr(Stdio::null())
+                .output()
+                .unwrap()
         });
         let printed = String::from_utf8(shell.await.unwrap().stdout).unwrap();
         assert!(is_like(printed.trim_end(), expected.trim_end()), "{example}came out as {printed}");

@@ -12,11 +12,15 @@ use super::response::{self, Body};
 use super::routes::Route;
 
 mod events;
+mod groups;
 mod idempotency;
 mod keys;
+mod leases;
 mod messages;
+mod publications;
 mod status;
 mod topics;
+mod watches;
 
 /// What the page may load.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -32,8 +36,20 @@ pub(super) async fn answer(
     request: &Request,
 ) -> Result<Response<Body>, Problem> {
     let answered = match route {
+        Route::Deliveries { topic, group } => {
+            groups::fetch(request, groups::named(mesh, topic, group)?).await
+        }
+        Route::Delivery { topic, group, delivery } => {
+            groups::settle(request, groups::named(mesh, topic, group)?, delivery).await
+        }
+        Route::Group { topic, group } => {
+            groups::one(request, groups::named(mesh, topic, group)?).await
+        }
         Route::Key { key } => keys::one(mesh, request, key).await,
         Route::Keys => keys::list(mesh, request).await,
+        Route::Lease { lease } => leases::one(mesh, request, lease).await,
+        Route::Leases => leases::grant(mesh, request).await,
+        Route::Lock { name } => leases::lock(mesh, request, name).await,
         Route::Livez => probe(request, &health::live(&mesh.status().await)),
         Route::Readyz => probe(request, &health::ready(&mesh.status().await)),
         Route::OpenApi => {
@@ -47,6 +63,7 @@ pub(super) async fn answer(
         Route::PageStyle => {
             page(request, "text/css; charset=utf-8", include_str!("page/style.css"))
         }
+        Route::Publications { subject } => publications::subject(mesh, request, subject).await,
         Route::Record { topic, offset } => topics::record(mesh, request, topic, offset).await,
         Route::Records { topic } => topics::records(mesh, request, topic).await,
         Route::Request { subject } => messages::request(mesh, request, subject).await,

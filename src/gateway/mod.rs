@@ -18,6 +18,8 @@ use crate::transport::Address;
 
 mod access;
 mod api;
+mod entries;
+mod feed;
 mod health;
 mod mesh;
 mod metrics;
@@ -28,6 +30,7 @@ mod routes;
 mod server;
 mod tls;
 mod tokens;
+mod watchers;
 
 use mesh::Mesh;
 use server::{CONNECTIONS_MAX, Server};

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::response::{self, Body};
 use crate::node::{RequestError, TickError};
+use crate::publish::PublishError;
 use crate::{Effect, ErrorCode, kv, log};
 
 /// Seconds after which a client may try again what can be tried again.
@@ -120,7 +121,7 @@ macro_rules! from_errors {
     };
 }
 
-from_errors!(kv::Error, log::Error);
+from_errors!(kv::Error, log::Error, log::groups::GroupError, PublishError);
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
@@ -240,6 +241,8 @@ fn next(code: ErrorCode, effect: Effect) -> Option<&'static str> {
         Code::NoNodesMatchFilter | Code::NodeNotFound => "see /v1/status for who is there",
         Code::NoHandler => "check the subject, or ask another node: ?to=NAME",
         Code::TopicUnknown => "see /v1/topics, or append a record to create it",
+        Code::LeaseNotFound | Code::LockLost => "take another lease, and renew it in time",
+        Code::StaleDelivery => "it is settled, or with another member: go on with the next record",
         Code::CasFailed => "read it again, and decide anew",
         Code::Compacted => "read the keys again, and watch from there",
         Code::OffsetTooOld | Code::TopicRemade => "read from ?from=first",

@@ -27,6 +27,9 @@ const PASSED: &str = "zmesh-header-";
 /// Headers that say to which trace a request belongs. They are passed on under their own names.
 const OF_TRACE: [&str; 3] = ["traceparent", "tracestate", "baggage"];
 
+/// The longest that a client may have its answer wait.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
 /// A request with its whole body.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
@@ -207,6 +210,16 @@ impl Parameters {
             Some(other) => {
                 Err(Problem::invalid(format!("{name:?} is true or false, not {other:?}")))
             }
+        }
+    }
+
+    /// A time for which the answer may wait.
+    pub(super) fn wait(&self, name: &str) -> Result<Option<Duration>, Problem> {
+        match self.duration(name)? {
+            Some(wait) if wait > WAIT_MAX => {
+                Err(Problem::invalid(format!("{name:?} is at most {WAIT_MAX:?}")))
+            }
+            wait => Ok(wait),
         }
     }
 

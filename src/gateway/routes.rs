@@ -7,14 +7,21 @@ use super::problem::Problem;
 /// What a path leads to. Names in it are as they were written, percent-encoded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Route<'a> {
+    Deliveries { topic: &'a str, group: &'a str },
+    Delivery { topic: &'a str, group: &'a str, delivery: &'a str },
+    Group { topic: &'a str, group: &'a str },
     Key { key: &'a str },
     Keys,
+    Lease { lease: &'a str },
+    Leases,
     Livez,
+    Lock { name: &'a str },
     Metrics,
     OpenApi,
     Page,
     PageScript,
     PageStyle,
+    Publications { subject: &'a str },
     Readyz,
     Record { topic: &'a str, offset: &'a str },
     Records { topic: &'a str },
@@ -29,9 +36,12 @@ pub(super) enum Route<'a> {
 impl<'a> Route<'a> {
     /// The route of a path.
     pub(super) fn of(path: &'a str) -> Result<Self, Problem> {
-        // Keys may have slashes, which need not be encoded.
+        // Keys and locks may have slashes, which need not be encoded.
         if let Some(key) = path.strip_prefix("/v1/keys/").filter(|key| !key.is_empty()) {
             return Ok(Self::Key { key });
+        }
+        if let Some(name) = path.strip_prefix("/v1/locks/").filter(|name| !name.is_empty()) {
+            return Ok(Self::Lock { name });
         }
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         Ok(match *parts {
@@ -43,6 +53,9 @@ impl<'a> Route<'a> {
             ["openapi.json"] => Self::OpenApi,
             ["readyz"] => Self::Readyz,
             ["v1", "keys"] => Self::Keys,
+            ["v1", "leases", lease] => Self::Lease { lease },
+            ["v1", "leases"] => Self::Leases,
+            ["v1", "publications", subject] => Self::Publications { subject },
             ["v1", "requests", subject] => Self::Request { subject },
             ["v1", "status"] => Self::Status,
             ["v1", "ticks", subject] => Self::Tick { subject },
@@ -50,6 +63,13 @@ impl<'a> Route<'a> {
             ["v1", "topics", topic] => Self::Topic { topic },
             ["v1", "topics", topic, "records"] => Self::Records { topic },
             ["v1", "topics", topic, "records", offset] => Self::Record { topic, offset },
+            ["v1", "topics", topic, "groups", group, "deliveries"] => {
+                Self::Deliveries { topic, group }
+            }
+            ["v1", "topics", topic, "groups", group, "deliveries", delivery] => {
+                Self::Delivery { topic, group, delivery }
+            }
+            ["v1", "topics", topic, "groups", group] => Self::Group { topic, group },
             ["v1", "transactions"] => Self::Transactions,
             _ => return Err(Problem::no_such_path(path)),
         })
@@ -58,14 +78,21 @@ impl<'a> Route<'a> {
     /// The route without the names in it.
     pub(super) const fn pattern(self) -> &'static str {
         match self {
+            Self::Deliveries { .. } => "/v1/topics/{topic}/groups/{group}/deliveries",
+            Self::Delivery { .. } => "/v1/topics/{topic}/groups/{group}/deliveries/{delivery}",
+            Self::Group { .. } => "/v1/topics/{topic}/groups/{group}",
             Self::Key { .. } => "/v1/keys/{key}",
             Self::Keys => "/v1/keys",
+            Self::Lease { .. } => "/v1/leases/{lease}",
+            Self::Leases => "/v1/leases",
             Self::Livez => "/livez",
+            Self::Lock { .. } => "/v1/locks/{name}",
             Self::Metrics => "/metrics",
             Self::OpenApi => "/openapi.json",
             Self::Page => "/",
             Self::PageScript => "/page.js",
             Self::PageStyle => "/style.css",
+            Self::Publications { .. } => "/v1/publications/{subject}",
             Self::Readyz => "/readyz",
             Self::Record { .. } => "/v1/topics/{topic}/records/{offset}",
             Self::Records { .. } => "/v1/topics/{topic}/records",

@@ -37,7 +37,7 @@ use crate::node::trace::Span;
 use crate::{Effect, ErrorCode};
 
 /// Connections at once. On those beyond, only probes are answered.
-pub(super) const CONNECTIONS_MAX: usize = 256;
+pub(super) const CONNECTIONS_MAX: usize = 2_048;
 /// Bytes of the address and the headers. What is far beyond is not even read.
 const HEADER_BYTES_MAX: usize = 32 << 10;
 /// Bytes of a body: the largest value as base64, and some room.

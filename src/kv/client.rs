@@ -161,7 +161,7 @@ impl Kv {
 
     /// A handle for what depends on a revision. A bare number is taken for one of the cluster that the handle
     /// used last; 0 means the same in every cluster.
-    fn of_revision(&self, revision: Revision) -> Self {
+    pub(crate) fn of_revision(&self, revision: Revision) -> Self {
         let last = || self.client.cluster().filter(|_| revision.number > 0);
         let cluster = revision.cluster.or_else(last);
         cluster.map_or_else(|| self.clone(), |cluster| self.of_cluster(cluster))

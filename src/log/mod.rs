@@ -67,6 +67,8 @@ pub mod groups {
     pub use super::client::consumers::error::GroupError;
     pub use super::client::consumers::group::Group;
     pub use super::client::consumers::member::{Member, MemberBuilder};
+    #[cfg(feature = "http")]
+    pub(crate) use super::client::consumers::receipt::Receipt;
     #[cfg(feature = "replica")]
     pub use super::consumers::{AlarmChange, GroupAlarm, Groups};
     pub use super::consumers::{

@@ -42,12 +42,12 @@ pub(super) fn store(mesh: &Mesh, request: &Request) -> Result<Kv, Problem> {
     Ok(key(request)?.map_or_else(|| mesh.kv.clone(), |key| mesh.kv.once(key)))
 }
 
-/// For messages to nodes, which nobody remembers.
+/// For messages and deliveries, which nobody remembers.
 pub(super) fn refuse(request: &Request) -> Result<(), Problem> {
     match request.headers.contains_key(&HEADER) {
         // Whoever sends it relies on it.
-        true => Err(Problem::invalid("Idempotency-Key is only kept for keys and topics")
-            .next("leave it out, and have the node that is asked recognize what comes twice")),
+        true => Err(Problem::invalid("Idempotency-Key is only kept for keys, leases and appends")
+            .next("leave it out, and have whoever gets it recognize what comes twice")),
         false => Ok(()),
     }
 }

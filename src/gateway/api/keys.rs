@@ -1,24 +1,24 @@
-//! Keys of the store: one, many, their changes, and transactions.
+//! Keys of the store: one, many, and transactions.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::header::{ETAG, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use hyper::header::{ETAG, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use hyper::{Method, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::{Value, json};
 
-use super::events::{self, LAST_EVENT_ID, Out};
 use super::idempotency;
+use super::watches::watch;
+use crate::gateway::entries::entry;
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
 use crate::gateway::request::{Form, Request, bytes_of};
 use crate::gateway::response::{self, BYTES, Body};
+use crate::gateway::watchers::Keys;
 use crate::kv::script;
-use crate::kv::{
-    Entry, Error, Event, KeyRange, Kv, Revision, Settled, StepResult, Txn, Watch, Written,
-};
-use crate::protocol::json::{Coding, encoded};
+use crate::kv::{Error, KeyRange, Kv, Revision, Settled, StepResult, Txn, Written};
+use crate::protocol::json::Coding;
 use crate::{Effect, ErrorCode};
 
 /// Keys on a page, unless the client says how many.
@@ -40,8 +40,8 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     }
     if request.form() == Form::Events {
         let parameters = request.parameters(&["prefix", "after"])?;
-        let range = KeyRange::prefix(parameters.bytes("prefix").unwrap_or_default());
-        return watch(mesh, request, range, parameters.parsed("after")?).await;
+        let keys = Keys::Prefix(parameters.bytes("prefix").unwrap_or_default());
+        return watch(mesh, request, keys, parameters.parsed("after")?).await;
     }
     let parameters = request.parameters(&["prefix", "from", "at", "limit", "keys_only"])?;
     let prefix = parameters.bytes("prefix").unwrap_or_default();
@@ -82,7 +82,7 @@ pub(super) async fn one(
     match request.method {
         Method::GET | Method::HEAD if request.form() == Form::Events => {
             let after = request.parameters(&["after"])?.parsed("after")?;
-            watch(mesh, request, KeyRange::key(key), after).await
+            watch(mesh, request, Keys::One(key), after).await
         }
         Method::GET | Method::HEAD => get(mesh, request, key).await,
         Method::PUT => put(mesh, request, key).await,
@@ -150,7 +150,9 @@ macro_rules! under {
 }
 
 async fn put(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body>, Problem> {
-    let ttl = request.parameters(&["ttl"])?.duration("ttl")?;
+    let parameters = request.parameters(&["ttl", "lease"])?;
+    let (ttl, given) = (parameters.duration("ttl")?, parameters.parsed::<Revision>("lease")?);
+    let store = given.map_or_else(|| mesh.kv.clone(), |lease| mesh.kv.of_revision(lease));
     let condition = Condition::of(request)?;
     let value = if request.is_json() {
         let Given { value, encoding } = request.json()?;
@@ -159,9 +161,14 @@ async fn put(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body
         request.body.clone()
     };
     let named = idempotency::key(request)?;
-    let kv = |step| named.map_or_else(|| mesh.kv.clone(), |key| mesh.kv.once(key.step(step)));
+    let kv = |step| named.map_or_else(|| store.clone(), |key| store.once(key.step(step)));
     let set = under!(condition, kv(0).set(key, value));
-    let Some(ttl) = ttl else { return written(set.await) };
+    let ttl = match (ttl, given) {
+        (None, None) => return written(set.await),
+        (None, Some(lease)) => return written(set.lease(lease.number).await),
+        (Some(ttl), None) => ttl,
+        (Some(_), Some(_)) => return Err(Problem::invalid("a key has a ttl or a lease, not both")),
+    };
     let lease = lease(&kv(1), ttl).await?;
     let result = set.lease(lease).await;
     if result.as_ref().is_err_and(|error| error.effect() == Effect::None) {
@@ -239,88 +246,6 @@ fn report(settled: &Settled) -> Value {
     json!({
         "succeeded": settled.unmet.is_none(), "revision": settled.revision, "results": results,
     })
-}
-
-/// Changes, one after the other.
-async fn watch(
-    mesh: &Mesh,
-    request: &Request,
-    range: KeyRange,
-    after: Option<Revision>,
-) -> Result<Response<Body>, Problem> {
-    let resumed = request.text(HeaderName::from_static(LAST_EVENT_ID)).filter(|id| !id.is_empty());
-    let resumed = resumed.map(str::parse::<Revision>).transpose();
-    let resumed = resumed.map_err(|error| Problem::invalid(format!("Last-Event-ID: {error}")))?;
-    let mut watch = mesh.kv.watch(range);
-    if let Some(after) = resumed.or(after) {
-        // Whether everything since then is still known, the store says for any key.
-        mesh.kv.get("-").at(after).await?;
-        watch = watch.after(after);
-    }
-    let watch = watch.await?;
-    events::answer(mesh, request, |out| follow(watch, out))
-}
-
-async fn follow(mut watch: Watch, out: Out) {
-    // A client that is cut off before the first change goes on from here.
-    let mut id = watch.revision().to_string();
-    while out.pulse(&id).await {
-        let Some(batch) = out.wait(watch.next_batch()).await else { continue };
-        match batch {
-            Ok(batch) => {
-                for (at, event) in batch.iter().enumerate() {
-                    let next = batch.get(at + 1).map(|next| next.revision);
-                    // Changes of one transaction have the same revision: the last of them ends it.
-                    let ends = event.revision < next.unwrap_or_else(|| watch.seen() + 1);
-                    let revision = Revision { number: event.revision, ..watch.revision() };
-                    let id = ends.then(|| revision.to_string());
-                    if !out.send(id.as_deref(), &change(event)).await {
-                        return;
-                    }
-                }
-                id = watch.revision().to_string();
-            }
-            // Whoever waits does not give up.
-            Err(error) if error.is_retryable() => out.rest().await,
-            Err(error) => return out.fail(&Problem::from(error).of_read()).await,
-        }
-    }
-}
-
-fn change(event: &Event) -> Value {
-    let mut json = match &event.entry {
-        Some(found) => entry(found, false),
-        None => {
-            let mut json = json!({ "revision": event.revision });
-            put_key(&mut json, &event.key);
-            json
-        }
-    };
-    json["event"] = json!(if event.entry.is_some() { "set" } else { "clear" });
-    json
-}
-
-/// A key with everything that is known about it.
-fn entry(entry: &Entry, key_only: bool) -> Value {
-    let mut json = json!({
-        "revision": entry.revision, "created": entry.created, "version": entry.version,
-    });
-    put_key(&mut json, &entry.key);
-    if !key_only {
-        let (value, encoding) = encoded(&entry.value);
-        json["value"] = value.into();
-        json["encoding"] = encoding.into();
-    }
-    if let Some(lease) = entry.lease {
-        json["lease"] = lease.into();
-    }
-    json
-}
-
-fn put_key(json: &mut Value, key: &[u8]) {
-    let (key, encoding) = encoded(key);
-    json["key"] = key.into();
-    json["key_encoding"] = encoding.into();
 }
 
 fn quoted(bytes: &[u8]) -> String {

@@ -1,7 +1,5 @@
 //! Requests and ticks to nodes.
 
-use std::time::Duration;
-
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
@@ -14,8 +12,6 @@ use crate::gateway::response::{self, BYTES, Body};
 use crate::node::route::{Choice, Filter};
 use crate::protocol::json::to_json;
 
-/// The longest that a client may wait for a reply.
-const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 /// The header that names the node which replied.
 const NODE: HeaderName = HeaderName::from_static("zmesh-node");
 
@@ -57,10 +53,7 @@ pub(super) async fn request(
     idempotency::refuse(request)?;
     let parameters = request.parameters(&["to", "any", "timeout"])?;
     let (to, subject) = (To::of(&parameters)?, text_of(subject)?);
-    let timeout = parameters.duration("timeout")?;
-    if timeout.is_some_and(|timeout| timeout > TIMEOUT_MAX) {
-        return Err(Problem::invalid(format!("\"timeout\" is at most {TIMEOUT_MAX:?}")));
-    }
+    let timeout = parameters.wait("timeout")?;
     let bytes = request.is_bytes().then(|| request.body.clone());
     let value = if bytes.is_some() { Value::Null } else { payload(request)? };
     let node = mesh.node.with_headers(request.passed_headers()?);
@@ -114,7 +107,7 @@ pub(super) fn tick(
 }
 
 /// The JSON that is sent; none is `null`.
-fn payload(request: &Request) -> Result<Value, Problem> {
+pub(super) fn payload(request: &Request) -> Result<Value, Problem> {
     if request.body.is_empty() {
         return Ok(Value::Null);
     }

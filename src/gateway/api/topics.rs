@@ -1,11 +1,10 @@
 //! Topics of the log: which there are, their records, and what is appended.
 
 use bytes::Bytes;
-use hyper::header::HeaderName;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::events::{self, LAST_EVENT_ID, Out};
+use super::events::{self, Out, last_event_id};
 use super::idempotency;
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
@@ -86,10 +85,7 @@ pub(super) async fn one(
     let cursors =
         cursors.into_iter().map(|(name, offset)| json!({ "name": name, "offset": offset }));
     found["cursors"] = cursors.collect();
-    let groups = topic
-        .groups()
-        .await
-        .map_err(|error| Problem::new(error.code(), error.effect(), error.to_string()))?;
+    let groups = topic.groups().await?;
     let groups = groups.iter().map(|group| {
         json!({
             "name": group.name, "lag": group.lag, "in_flight": group.in_flight,
@@ -219,11 +215,20 @@ async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Proble
 
 async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<Body>, Problem> {
     let parameters = request.parameters(&["from"])?;
-    let resumed = request.text(HeaderName::from_static(LAST_EVENT_ID)).filter(|id| !id.is_empty());
-    let from = place(resumed.or(parameters.get("from")?).unwrap_or("end"))?;
+    let from = last_event_id(request).or(parameters.get("from")?).unwrap_or("end");
+    let (tail, id) = match beginning(&topic, from).await? {
+        Some(begin) => (topic.tail_at(&begin), begin.to_string()),
+        None => (topic.tail(Start::First), "0".to_owned()),
+    };
+    let tail = tail.with_limits(ReadLimits { bytes: AHEAD_BYTES, ..ReadLimits::default() });
+    events::answer(mesh, &mesh.tails, request, |out| follow(tail, id, out))
+}
+
+/// Where a stream begins; none if there is no such topic yet.
+pub(super) async fn beginning(topic: &Topic, from: &str) -> Result<Option<Bookmark>, Problem> {
     // What is wrong with the place is said at once, with a status.
     let limits = ReadLimits { records: 1, bytes: 1 };
-    let begin = match from {
+    Ok(match place(from)? {
         Place::Bookmark(bookmark) => {
             topic.read_at(&bookmark, limits).await?;
             Some(bookmark)
@@ -242,13 +247,7 @@ async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<B
             Err(error) if error.code() == ErrorCode::TopicUnknown => None,
             Err(error) => return Err(error.into()),
         },
-    };
-    let (tail, id) = match begin {
-        Some(begin) => (topic.tail_at(&begin), begin.to_string()),
-        None => (topic.tail(Start::First), "0".to_owned()),
-    };
-    let tail = tail.with_limits(ReadLimits { bytes: AHEAD_BYTES, ..ReadLimits::default() });
-    events::answer(mesh, request, |out| follow(tail, id, out))
+    })
 }
 
 async fn follow(mut tail: Tail, mut id: String, out: Out) {

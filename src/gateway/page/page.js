@@ -1,9 +1,9 @@
-// The page of the gateway: asks this node every two seconds how the mesh is, and shows it.
+// The page of the gateway: asks this node twice a second how the mesh is, and shows it.
 //
 // What comes from the mesh is only ever set as text, never as HTML.
 "use strict";
 
-const EVERY = 2000;
+const EVERY = 500;
 const LAG_MAX = 1000;
 const $ = (id) => document.getElementById(id);
 let before = new Map();
@@ -32,7 +32,7 @@ const CAUSES = {
 
 /** An element with text and other elements in it. */
 function make(name, attributes = {}, ...inner) {
-  const svg = ["circle", "g", "line", "text", "title"].includes(name);
+  const svg = ["circle", "g", "line", "rect", "text", "title"].includes(name);
   const made = svg ? document.createElementNS("http://www.w3.org/2000/svg", name) : document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
     if (typeof value === "function") made.addEventListener(key, value);
@@ -116,21 +116,47 @@ function measure(nodes) {
     if (seconds <= 0) continue;
     const per = (a, b) => Math.max(0, a - b) / seconds;
     const drops = Object.entries(node.drops).map(([cause, count]) => [cause, per(count, old.drops[cause] ?? 0)]);
+    const millis = Object.entries(node.latencies).map(([work, it]) =>
+      [work, 1000 * (it.seconds - old.latencies[work]?.seconds) / (it.count - old.latencies[work]?.count)]);
     rates.set(node.node, { received: per(node.received, old.received), sent: per(node.sent, old.sent),
-      lost: per(lost, old.lost), drops: new Map(drops) });
+      lost: per(lost, old.lost), drops: new Map(drops), millis: new Map(millis) });
   }
   before = now;
   return rates;
 }
 
-function map({ nodes, silent }) {
-  const names = [...nodes.map((node) => node.node), ...silent].sort();
+/** The other sites: the nodes that are reached through each node of this one. */
+function sites(reachable) {
+  const behind = new Map();
+  for (const far of reachable) (behind.get(far.via) ?? behind.set(far.via, []).get(far.via)).push(far);
+  return [...behind].sort(([a], [b]) => a.localeCompare(b));
+}
+
+const short = (name) => (name.length > 18 ? `${name.slice(0, 17)}…` : name);
+
+/** A box for the nodes behind one, in rows of three below the mesh. */
+function site([via, nodes], at, place) {
+  const [x, y] = [[0, -132, 132][at % 3], 170 + 56 * Math.floor(at / 3)];
+  const [x1, y1] = place.get(via);
+  const zones = [...new Set(nodes.map((it) => it.labels.zone).filter(Boolean))];
+  const names = nodes.map((it) => it.node).join(", ");
+  return make("g", { class: "site" }, make("title", {}, names), make("line", { x1, y1, x2: x, y2: y - 18 }),
+    make("rect", { x: x - 62, y: y - 18, width: 124, height: 42, rx: 8 }),
+    make("text", { x, y }, short(zones.join(", ") || names)),
+    make("text", { x, y: y + 14, class: "small" }, short(`${nodes.length} behind ${via}`)));
+}
+
+function map({ nodes, silent, reachable }) {
+  const far = sites(reachable);
+  const uplinks = nodes.flatMap((node) => node.peers).filter((peer) => peer.labels["_site.uplink"]);
+  const names = [...new Set([...[...nodes, ...uplinks].map((it) => it.node), ...silent, ...far.map(([via]) => via)])].sort();
   const place = new Map(names.map((name, at) => {
     const angle = (at / names.length) * 2 * Math.PI - Math.PI / 2;
-    const far = names.length > 1 ? 1 : 0;
-    return [name, [Math.cos(angle) * 140 * far, Math.sin(angle) * 95 * far]];
+    const spread = names.length > 1 ? 1 : 0;
+    return [name, [Math.cos(angle) * 140 * spread, Math.sin(angle) * 95 * spread]];
   }));
-  const drawn = [];
+  const drawn = far.map((it, at) => site(it, at, place));
+  $("map").setAttribute("viewBox", `-200 -150 400 ${300 + 56 * Math.ceil(far.length / 3)}`);
   for (const node of nodes) {
     for (const peer of node.peers) {
       if (!place.has(peer.node) || peer.node < node.node && nodes.some((it) => it.node === peer.node)) continue;
@@ -142,10 +168,11 @@ function map({ nodes, silent }) {
     const node = nodes.find((it) => it.node === name);
     const led = node ? leads(node) : [];
     const others = node ? node.peers.filter((peer) => !place.has(peer.node)).length : 0;
-    const below = node ? [led.length ? `leads ${led.length}` : "", others ? `${others} clients` : ""] : ["silent"];
-    drawn.push(make("g", { class: !node ? "bad" : led.length ? "leads" : "" }, make("title", {}, name),
+    const below = node ? [led.length ? `leads ${led.length}` : "", others ? `${others} clients` : ""] :
+      [silent.includes(name) ? "silent" : "of another site"];
+    drawn.push(make("g", { class: silent.includes(name) ? "bad" : led.length ? "leads" : "" }, make("title", {}, name),
       make("circle", { cx: x, cy: y, r: 13 }),
-      make("text", { x, y: y + 28 }, name.length > 18 ? `${name.slice(0, 17)}…` : name),
+      make("text", { x, y: y + 28 }, short(name)),
       make("text", { x, y: y + 41, class: "small" }, below.filter(Boolean).join(", "))));
   }
   $("map").replaceChildren(...drawn);
@@ -178,8 +205,10 @@ function show(mesh) {
   $("nodes").replaceChildren(...mesh.nodes.map((node) => {
     const rate = rates.get(node.node);
     const per = (name) => (rate ? number(rate[name]) : "…");
+    const took = (work) => (Number.isFinite(rate?.millis.get(work)) ? rate.millis.get(work).toFixed(2) : "-");
     const cells = [leads(node).join(" ") || "-", number(lag.get(node.node) ?? 0), per("received"), per("sent"),
-      per("lost"), number(sum(node.peers.map((peer) => peer.queued))), time(node.uptime_seconds)];
+      per("lost"), ...["commit", "sync", "handler"].map(took),
+      number(sum(node.peers.map((peer) => peer.queued))), time(node.uptime_seconds)];
     return make("tr", {}, make("th", { scope: "row" }, node.node), ...cells.map((cell) => make("td", {}, cell)));
   }));
   const causes = new Map();

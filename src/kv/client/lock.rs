@@ -23,6 +23,8 @@ use crate::kv::error::Error;
 use crate::time::Clock;
 
 mod keeper;
+#[cfg(feature = "http")]
+mod leased;
 
 use keeper::Keeper;
 
@@ -225,7 +227,7 @@ impl Kv {
         let lease = kv.grant(ttl).await?;
         let keeper = Keeper::start(&kv, lease, clock, asked);
         let number = kv.client.node().random_nonzero();
-        let key = Bytes::from(format!("{PREFIX}{name}/{number:016x}"));
+        let key = key_of(name, number);
         let lease = Some(lease.id);
         let set = Operation::Set { key: key.clone(), value, lease, wants_previous: false };
         let settled = kv.txn().when(Condition::absent(key.clone())).then(set).await?;
@@ -389,6 +391,11 @@ impl Guard {
 /// Whether a lease has certainly ended: by itself, or with its cluster.
 fn is_gone(error: &Error) -> bool {
     [ErrorCode::LeaseNotFound, ErrorCode::OtherCluster].contains(&error.code())
+}
+
+/// The key of one who wants a lock.
+fn key_of(name: &str, number: u64) -> Bytes {
+    format!("{PREFIX}{name}/{number:016x}").into()
 }
 
 impl Fence {

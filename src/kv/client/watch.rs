@@ -70,6 +70,22 @@ pub struct Watch {
     has_ended: bool,
 }
 
+#[cfg(feature = "http")]
+impl Kv {
+    /// One page of changes, which may be empty.
+    pub(crate) async fn changes(&self, query: EventQuery) -> Result<crate::kv::Events, Error> {
+        let (node, response) = self.ask(&Query::Events(query)).await?;
+        if let Response::Events(found) = response { Ok(found) } else { Err(odd(node)) }
+    }
+
+    /// The same from any replica, which waits for a change until the timeout.
+    pub(crate) async fn next_changes(&self, query: EventQuery) -> Result<crate::kv::Events, Error> {
+        let (node, applied) = answer(self, query).await?;
+        let response = Response::decode(&applied.response).map_err(|_| odd(node.clone()))?;
+        if let Response::Events(found) = response.accepted()? { Ok(found) } else { Err(odd(node)) }
+    }
+}
+
 impl WatchFrom {
     pub(super) fn new(kv: &Kv, range: KeyRange) -> Self {
         Self { kv: kv.clone(), range, after: None, wants_previous: false }

@@ -4,3 +4,5 @@ pub(in crate::log) mod delivery;
 pub(in crate::log) mod error;
 pub(in crate::log) mod group;
 pub(in crate::log) mod member;
+#[cfg(feature = "http")]
+pub(in crate::log) mod receipt;

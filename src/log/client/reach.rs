@@ -48,7 +48,12 @@ impl Topic {
 
     /// A handle that stays with the present cluster.
     pub(in crate::log) async fn pinned(&self) -> Result<Self, Error> {
-        let client = self.client_of(None, self.clock().now()).await?.timeout(self.log.timeout);
+        self.pinned_to(None).await
+    }
+
+    /// A handle that stays with the cluster of `of`, or else with the present one.
+    pub(super) async fn pinned_to(&self, of: Option<Origin>) -> Result<Self, Error> {
+        let client = self.client_of(of, self.clock().now()).await?.timeout(self.log.timeout);
         let mut pinned = self.clone();
         pinned.client = Arc::new(OnceCell::from(client));
         Ok(pinned)

@@ -287,7 +287,7 @@ impl futures_core::Stream for Member {
     }
 }
 
-async fn join(group: &Group, name: &str) -> Result<(u64, GroupOptions), GroupError> {
+pub(super) async fn join(group: &Group, name: &str) -> Result<(u64, GroupOptions), GroupError> {
     let command = GroupCommand::Join { group: group.name().to_owned(), name: name.to_owned() };
     match group.command(&command).await? {
         (_, GroupResponse::Joined { member, options }) => Ok((member, options)),

@@ -1,0 +1,112 @@
+//! Consumer groups: workers that share the records of a topic.
+
+use hyper::{Method, Response, StatusCode};
+use serde_json::json;
+
+use super::idempotency;
+use crate::gateway::mesh::Mesh;
+use crate::gateway::problem::Problem;
+use crate::gateway::request::{Request, text_of};
+use crate::gateway::response::{self, Body};
+use crate::log::groups::{Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
+use crate::log::{NAME_BYTES_MAX, is_name};
+
+/// The most records of one answer.
+const FETCHED_MAX: u32 = 100;
+
+/// The group that a path names.
+pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Problem> {
+    Ok(mesh.log.topic(text_of(topic)?).group(checked("the group", &text_of(group)?)?))
+}
+
+/// Creates a group, deletes it, or says how it is.
+pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
+    match request.method {
+        Method::GET | Method::HEAD => {
+            request.parameters(&[])?;
+            return Ok(response::json(StatusCode::OK, &group.status().await?));
+        }
+        Method::PUT => create(request, &group).await?,
+        Method::DELETE => {
+            request.parameters(&[])?;
+            group.delete().await?;
+        }
+        _ => return Err(Problem::method("GET, HEAD, PUT, DELETE")),
+    }
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
+    let parameters = request.parameters(&["from", "timeout", "tries"])?;
+    let start = match parameters.get("from")? {
+        None | Some("first") => Start::First,
+        Some("end") => Start::End,
+        Some(_) => Start::Offset(parameters.parsed("from")?.unwrap_or_default()),
+    };
+    let mut options = GroupOptions::default();
+    if let Some(timeout) = parameters.duration("timeout")? {
+        // A worker over HTTP is silent while it works.
+        (options.ack_timeout, options.session_timeout) = (timeout, timeout);
+    }
+    options.tries_max = parameters.parsed("tries")?.unwrap_or(options.tries_max);
+    let invalid = |_| Problem::invalid("\"timeout\" is from 1s to a day, and \"tries\" at least 1");
+    options.check().map_err(invalid)?;
+    Ok(group.create(start, options).await?)
+}
+
+/// Gives records to a member.
+pub(super) async fn fetch(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
+    if request.method != Method::POST {
+        return Err(Problem::method("POST"));
+    }
+    idempotency::refuse(request)?;
+    let parameters = request.parameters(&["member", "limit", "wait"])?;
+    let member =
+        checked("the parameter \"member\"", parameters.get("member")?.unwrap_or_default())?;
+    let limit = parameters.parsed("limit")?.unwrap_or(1).clamp(1, FETCHED_MAX);
+    let fetched =
+        group.fetch_as(member, limit, parameters.wait("wait")?.unwrap_or_default()).await?;
+    let path = format!("/v1/topics/{}/groups/{}/deliveries", group.topic().name(), group.name());
+    let records = fetched.iter().map(|fetched| {
+        let mut json = fetched.record.to_json_with(&fetched.headers);
+        json["tries"] = fetched.tries.into();
+        json["delivery"] = format!("{path}/{}", fetched.receipt).into();
+        json
+    });
+    Ok(response::json(StatusCode::OK, &json!({ "records": records.collect::<Vec<_>>() })))
+}
+
+/// Takes what became of a record.
+pub(super) async fn settle(
+    request: &Request,
+    group: Group,
+    delivery: &str,
+) -> Result<Response<Body>, Problem> {
+    if request.method != Method::POST {
+        return Err(Problem::method("POST"));
+    }
+    let parameters = request.parameters(&["verdict", "after"])?;
+    let verdict = match (parameters.get("verdict")?.unwrap_or("ack"), parameters.duration("after")?)
+    {
+        ("ack", None) => Verdict::Ack,
+        ("bury", None) => Verdict::Bury,
+        ("extend", None) => Verdict::Extend,
+        ("nack", after) if after <= Some(TIMEOUT_MAX) => {
+            Verdict::Again { after: after.unwrap_or_default() }
+        }
+        _ => {
+            let message =
+                "\"verdict\" is ack, nack, extend or bury; nack may have \"after\", up to a day";
+            return Err(Problem::invalid(message));
+        }
+    };
+    let unknown = || Problem::invalid("this is not the address of a delivery");
+    group.settle(Receipt::parse(&text_of(delivery)?).ok_or_else(unknown)?, verdict).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+fn checked<'a>(what: &str, name: &'a str) -> Result<&'a str, Problem> {
+    let rule =
+        || format!("{what} needs a name of 1 to {NAME_BYTES_MAX} letters, digits, - _ and .");
+    if is_name(name.as_bytes()) { Ok(name) } else { Err(Problem::invalid(rule())) }
+}

@@ -1,0 +1,196 @@
+//! The watchers of a gateway: which keys each wants, and the changes that wait for it.
+//!
+//! All share one [feed](super::feed) of changes, so that a write costs the replica the same for any number of them.
+//! A watcher that begins earlier than the feed, or falls behind it, asks the store for what it lacks.
+//!
+//! Pure. Invariant: a backlog has all changes of its keys after its `from`, up to the revision that was fed last.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::task::Waker;
+
+use bytes::Bytes;
+
+use super::entries::change;
+use crate::kv::{Event, KeyRange, Revision};
+
+/// Bytes of changes that may wait for one watcher.
+pub(super) const BACKLOG_BYTES_MAX: u32 = 64 << 10;
+
+/// What is watched.
+#[derive(Clone, Debug)]
+pub(super) enum Keys {
+    One(Bytes),
+    Prefix(Bytes),
+}
+
+/// A change: its revision, and its JSON.
+pub(super) type Change = (u64, Arc<str>);
+
+/// What waits for a watcher.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    pub(super) from: u64,
+    pub(super) changes: Vec<Change>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Watcher {
+    keys: Keys,
+    backlog: Backlog,
+    has_news: bool,
+    waker: Option<Waker>,
+}
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(super) struct Watchers {
+    all: HashMap<u64, Watcher>,
+    /// By the length of their key or prefix, and by that itself.
+    index: BTreeMap<usize, HashMap<Bytes, Vec<u64>>>,
+    last_id: u64,
+    /// What the keys of all begin with, also those of former ones; none while nobody watches.
+    pub(super) prefix: Option<Bytes>,
+    /// The revision that was fed last; none before the feed has begun.
+    pub(super) seen: Option<Revision>,
+}
+
+impl Keys {
+    fn prefix(&self) -> &Bytes {
+        let (Self::One(prefix) | Self::Prefix(prefix)) = self;
+        prefix
+    }
+
+    pub(super) fn range(&self) -> KeyRange {
+        match self {
+            Self::One(key) => KeyRange::key(key.clone()),
+            Self::Prefix(prefix) => KeyRange::prefix(prefix.clone()),
+        }
+    }
+}
+
+impl Backlog {
+    fn after(from: u64) -> Self {
+        Self { from, ..Self::default() }
+    }
+}
+
+impl Watcher {
+    fn wake(&mut self) {
+        self.has_news = true;
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Watchers {
+    pub(super) fn add(&mut self, keys: Keys) -> u64 {
+        let own = keys.prefix();
+        let common = self.prefix.get_or_insert_with(|| own.clone());
+        common.truncate(common.iter().zip(own).take_while(|(one, other)| one == other).count());
+        self.last_id += 1;
+        self.index.entry(own.len()).or_default().entry(own.clone()).or_default().push(self.last_id);
+        let backlog = Backlog::after(self.seen.map_or(0, |seen| seen.number));
+        self.all.insert(
+            self.last_id,
+            Watcher { keys, backlog, has_news: self.seen.is_some(), waker: None },
+        );
+        self.last_id
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        let Some(Watcher { keys, .. }) = self.all.remove(&id) else { return };
+        let as_long = self.index.entry(keys.prefix().len()).or_default();
+        let same = as_long.entry(keys.prefix().clone()).or_default();
+        same.retain(|other| *other != id);
+        if same.is_empty() {
+            as_long.remove(keys.prefix());
+        }
+        self.index.retain(|_, as_long| !as_long.is_empty());
+        if self.all.is_empty() {
+            (self.prefix, self.seen) = (None, None);
+        }
+    }
+
+    /// The feed begins after this revision, whatever was before.
+    pub(super) fn begin(&mut self, revision: Revision) {
+        self.seen = Some(revision);
+        for watcher in self.all.values_mut() {
+            watcher.backlog = Backlog::after(revision.number);
+            watcher.wake();
+        }
+    }
+
+    /// Takes all further changes of keys with the [`prefix`](Self::prefix), up to a revision.
+    pub(super) fn feed(&mut self, events: &[Event], seen: Revision) {
+        self.seen = Some(seen);
+        for event in events {
+            let mut text: Option<Arc<str>> = None;
+            let shorter = self.index.range(..=event.key.len());
+            for id in shorter.filter_map(|(length, ids)| ids.get(&event.key[..*length])).flatten() {
+                let Some(watcher) = self.all.get_mut(id) else { continue };
+                let is_other = matches!(&watcher.keys, Keys::One(key) if *key != event.key);
+                if is_other || event.revision <= watcher.backlog.from {
+                    continue;
+                }
+                let text = text.get_or_insert_with(|| change(event).to_string().into());
+                watcher.backlog.bytes += text.len();
+                watcher.backlog.changes.push((event.revision, Arc::clone(text)));
+                if watcher.backlog.bytes > BACKLOG_BYTES_MAX as usize {
+                    watcher.backlog = Backlog::after(seen.number);
+                }
+                watcher.wake();
+            }
+        }
+    }
+
+    /// Whether there is something to take; if not, `waker` hears when there is.
+    pub(super) fn has_news(&mut self, id: u64, waker: &Waker) -> bool {
+        self.all.get_mut(&id).is_some_and(|watcher| {
+            watcher.waker = Some(waker.clone());
+            watcher.has_news
+        })
+    }
+
+    /// What waits for a watcher, and up to which revision that is all.
+    pub(super) fn take(&mut self, id: u64) -> Option<(Backlog, Revision)> {
+        let (watcher, seen) = (self.all.get_mut(&id)?, self.seen?);
+        watcher.has_news = false;
+        Some((std::mem::replace(&mut watcher.backlog, Backlog::after(seen.number)), seen))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cleared(revision: u64, key: &'static str) -> Event {
+        Event { revision, key: key.into(), entry: None, previous: None }
+    }
+
+    fn take(watchers: &mut Watchers, id: u64) -> (u64, Vec<u64>) {
+        let (backlog, _) = watchers.take(id).unwrap();
+        (backlog.from, backlog.changes.iter().map(|(revision, _)| *revision).collect())
+    }
+
+    #[test]
+    fn each_gets_its_keys_or_is_told_from_where_it_has_them() {
+        let mut watchers = Watchers::default();
+        let ids = [Keys::One("a/b".into()), Keys::Prefix("a/b".into()), Keys::Prefix("a/c".into())];
+        let ids = ids.map(|keys| watchers.add(keys));
+        assert_eq!(watchers.prefix, Some("a/".into()));
+        watchers.begin(1.into());
+        watchers.feed(&[cleared(2, "a/b"), cleared(3, "a/bb"), cleared(4, "a/")], 5.into());
+        let taken = ids.map(|id| take(&mut watchers, id));
+        assert_eq!(taken, [(1, vec![2]), (1, vec![2, 3]), (1, vec![])]);
+
+        let many: Vec<Event> = (6..5_000).map(|revision| cleared(revision, "a/c")).collect();
+        watchers.feed(&many, 5_000.into());
+        watchers.feed(&[cleared(5_001, "a/c")], 5_001.into());
+        assert_eq!(ids.map(|id| watchers.has_news(id, Waker::noop())), [false, false, true]);
+        assert_eq!(take(&mut watchers, ids[2]), (5_000, vec![5_001]));
+
+        ids.into_iter().for_each(|id| watchers.remove(id));
+        assert!(watchers.index.is_empty() && watchers.prefix.is_none());
+    }
+}

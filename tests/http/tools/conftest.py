@@ -1,0 +1,84 @@
+"""Processes of the binary that serve HTTP. The environment names it: ZMESH=path/to/zmesh."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import time
+import urllib.request
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+NAME = "<b>mesh</b>"
+
+
+@dataclass
+class Node:
+    process: subprocess.Popen[bytes]
+    address: str
+    url: str
+
+    def ask(self, method: str, path: str, body: str | None = None) -> Any:
+        data = None if body is None else body.encode()
+        request = urllib.request.Request(self.url + path, data, {"Accept": "application/json"}, method=method)
+        with urllib.request.urlopen(request, timeout=30) as answer:
+            return json.load(answer)
+
+    def wait_until_ready(self) -> None:
+        deadline = time.monotonic() + 60
+        while True:
+            try:
+                self.ask("GET", "/readyz")
+                return
+            except OSError:
+                assert time.monotonic() < deadline
+                time.sleep(0.05)
+
+
+class Mesh:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.nodes: dict[str, Node] = {}
+
+    def start(self, name: str, *flags: str) -> Node:
+        command = [
+            os.environ["ZMESH"],
+            "serve",
+            "--json",
+            "--exit-with-parent",
+            "--id",
+            name,
+            "--cluster",
+            NAME,
+        ]
+        command += ["--bind", "tcp://127.0.0.1:0", "--http", "127.0.0.1:0", *flags]
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert process.stdout
+        ready = json.loads(process.stdout.readline())
+        self.nodes[name] = Node(process, ready["address"], f"http://{ready['http']}")
+        return self.nodes[name]
+
+    def cluster(self, *names: str) -> list[Node]:
+        members: list[Node] = []
+        for name in names:
+            peers = [f"--peer={member.address}" for member in members]
+            members.append(
+                self.start(name, f"--data-dir={self.folder / name}", f"--members={','.join(names)}", *peers)
+            )
+        for member in members:
+            member.wait_until_ready()
+        return members
+
+
+@pytest.fixture
+def mesh(tmp_path: Path) -> Iterator[Mesh]:
+    mesh = Mesh(tmp_path)
+    yield mesh
+    for node in mesh.nodes.values():
+        node.process.kill()
+        node.process.wait()

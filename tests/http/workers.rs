@@ -1,0 +1,71 @@
+//! Leases, locks and consumer groups.
+
+use zmesh::kv::Kv;
+
+use super::*;
+
+async fn call(served: &Served, method: &str, path: &str) -> Answer {
+    ask(served, method, path, &[], b"").await
+}
+
+async fn lease(served: &Served) -> String {
+    call(served, "POST", "/v1/leases?ttl=600").await.json()["id"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn lock_has_one_holder_among_clients_and_programs() {
+    let served = serve(None).await;
+    let kv = Kv::new(&served.nodes[1]);
+    let (ada, bob) = (lease(&served).await, lease(&served).await);
+    let lock =
+        async |query: &str| call(&served, "PUT", &format!("/v1/locks/a/b?lease={query}")).await;
+    let first = lock(&ada).await.json();
+    assert_eq!(lock(&ada).await.json(), first, "a repetition has the same answer");
+    assert_eq!(lock(&format!("{bob}&wait=50ms")).await.status, 409);
+    assert_eq!(call(&served, "POST", &format!("/v1/leases/{bob}")).await.json()["keys"], 0);
+    assert!(kv.try_lock("a/b", DEADLINE).await.unwrap().is_none());
+
+    let end_first = async {
+        while call(&served, "POST", &format!("/v1/leases/{bob}")).await.json()["keys"] == 0 {}
+        call(&served, "DELETE", &format!("/v1/leases/{ada}")).await
+    };
+    let waiting = format!("{bob}&wait=30s");
+    let (second, _) = tokio::join!(lock(&waiting), end_first);
+    assert!(second.json()["created"].as_u64().unwrap() > first["created"].as_u64().unwrap());
+    assert_eq!(lock(&ada).await.json()["code"], "LEASE_NOT_FOUND");
+
+    let foreign = format!("{}@{}", bob.split('@').next().unwrap(), uuid::Uuid::from_u128(1));
+    assert_eq!(lock(&foreign).await.json()["code"], "OTHER_CLUSTER");
+    call(&served, "DELETE", &format!("/v1/locks/a/b?lease={bob}")).await;
+    assert_eq!(get(&served, "/v1/locks/a/b").await.status, 404);
+}
+
+#[tokio::test]
+async fn workers_share_a_topic() {
+    let served = serve(None).await;
+    let append =
+        async |value: &[u8]| ask(&served, "POST", "/v1/topics/t/records", &[], value).await;
+    let fetch = async |query: &str| {
+        let path = format!("/v1/topics/t/groups/g/deliveries?member={query}");
+        call(&served, "POST", &path).await.json()["records"].as_array().unwrap().clone()
+    };
+    let settle = async |record: &Value, verdict: &str| {
+        let path = format!("{}?verdict={verdict}", record["delivery"].as_str().unwrap());
+        call(&served, "POST", &path).await.status
+    };
+    for _ in 0..2 {
+        assert_eq!(append(&vec![b'v'; 600 << 10]).await.status, 201);
+    }
+    append(b"small").await;
+    let (large, small) = (fetch("ada&limit=9").await, fetch("bob&limit=9").await);
+    assert_eq!((large.len(), small.len(), &small[0]["tries"]), (2, 1, &json!(1)));
+    assert!(fetch("ada&wait=50ms").await.is_empty(), "to ask again takes nothing from a member");
+    assert_eq!([settle(&large[0], "extend").await, settle(&large[0], "ack").await], [204, 204]);
+    assert_eq!(settle(&large[1], "ack").await, 204);
+
+    let (again, _) = tokio::join!(fetch("ada&wait=30s"), settle(&small[0], "nack&after=100ms"));
+    assert_eq!((&again[0]["value"], &again[0]["tries"]), (&json!("small"), &json!(2)));
+    assert_eq!([settle(&small[0], "ack").await, settle(&again[0], "bury").await], [409, 204]);
+    assert_eq!(get(&served, "/v1/topics/t/groups/g").await.json()["dead"], 1);
+    assert_eq!(get(&served, &format!("/v1/topics/t/groups/{}", "g".repeat(300))).await.status, 400);
+}
