@@ -1,0 +1,110 @@
+//! Publish and subscribe beside libzmq's PUB and SUB sockets and, if it is installed, `nats-server`.
+//!
+//! One thread publishes messages of 64 bytes over loopback TCP, one call for each. Every subscriber has a connection
+//! of its own and takes every message into memory of its own; they share two threads. Nothing may be lost. The
+//! systems take turns, and the result is the median of the ratios of the rounds.
+//!
+//! `cargo bench --bench publish`, with `-- --test` for a quick run.
+
+#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+
+mod libzmq;
+mod mesh;
+mod nats;
+
+use std::sync::mpsc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+const SUBJECT: &str = "orders.new";
+const PAYLOAD: &[u8] = &[0xA5; 64];
+const THREADS: usize = 2;
+/// What never takes so long unless it is broken.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// One round.
+#[derive(Clone, Copy, Debug)]
+struct Work {
+    subscribers: usize,
+    messages: usize,
+}
+
+/// The threads of the subscribers.
+struct Subscribers {
+    threads: Vec<JoinHandle<Instant>>,
+    ready: mpsc::Receiver<()>,
+}
+
+impl Subscribers {
+    /// `run` makes so many subscribers, says that they are ready, and returns when they had the last message.
+    fn start(
+        work: Work,
+        run: impl Fn(usize, mpsc::Sender<()>) -> Instant + Clone + Send + 'static,
+    ) -> Self {
+        let (count, (tell, ready)) = (work.subscribers.min(THREADS), mpsc::channel());
+        let threads = (0..count).map(|_| {
+            let (run, tell) = (run.clone(), tell.clone());
+            std::thread::spawn(move || run(work.subscribers / count, tell))
+        });
+        Self { threads: threads.collect(), ready }
+    }
+
+    fn ready(self) -> Self {
+        self.threads.iter().for_each(|_| self.ready.recv_timeout(DEADLINE).unwrap());
+        self
+    }
+
+    fn ended(self) -> Instant {
+        self.threads.into_iter().map(|thread| thread.join().unwrap()).max().unwrap()
+    }
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(DEADLINE, future).await.unwrap() })
+}
+
+/// The least, the median and the most.
+fn spread(figures: impl Iterator<Item = f64>) -> [f64; 3] {
+    let mut figures: Vec<f64> = figures.collect();
+    figures.sort_by(f64::total_cmp);
+    [0, figures.len() / 2, figures.len() - 1].map(|at| figures[at])
+}
+
+fn main() {
+    let is_test = std::env::args().any(|argument| argument == "--test");
+    let (rounds, part) = if is_test { (1, 100) } else { (7, 1) };
+    let server = nats::Server::start();
+    let nats = |work| server.as_ref().unwrap().run(work);
+    let mut systems: Vec<(&str, &dyn Fn(Work) -> Duration)> =
+        vec![("zmesh", &mesh::run), ("libzmq", &libzmq::run)];
+    match &server {
+        Some(server) => systems.push((&server.version, &nats)),
+        None => println!("nats-server is not installed, so it is left out"),
+    }
+    println!("{:>11}  {:<22}{:>14}  zmesh to it", "subscribers", "", "deliveries/s");
+    for (subscribers, messages) in [(1, 500_000), (10, 200_000), (100, 30_000)] {
+        let work = Work { subscribers, messages: messages / part };
+        let mut rates = vec![Vec::new(); systems.len()];
+        for round in 0..rounds {
+            for at in (0..systems.len()).map(|at| (at + round) % systems.len()) {
+                let took = systems[at].1(work).as_secs_f64();
+                rates[at].push((subscribers * work.messages) as f64 / took);
+            }
+        }
+        for ((name, _), theirs) in systems.iter().zip(&rates) {
+            let [_, rate, _] = spread(theirs.iter().copied());
+            let [least, ratio, most] = spread(rates[0].iter().zip(theirs).map(|(us, it)| us / it));
+            println!(
+                "{subscribers:>11}  {name:<22}{rate:>14.0}  {ratio:.2} ({least:.2} to {most:.2})"
+            );
+        }
+    }
+    println!("\n{:>14}{:>20}", "other patterns", "ns for a message");
+    for patterns in [0, 100, 1_000, 10_000, 100_000] {
+        let took = block_on(mesh::among(patterns / part, rounds));
+        println!("{:>14}{took:>20.0}", patterns / part);
+    }
+}
