@@ -211,6 +211,14 @@ async fn keys(kv: &Kv) -> Vec<(String, String)> {
 
 async fn same_keys(source: &Kv, target: &Kv) {
     until("the same keys", async || (keys(source).await == keys(target).await).then_some(())).await;
+    for entry in source.list(KeyRange::prefix("users/1")).await.unwrap().entries {
+        let expected = Some(zmesh::kv::Revision {
+            cluster: source.client().cluster(),
+            number: entry.revision,
+        });
+        let copy = async || mirror::get(target, entry.key.clone()).await.unwrap();
+        until("the same revision", async || copy().await.filter(|it| it.1 == expected)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -247,6 +255,7 @@ async fn keys_are_those_of_the_source_whatever_happens() {
 
     // An outage that is longer than the history: what was cleared meanwhile is gone from the target, too.
     source.clear("users/8").await.unwrap();
+    set(1, "old").await;
     set(1_000, "new").await;
     let revision = source.state().await.unwrap().revision;
     source.compact(revision).await.unwrap();
@@ -256,6 +265,7 @@ async fn keys_are_those_of_the_source_whatever_happens() {
     let status = mirror::status(world.target.client()).await.unwrap();
     assert!(status[0].position.is_some(), "{status:?}");
     assert!(mirror::end(world.target.client(), &what).await.unwrap());
+    assert_eq!(target.count(KeyRange::prefix("_mirror")).await.unwrap(), 0);
     target.set("users/1", "mine").await.unwrap();
     set(1, "theirs").await;
     let error = running.await.unwrap();

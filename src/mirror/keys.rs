@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use uuid::Uuid;
 
 use super::note::{self, Note};
 use super::steps::{Step, steps};
@@ -19,6 +20,8 @@ use crate::log::copy::LEVEL;
 struct Keys<'a> {
     mirror: &'a Mirror,
     source: Kv,
+    /// The cluster that the changes come from.
+    cluster: Option<Uuid>,
     target: &'a Kv,
     range: KeyRange,
     /// The key of the note, and its revision: it changes with every step.
@@ -38,6 +41,7 @@ pub(super) async fn copy(
     let mut keys = Keys {
         mirror,
         source: Kv::new(&mirror.source).with_timeout(OPERATION_MAX),
+        cluster: None,
         target,
         range: KeyRange::prefix(prefix.to_owned()),
         note_key,
@@ -47,8 +51,7 @@ pub(super) async fn copy(
     if keys.note_revision == 0 {
         keys.begin().await?;
     }
-    let position = keys.note.position.as_ref().and_then(|text| text.parse().ok());
-    let mut from = match position {
+    let mut from = match keys.position() {
         Some(position) => position,
         None => keys.copy_all().await?,
     };
@@ -71,6 +74,11 @@ pub(super) async fn copy(
 }
 
 impl Keys<'_> {
+    /// Up to where the source was copied.
+    fn position(&self) -> Option<Revision> {
+        self.note.position.as_ref()?.parse().ok()
+    }
+
     /// Marks the keys as a mirror, if nobody uses them for something else.
     async fn begin(&mut self) -> Result<(), MirrorError> {
         if self.target.client().agreed_level() < LEVEL {
@@ -87,6 +95,9 @@ impl Keys<'_> {
     /// Makes the keys of the target those of the source, and returns the revision that they have then.
     async fn copy_all(&mut self) -> Result<Revision, MirrorError> {
         let source = self.source.pinned().await?;
+        self.cluster = source.client().cluster();
+        let known =
+            self.position().filter(|it| it.cluster == self.cluster).map_or(0, |it| it.number);
         let mut source_rows = Rows::new(&source, &self.range);
         let mut target_rows = Rows::new(self.target, &self.range);
         let (mut wanted, mut present) = (source_rows.next().await?, target_rows.next().await?);
@@ -104,8 +115,9 @@ impl Keys<'_> {
                 && let Some(entry) = wanted.take()
             {
                 let is_same = |there: &Entry| there.value == entry.value && there.lease.is_none();
-                if order.is_lt() || !present.as_ref().is_some_and(is_same) {
-                    change = Some((entry.key, Some(entry.value)));
+                if order.is_lt() || entry.revision > known || !present.as_ref().is_some_and(is_same)
+                {
+                    change = Some((entry.key.clone(), Some(entry)));
                 }
                 wanted = source_rows.next().await?;
             }
@@ -122,8 +134,7 @@ impl Keys<'_> {
                 }
             }
         }
-        let revision =
-            Revision { cluster: source.client().cluster(), number: source_rows.revision };
+        let revision = Revision { cluster: self.cluster, number: source_rows.revision };
         let position = Some(revision.to_string());
         self.note = Note { position, end: revision.number, told: self.mirror.now() };
         self.write(step).await?;
@@ -133,6 +144,7 @@ impl Keys<'_> {
 
     /// Copies every change after a revision.
     async fn follow(&mut self, mut from: Revision) -> Result<Infallible, MirrorError> {
+        self.cluster = from.cluster;
         let mut watch = self.source.watch(self.range.clone()).after(from).await?;
         let mut events = Vec::new();
         loop {
@@ -168,7 +180,7 @@ impl Keys<'_> {
         let is_next = Condition::revision(self.note_key.clone(), self.note_revision);
         let note = Operation::set(self.note_key.clone(), self.note.to_bytes());
         let txn = self.target.txn().when(is_next).then(note);
-        let settled = step.operations().fold(txn, Txn::then).await?;
+        let settled = step.operations(self.cluster).fold(txn, Txn::then).await?;
         match settled.unmet {
             None => {
                 self.note_revision = settled.revision;

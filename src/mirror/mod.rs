@@ -21,10 +21,12 @@ use crate::replica::Replica;
 
 mod keys;
 mod note;
+mod revisions;
 mod steps;
 mod topic;
 
 use note::Note;
+pub use revisions::get;
 
 /// After this time without a sign of life, another process may go on in place of this one.
 const LOCK_TTL: Duration = Duration::from_secs(10);
@@ -252,6 +254,9 @@ pub async fn end(target: &Node, what: &What) -> Result<bool, MirrorError> {
         }
     }
     let cleared = Kv::new(target).clear(note::key(what)).with_previous().await?;
+    if let (What::Keys(prefix), Some(_)) = (what, &cleared.previous) {
+        revisions::forget(&Kv::new(target), prefix).await?;
+    }
     Ok(cleared.previous.is_some())
 }
 

@@ -8,11 +8,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use uuid::Uuid;
 
-use crate::kv::{Event, OPERATIONS_MAX, Operation};
+use super::revisions::key_of;
+use crate::kv::{Entry, Event, OPERATIONS_MAX, Operation, Revision};
 
-/// Keys that one step changes: a transaction also has the note of the mirror, and a condition.
-const KEYS_MAX: usize = OPERATIONS_MAX - 8;
+/// Keys that one step changes: a transaction also has their revisions, the note of the mirror, and a condition.
+const KEYS_MAX: usize = (OPERATIONS_MAX - 8) / 2;
 /// Bytes that one step has, unless one value has more.
 const BYTES_MAX: usize = 512 << 10;
 
@@ -21,7 +23,7 @@ const BYTES_MAX: usize = 512 << 10;
 pub(super) struct Step {
     /// All changes up to this revision are in this step or in those before.
     pub(super) up_to: u64,
-    changes: BTreeMap<Bytes, Option<Bytes>>,
+    changes: BTreeMap<Bytes, Option<Entry>>,
     bytes: usize,
 }
 
@@ -36,22 +38,29 @@ impl Step {
     }
 
     /// Adds a change, and returns the step before it if that was full.
-    pub(super) fn add(&mut self, key: Bytes, value: Option<Bytes>) -> Option<Self> {
-        let bytes = size(&key, value.as_ref());
+    pub(super) fn add(&mut self, key: Bytes, entry: Option<Entry>) -> Option<Self> {
+        let bytes = size(&key, entry.as_ref());
         let is_full = !self.is_empty() && !self.has_room(1, bytes);
         let before = is_full.then(|| {
             let next = Self { up_to: self.up_to, ..Self::default() };
             std::mem::replace(self, next)
         });
         self.bytes += bytes;
-        self.changes.insert(key, value);
+        self.changes.insert(key, entry);
         before
     }
 
-    pub(super) fn operations(self) -> impl Iterator<Item = Operation> {
-        self.changes.into_iter().map(|(key, value)| match value {
+    /// What the target does, for changes that come from the cluster `source`.
+    pub(super) fn operations(self, source: Option<Uuid>) -> impl Iterator<Item = Operation> {
+        let write = |(key, value): (Bytes, Option<Bytes>)| match value {
             Some(value) => Operation::set(key, value),
             None => Operation::clear(key),
+        };
+        self.changes.into_iter().flat_map(move |(key, entry)| {
+            let revision =
+                entry.as_ref().map(|it| Revision { cluster: source, number: it.revision });
+            let beside = key_of(&key).map(|key| (key, revision.map(|it| it.to_string().into())));
+            beside.into_iter().chain([(key, entry.map(|entry| entry.value))]).map(write)
         })
     }
 }
@@ -61,14 +70,13 @@ pub(super) fn steps(from: u64, events: &[Event]) -> Vec<Step> {
     let mut step = Step { up_to: from, ..Step::default() };
     let mut steps = Vec::new();
     for together in events.chunk_by(|one, next| one.revision == next.revision) {
-        let value = |event: &Event| event.entry.as_ref().map(|entry| entry.value.clone());
-        let bytes = together.iter().map(|event| size(&event.key, value(event).as_ref())).sum();
+        let bytes = together.iter().map(|event| size(&event.key, event.entry.as_ref())).sum();
         if !step.is_empty() && !step.has_room(together.len(), bytes) {
             let next = Step { up_to: step.up_to, ..Step::default() };
             steps.push(std::mem::replace(&mut step, next));
         }
         for event in together {
-            steps.extend(step.add(event.key.clone(), value(event)));
+            steps.extend(step.add(event.key.clone(), event.entry.clone()));
         }
         step.up_to = together[0].revision;
     }
@@ -76,14 +84,13 @@ pub(super) fn steps(from: u64, events: &[Event]) -> Vec<Step> {
     steps
 }
 
-fn size(key: &Bytes, value: Option<&Bytes>) -> usize {
-    key.len() + value.map_or(0, Bytes::len)
+fn size(key: &Bytes, entry: Option<&Entry>) -> usize {
+    2 * key.len() + entry.map_or(0, |entry| entry.value.len())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::Entry;
     use proptest::prelude::*;
 
     fn event(revision: u64, key: u8, value: Option<usize>) -> Event {
@@ -120,8 +127,7 @@ mod tests {
                 state.extend(step.changes);
                 if is_whole {
                     while let Some(event) = seen.as_slice().first().filter(|it| it.revision <= last) {
-                        let value = event.entry.as_ref().map(|entry| entry.value.clone());
-                        source.insert(event.key.clone(), value);
+                        source.insert(event.key.clone(), event.entry.clone());
                         seen.next();
                     }
                     prop_assert_eq!(&state, &source);
@@ -133,13 +139,13 @@ mod tests {
 
     #[test]
     fn transaction_stays_whole_while_it_fits() {
-        let many = |revision| (0..100).map(move |key| event(revision, key, Some(1)));
+        let many = |revision| (0..50).map(move |key| event(revision, key, Some(1)));
         let two = steps(0, &many(1).chain(many(2)).collect::<Vec<_>>());
         assert_eq!(
             two.iter().map(|step| (step.up_to, step.changes.len())).collect::<Vec<_>>(),
-            [(1, 100), (2, 100)]
+            [(1, 50), (2, 50)]
         );
-        let large = (0..=255).map(|key| event(7, key, None)).collect::<Vec<_>>();
+        let large = (0..128).map(|key| event(7, key, None)).collect::<Vec<_>>();
         let parts = steps(3, &large);
         assert_eq!(
             parts.iter().map(|step| step.up_to).collect::<Vec<_>>(),
