@@ -39,6 +39,11 @@ async fn released_members_are_replaced_one_by_one_under_load() {
     let node = cluster.client("witness", 0).await;
     let kv = Kv::new(&node).timeout(DEADLINE);
     goes_on(&kv).await;
+    // Released members get a request without its headers, and are told nothing about subscriptions.
+    let echo = node.request::<_, u32>("n1", "zmesh.echo", &7).header("tenant", "a");
+    assert_eq!(echo.timeout(DEADLINE).await.unwrap(), 7);
+    let _all = node.subscribe(">").await.unwrap();
+    assert_eq!(node.publish("news", &7).await, Ok(0));
     let client = Client::new(&node, "kv").timeout(DEADLINE);
     let mut added = 0;
     for number in 0..cluster.count() {

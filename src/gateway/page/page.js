@@ -149,9 +149,11 @@ function site([via, nodes], at, place) {
 function map({ nodes, silent, reachable }) {
   const far = sites(reachable);
   const uplinks = nodes.flatMap((node) => node.peers).filter((peer) => peer.labels["_site.uplink"]);
-  const names = [...new Set([...[...nodes, ...uplinks].map((it) => it.node), ...silent, ...far.map(([via]) => via)])].sort();
+  const here = [...[...nodes, ...uplinks].map((it) => it.node), ...silent].sort();
+  // Those that lead to other sites come first, which is at the bottom.
+  const names = [...new Set([...far.map(([via]) => via), ...here])];
   const place = new Map(names.map((name, at) => {
-    const angle = (at / names.length) * 2 * Math.PI - Math.PI / 2;
+    const angle = (at / names.length) * 2 * Math.PI + Math.PI / 2;
     const spread = names.length > 1 ? 1 : 0;
     return [name, [Math.cos(angle) * 140 * spread, Math.sin(angle) * 95 * spread]];
   }));
