@@ -7,6 +7,7 @@
 //! Pure: random numbers are passed in.
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -29,8 +30,21 @@ pub const NODE_ID_BYTES_MAX: usize = 64;
 /// assert!("two words".parse::<NodeId>().is_err());
 /// # Ok::<(), zmesh::InvalidNodeId>(())
 /// ```
-#[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Eq, Hash, PartialEq)]
 pub struct NodeId(Arc<str>);
+
+impl Ord for NodeId {
+    fn cmp(&self, other: &Self) -> Ordering {
+        // Most lookups are made with a clone of the key.
+        if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
+    }
+}
+
+impl PartialOrd for NodeId {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl NodeId {
     /// Checks `name` and makes a node id of it.

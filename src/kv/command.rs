@@ -187,6 +187,7 @@ impl Command {
                 out.put_u64_le(*lease);
             }
             Self::Set { key, value } => {
+                out.reserve(5 + key.len() + value.len());
                 out.put_u8(SET);
                 out.put_value(key);
                 out.put_slice(value);

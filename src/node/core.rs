@@ -22,7 +22,7 @@ use super::route::Chooser;
 use super::status::Counters;
 use super::unlinked::Complaints;
 use crate::error::ErrorCode;
-use crate::id::{NodeId, RequestId};
+use crate::id::{Incarnation, NodeId, RequestId};
 use crate::keys::{AllowList, PublicKey, Role};
 use crate::link::dialer::{self, Dialer};
 use crate::link::discovery::{self, Discovery};
@@ -212,6 +212,8 @@ pub(crate) struct Core<T> {
     greeter: Option<Address>,
     /// What the peer understands whose greeting is being taken.
     greeter_features: u64,
+    /// The sender of the frame that is being read, once it is known to have joined.
+    heard: Option<Incarnation>,
     rng: fastrand::Rng,
     stopped: bool,
 }
@@ -266,6 +268,7 @@ impl<T> Core<T> {
             namesake: None,
             greeter: None,
             greeter_features: 0,
+            heard: None,
             rng,
             stopped: false,
             settings,

@@ -199,6 +199,8 @@ impl Dispatcher {
         }
     }
 
+    // A job is large, and each call would copy it.
+    #[inline(always)]
     fn submit(&mut self, order: Order, job: Job) {
         let bytes = job.held_bytes();
         if !self.payloads.has_room(bytes) {
@@ -212,6 +214,7 @@ impl Dispatcher {
     }
 
     /// Starts the handler of a message that has a place in its queue.
+    #[inline(always)]
     fn start(&mut self, order: Order, queue: Arc<HandlerQueue<Queued>>, job: Job) {
         let bytes = job.held_bytes();
         let (reply_to, is_system) = (job.reply_to, job.is_system());
@@ -219,7 +222,9 @@ impl Dispatcher {
         let mut future = job.start(&self.shared);
         match poll_once(&mut future) {
             Poll::Ready(outcome) => {
-                self.outcomes.push((reply_to, outcome));
+                if reply_to.request != RequestId::NONE || outcome.is_err() {
+                    self.outcomes.push((reply_to, outcome));
+                }
                 queue.leave();
             }
             Poll::Pending => {
@@ -304,6 +309,10 @@ impl Dispatcher {
         }
     }
 
+    pub(crate) fn has_answers(&self) -> bool {
+        !self.outcomes.is_empty()
+    }
+
     /// Hands the outcomes of handlers that finished at once to the core.
     pub(crate) fn answer(&mut self, core: &mut Core<Ticket>, now: Time) {
         for (reply_to, outcome) in self.outcomes.drain(..) {
@@ -323,6 +332,7 @@ impl Job {
         self.call.peer.subject.is_system()
     }
 
+    #[inline(always)]
     fn start(self, shared: &Arc<Shared>) -> CatchPanic {
         let is_counted = self.reply_to.request != RequestId::NONE && !self.is_system();
         let began = is_counted.then(|| shared.clock.now());
@@ -347,8 +357,8 @@ fn paced_subject(delivery: &Delivery) -> Option<Subject> {
     if delivery.request == RequestId::NONE {
         return None;
     }
-    let subject = delivery.subject.as_str().strip_prefix(PACED_PREFIX)?;
-    Subject::new(subject).ok().filter(|subject| !subject.is_system())
+    let subject = delivery.subject.as_bytes().strip_prefix(PACED_PREFIX.as_bytes())?;
+    Subject::new(str::from_utf8(subject).ok()?).ok().filter(|subject| !subject.is_system())
 }
 
 /// Answers the sender of a tick that waits for room, when all handlers have been started.

@@ -166,6 +166,9 @@ impl Driver {
     /// Hands replies to the core and messages to the transport; returns whether there were any.
     fn flush(&mut self) -> bool {
         let mut state = self.shared.lock();
+        if !self.dispatcher.has_answers() && !state.core.has_work() {
+            return false;
+        }
         let now = self.shared.clock.now();
         self.dispatcher.answer(&mut state.core, now);
         let mut sent = 0;

@@ -62,7 +62,7 @@ impl Node {
 
     /// Whether some nodes are reached through others.
     pub(crate) fn has_far(&self) -> bool {
-        self.handle.shared.with(|core, _| core.peers().has_far())
+        self.handle.shared.read(|core| core.peers().has_far())
     }
 
     /// Dials a node of another site, and keeps the link.

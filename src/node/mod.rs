@@ -551,7 +551,7 @@ impl Node {
 
     /// The labels that the node announces.
     pub fn labels(&self) -> Labels {
-        self.handle.shared.with(|core, _| core.identity().labels.clone())
+        self.handle.shared.read(|core| core.identity().labels.clone())
     }
 
     /// Peers that have joined, in the order of their ids.
@@ -563,7 +563,7 @@ impl Node {
 
     /// A number that changes whenever a peer joins, leaves or changes its labels.
     pub(crate) fn peers_revision(&self) -> u64 {
-        self.handle.shared.with(|core, _| core.peers().revision())
+        self.handle.shared.read(|core| core.peers().revision())
     }
 
     /// Calls `see` for each peer and its labels, in the order of their ids, and returns the
@@ -640,7 +640,7 @@ impl Node {
     /// Whether an application may send this message.
     pub(crate) fn check(&self, subject: &str, payload: &[u8]) -> Result<(), InvalidMessage> {
         let message = Message { system: false, ..Message::of_system(subject, payload) };
-        self.handle.shared.with(|core, _| core.check(message))
+        self.handle.shared.read(|core| core.check(message))
     }
 
     /// A random number; it is practically unique.
@@ -660,7 +660,7 @@ impl Node {
 
     /// The largest payload of a system message, in bytes.
     pub(crate) fn system_bytes_max(&self) -> usize {
-        self.handle.shared.with(|core, _| core.payload_bytes_max(true))
+        self.handle.shared.read(|core| core.payload_bytes_max(true))
     }
 
     /// The status of the node: its peers, labels and counters.
@@ -690,7 +690,7 @@ impl Node {
 
     /// Whether the node has been stopped.
     pub fn is_stopped(&self) -> bool {
-        self.handle.shared.with(|core, _| core.is_stopped())
+        self.handle.shared.read(|core| core.is_stopped())
     }
 
     /// Says goodbye to every peer, fails the requests in flight and closes every socket. What its handlers are

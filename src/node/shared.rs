@@ -175,6 +175,11 @@ impl Shared {
         burst.map(|burst| write(&mut burst.tail)).is_some()
     }
 
+    /// Looks at the core, which needs neither the clock nor the driver.
+    pub(crate) fn read<R>(&self, look: impl FnOnce(&Core<Ticket>) -> R) -> R {
+        look(&self.lock().core)
+    }
+
     /// Calls into the core and wakes the driver if that made work for it.
     pub(crate) fn with<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
         let mut state = self.lock();

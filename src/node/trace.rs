@@ -52,6 +52,9 @@ impl Span {
 
     /// While a handler works.
     pub(crate) fn handler(call: &Call) -> Self {
+        if !is_anybody_tracing() {
+            return Self::default();
+        }
         let (subject, headers) = (call.peer.subject(), call.peer.headers());
         if subject.starts_with('_') && headers.get(TRACEPARENT).is_none() {
             return Self::default();
@@ -132,7 +135,11 @@ impl Span {
 
 /// Whether a message with this subject has a span: one of the system only within another span.
 fn is_traced(subject: &str) -> bool {
-    !subject.starts_with('_') || !tracing::Span::current().is_disabled()
+    is_anybody_tracing() && (!subject.starts_with('_') || !tracing::Span::current().is_disabled())
+}
+
+fn is_anybody_tracing() -> bool {
+    tracing::level_filters::LevelFilter::current() >= tracing::Level::TRACE
 }
 
 /// What W3C Trace Context says about headers.

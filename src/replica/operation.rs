@@ -64,11 +64,11 @@ impl Operation {
     /// The subject under which a replica accepts the operation, and forwards it.
     pub(crate) fn subject(self, name: &str) -> String {
         match self {
-            Self::Command => format!("_{name}.command"),
-            Self::Inquire => format!("_{name}.inquire"),
-            Self::Member(verb) => format!("_{name}.member.{}", verb.name()),
-            Self::Query => format!("_{name}.query"),
-            Self::Wait => format!("_{name}.query.wait"),
+            Self::Command => ["_", name, ".command"].concat(),
+            Self::Inquire => ["_", name, ".inquire"].concat(),
+            Self::Member(verb) => ["_", name, ".member.", verb.name()].concat(),
+            Self::Query => ["_", name, ".query"].concat(),
+            Self::Wait => ["_", name, ".query.wait"].concat(),
         }
     }
 }

@@ -63,6 +63,10 @@ pub struct Event {
 }
 
 impl Entry {
+    pub(super) fn encoded_len(&self) -> usize {
+        2 + self.key.len() + 4 * 8 + 4 + self.value.len()
+    }
+
     pub(super) fn write(&self, out: &mut BytesMut) {
         out.put_key(&self.key);
         for number in [self.revision, self.created, self.version, self.lease.unwrap_or(0)] {

@@ -184,7 +184,8 @@ impl Query {
     /// [`InvalidCommand`]: a key is outside its limits, or a query is inside another that cannot be.
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
         self.check()?;
-        let mut out = BytesMut::new();
+        // Room for most, so that it need not grow.
+        let mut out = BytesMut::with_capacity(64);
         self.write(&mut out);
         Ok(out.freeze())
     }

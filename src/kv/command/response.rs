@@ -249,6 +249,7 @@ impl Response {
             Self::Absent { revision } => numbers(&mut out, ABSENT, [*revision]),
             Self::Done { revision } => numbers(&mut out, DONE, [*revision]),
             Self::Entry { revision, entry } => {
+                out.reserve(9 + entry.encoded_len());
                 numbers(&mut out, ENTRY, [*revision]);
                 entry.write(&mut out);
             }
@@ -280,6 +281,7 @@ impl Response {
                 settled.write(&mut out);
             }
             Self::Value { revision, value } => {
+                out.reserve(9 + value.len());
                 numbers(&mut out, VALUE, [*revision]);
                 out.put_slice(value);
             }
@@ -498,6 +500,7 @@ const fn reason_number(reason: InvalidCommand) -> u8 {
 }
 
 fn numbers<const COUNT: usize>(out: &mut BytesMut, kind: u8, numbers: [u64; COUNT]) {
+    out.reserve(1 + 8 * COUNT);
     out.put_u8(kind);
     for number in numbers {
         out.put_u64_le(number);

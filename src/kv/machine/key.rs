@@ -55,7 +55,7 @@ impl fmt::Debug for Key {
 impl Eq for Key {}
 
 impl Ord for Key {
-    #[inline]
+    #[inline(always)]
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
             (Self::Short { len, bytes }, Self::Short { len: other_len, bytes: other }) => {
@@ -80,6 +80,7 @@ impl PartialEq for Key {
 }
 
 impl PartialOrd for Key {
+    #[inline(always)]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }

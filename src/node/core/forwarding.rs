@@ -109,6 +109,7 @@ impl<T> Core<T> {
     }
 
     /// How a message gets to the node with this name; none if there is no way.
+    #[inline(always)]
     pub(super) fn way(
         &self,
         to: &str,
@@ -117,6 +118,14 @@ impl<T> Core<T> {
         if let Some((peer, route)) = self.peers.route(to) {
             return Ok(Some(Way { peer: peer.clone(), route, wrapped: None }));
         }
+        self.way_through_others(to, message)
+    }
+
+    fn way_through_others(
+        &self,
+        to: &str,
+        message: Message<'_>,
+    ) -> Result<Option<Way>, InvalidMessage> {
         let Some((to, route, life)) = self.peers.way(to) else { return Ok(None) };
         if !self.leads_to(to) {
             return Ok(None);

@@ -45,6 +45,7 @@ impl<T> Core<T> {
             },
         };
         let limits = Limits { payload_bytes_max: self.payload_bytes_max(true) };
+        self.heard = None;
         let mut envelopes = Envelopes::new(frame);
         while let Some(bytes) = envelopes.next() {
             match Envelope::decode_with_headers(bytes, &limits) {
@@ -125,7 +126,10 @@ impl<T> Core<T> {
             | Kind::Ping
             | Kind::Pong
             | Kind::Refuse
-            | Kind::Welcome => self.accept_system(now, route, sender, &envelope),
+            | Kind::Welcome => {
+                self.heard = None;
+                self.accept_system(now, route, sender, &envelope);
+            }
         }
     }
 
@@ -206,6 +210,15 @@ impl<T> Core<T> {
         self.peers.incarnation(peer, route)
     }
 
+    /// Whether an envelope is of the peer that has joined by its route, for which it is a sign of life then.
+    fn hears(&mut self, now: Time, route: Route, from: Incarnation) -> bool {
+        if self.heard != Some(from) && self.joined_as(route) == Some(from) {
+            self.heard = Some(from);
+            self.alive(now, route);
+        }
+        self.heard == Some(from)
+    }
+
     fn accept_message(
         &mut self,
         now: Time,
@@ -215,10 +228,9 @@ impl<T> Core<T> {
         lateness: Duration,
     ) {
         let for_us = envelope.to == self.settings.identity.incarnation;
-        if !for_us || self.joined_as(route) != Some(envelope.from) {
+        if !for_us || !self.hears(now, route, envelope.from) {
             return self.stranger(now, route, &envelope);
         }
-        self.alive(now, route);
         if !self.is_within_rate(now, route, &envelope) {
             self.counters.over_rate += 1;
             let message = "more messages in a second than a peer may send";
@@ -243,7 +255,8 @@ impl<T> Core<T> {
             );
         }
         let Some(peer) = self.queues.peek(route).and_then(|link| link.peer.clone()) else { return };
-        match envelope.subject.as_str() {
+        let of_system = if envelope.subject.is_system() { envelope.subject.as_str() } else { "" };
+        match of_system {
             FORWARD_SUBJECT => {
                 return self.accept_forwarded(now, route, &peer, envelope, headers, deadline);
             }
@@ -307,11 +320,9 @@ impl<T> Core<T> {
     }
 
     fn accept_reply(&mut self, now: Time, route: Route, envelope: Envelope) {
-        let joined = self.joined_as(route) == Some(envelope.from);
-        if !joined && !mutant::has(Mutant::ReplyOfAnyLife) {
+        if !self.hears(now, route, envelope.from) && !mutant::has(Mutant::ReplyOfAnyLife) {
             return self.counters.reject("not_joined");
         }
-        self.alive(now, route);
         let Some(waiting) = self.requests.complete(envelope.request, route) else { return };
         let peer = waiting.peer.clone();
         let result = match envelope.kind == Kind::Error {
@@ -418,8 +429,9 @@ impl<T> Core<T> {
         time_left: Option<Duration>,
         message: Message<'_>,
     ) {
-        let to = self.joined_as(route).unwrap_or(Incarnation::UNKNOWN);
         let Some(link) = self.queues.link(route) else { return };
+        let to = link.peer.as_ref().and_then(|peer| self.peers.incarnation(peer, route));
+        let to = to.unwrap_or(Incarnation::UNKNOWN);
         let outgoing = Outgoing {
             kind,
             format: message.format,

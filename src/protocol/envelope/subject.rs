@@ -52,6 +52,7 @@ impl Subject {
         let mut previous = b'.';
         for &byte in text {
             match byte {
+                b'?'..=b'~' => previous = byte,
                 b'.' if previous == b'.' => return Err(InvalidSubject::EmptyWord),
                 b'*' | b'>' => return Err(InvalidSubject::Character { byte }),
                 _ if !byte.is_ascii_graphic() => return Err(InvalidSubject::Character { byte }),
