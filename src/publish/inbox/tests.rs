@@ -94,13 +94,21 @@ fn slow_subscriber_gets_what_it_has_chosen() {
         (OnSlow::DropOldest, "-2 3 4 5"),
         (OnSlow::KeepLatest, "5"),
         (OnSlow::Fail, "too slow with 4"),
-        (OnSlow::Block(Duration::from_secs(1)), "-2 3 4 5"),
+        (OnSlow::Block(Duration::from_secs(1)), "1 2 3 4 5"),
     ] {
         let mut inbox = inbox(on_slow);
         (1..=5).for_each(|number| send(&mut inbox, 0, number, 0));
         assert_eq!(drain(&mut inbox), expected, "{on_slow:?}");
         assert_eq!(inbox.has_ended(), on_slow == OnSlow::Fail);
     }
+}
+
+/// Publishers wait for a subscriber that blocks. One that does not cannot fill its memory.
+#[test]
+fn subscriber_that_blocks_has_a_limit_too() {
+    let mut inbox = inbox(OnSlow::Block(Duration::from_secs(1)));
+    (1..=8).for_each(|number| send(&mut inbox, 0, number, 0));
+    assert_eq!(drain(&mut inbox), "-2 3 4 5 6 7 8");
 }
 
 /// The latest of each subject, at the place of the first that waits, so that no subject waits for ever.
