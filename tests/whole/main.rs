@@ -181,3 +181,9 @@ fn planted_mistakes_are_caught() {
         World::run(seed, |plan| mutant.aim(plan), Trace::default()).unwrap();
     }
 }
+
+/// Here a topic is made again while a cursor is on its way to members of the first feature level.
+#[test]
+fn cursor_of_a_former_topic_is_undone() {
+    run(5703);
+}

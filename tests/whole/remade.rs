@@ -22,6 +22,7 @@ impl Desk {
                 let value = bytes::Bytes::from(self.value().to_string());
                 let appended = self.in_time(topic.append(Record::new(value.clone()))).await;
                 if self.note_outcome("append to remade", &appended, Error::effect).is_done() {
+                    self.oracle.trace.line(format_args!("c{}: remade has {value:?}", self.client));
                     self.oracle.kept(value);
                 }
                 continue;
@@ -34,6 +35,7 @@ impl Desk {
                     break;
                 }
             }
+            self.oracle.trace.line(format_args!("c{}: remade is deleted", self.client));
         }
     }
 
@@ -57,6 +59,7 @@ impl Desk {
         if self.mutant != Some(Mutant::OffsetOfAnyTopic) {
             *offset = cursor.load().await?.unwrap_or(0);
         }
+        self.oracle.trace.line(format_args!("c{}: reads remade from {offset}", self.client));
         let mut tail = topic.tail(Start::Offset(*offset));
         for _ in 0..self.rng.u8(1..10) {
             let stored = loop {
@@ -70,6 +73,7 @@ impl Desk {
             self.oracle.at_present().found(stored.record.value);
             *offset = stored.offset + 1;
         }
+        self.oracle.trace.line(format_args!("c{}: has read remade up to {offset}", self.client));
         cursor.store(*offset).await
     }
 }

@@ -8,7 +8,8 @@ use super::{answered, odd};
 use crate::log::bookmark::Origin;
 use crate::log::command::answer::Answer;
 use crate::log::command::query::Query;
-use crate::log::command::{Command, Expected};
+use crate::log::command::refusal::Refusal;
+use crate::log::command::{Command, Expected, TOPIC_ID_LEVEL};
 use crate::log::error::Error;
 
 /// A named offset that is replicated with the topic, so that a reader can continue after a restart, on any
@@ -140,7 +141,28 @@ impl Cursor {
 
     async fn set(&self, expected: Expected, offset: u64) -> Result<(), Error> {
         let (topic, cursor) = (self.topic.name_bytes(), self.name.clone());
-        self.change(&Command::SetCursor { topic, cursor, expected, offset }).await
+        let origin = self.origin().await?;
+        let client = self.topic.client_of(Some(origin), self.topic.clock().now()).await?;
+        let replicas_check = client.agreed_level() >= TOPIC_ID_LEVEL;
+        self.change(&Command::SetCursor { topic, cursor, expected, offset }).await?;
+        match replicas_check {
+            true => Ok(()),
+            false => self.undo_if_remade(origin, offset).await,
+        }
+    }
+
+    /// Replicas of the first release store an offset in whichever topic has the name when it arrives. If that
+    /// was a new one, the cursor goes back to its beginning, so that no record is left out.
+    async fn undo_if_remade(&self, origin: Origin, offset: u64) -> Result<(), Error> {
+        let checked = self.topic.check(origin, self.topic.clock().now()).await;
+        let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
+        let (topic, cursor) = (self.topic.name_bytes(), self.name.clone());
+        let expected = Expected::Offset(offset);
+        // A refusal means that the new topic does not have this offset.
+        self.topic
+            .command_of(None, &Command::SetCursor { topic, cursor, expected, offset: 0 })
+            .await?;
+        checked
     }
 
     async fn change(&self, command: &Command) -> Result<(), Error> {
