@@ -50,12 +50,6 @@ pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| token.trim_ascii())
 }
 
-/// Whether two tokens are the same, in a time that does not tell where they differ.
-pub(super) fn is_same(one: &[u8], other: &[u8]) -> bool {
-    let differing = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
-    one.len() == other.len() && std::hint::black_box(differing) == 0
-}
-
 /// A client without a token that is good.
 pub(super) fn no_token(was_shown: bool) -> Problem {
     let message = match was_shown {
@@ -153,6 +147,5 @@ mod tests {
         assert_eq!(shown("Bearer abc"), Some(b"abc".to_vec()));
         assert_eq!(shown("bearer  abc"), Some(b"abc".to_vec()));
         assert_eq!((shown("Basic abc"), shown("Bear")), (None, None));
-        assert!(is_same(b"abc", b"abc") && !is_same(b"abc", b"abd") && !is_same(b"abc", b"ab"));
     }
 }

@@ -29,13 +29,12 @@ mod response;
 mod routes;
 mod server;
 mod tls;
-mod tokens;
 mod watchers;
 
+use crate::listen::tokens::Tokens;
 use mesh::Mesh;
 use server::{CONNECTIONS_MAX, Server};
 use tls::Certificate;
-use tokens::Tokens;
 
 /// How a node is served.
 #[derive(Clone, Debug)]

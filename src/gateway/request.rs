@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use super::problem::Problem;
 use super::response::{BYTES, JSON};
-use super::tokens::Tokens;
+use crate::listen::tokens::Tokens;
 use crate::protocol::headers::Headers;
 
 /// The type of a stream of events.

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::transport::Address;
 
+pub(crate) mod tokens;
 #[cfg_attr(
     not(feature = "http"),
     allow(dead_code, reason = "only the gateway shows what is counted")

@@ -9,7 +9,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
-use super::access::is_same;
 use crate::time::{Clock, Time};
 
 /// How old the list in memory may be.
@@ -23,7 +22,7 @@ const EVERYBODY: u32 = 0o007;
 
 /// The tokens that are let in.
 #[derive(Debug)]
-pub(super) struct Tokens {
+pub(crate) struct Tokens {
     path: PathBuf,
     clock: Clock,
     known: Mutex<Known>,
@@ -42,18 +41,18 @@ impl std::fmt::Debug for Known {
 
 impl Tokens {
     /// Reads the file.
-    pub(super) fn open(path: &Path, clock: Clock) -> Result<Self, io::Error> {
+    pub(crate) fn open(path: &Path, clock: Clock) -> Result<Self, io::Error> {
         let known = Known { read: clock.now(), tokens: read(path)? };
         Ok(Self { path: path.to_owned(), clock, known: Mutex::new(known) })
     }
 
     /// Whether a token is among them. If the file cannot be read any more, none is.
-    pub(super) fn has(&self, token: &[u8]) -> bool {
+    pub(crate) fn has(&self, token: &[u8]) -> bool {
         let mut known = self.known.lock();
         let now = self.clock.now();
         if now.saturating_since(known.read) >= AGE_MAX {
             let tokens = read(&self.path).unwrap_or_else(|error| {
-                tracing::warn!(path = %self.path.display(), %error, "HTTP lets nobody in");
+                tracing::warn!(path = %self.path.display(), %error, "nobody is let in");
                 Vec::new()
             });
             *known = Known { read: now, tokens };
@@ -63,15 +62,22 @@ impl Tokens {
     }
 }
 
+/// Whether two tokens are the same, in a time that does not tell where they differ.
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    let differing = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
+    one.len() == other.len() && std::hint::black_box(differing) == 0
+}
+
 fn read(path: &Path) -> Result<Vec<Zeroizing<Vec<u8>>>, io::Error> {
     let mut file = File::open(path)?;
     if file.metadata()?.mode() & EVERYBODY != 0 {
         return Err(io::Error::other("everybody may read or write it: chmod 600 it"));
     }
-    let mut text = Zeroizing::new(String::new());
-    if file.by_ref().take(FILE_BYTES_MAX + 1).read_to_string(&mut text)? as u64 > FILE_BYTES_MAX {
+    let mut bytes = Zeroizing::new(Vec::new());
+    if file.by_ref().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other("larger than any file of tokens"));
     }
+    let text = Zeroizing::new(crate::text::decode_any(&bytes));
     let lines =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let tokens: Vec<_> = lines.map(|line| Zeroizing::new(line.as_bytes().to_vec())).collect();
@@ -113,5 +119,10 @@ mod tests {
             write(text, mode);
             Tokens::open(&path, Clock::start()).unwrap_err();
         }
+    }
+
+    #[test]
+    fn only_equal_tokens_are_the_same() {
+        assert!(is_same(b"abc", b"abc") && !is_same(b"abc", b"abd") && !is_same(b"abc", b"ab"));
     }
 }
