@@ -6,7 +6,7 @@
 //!   `ready node=NAME address=ADDRESS`, or with `--json`
 //!   `{"ready":true,"node":"NAME","address":"ADDRESS"}`. A replica that does not sync every write
 //!   adds ` sync=MODE`, or `"sync":"MODE"`; a node with HTTP adds ` http=HOST:PORT`, or
-//!   `"http":"HOST:PORT"`, and so with `tcp_kv` and `tcp_log`. Only with `--print` something follows it:
+//!   `"http":"HOST:PORT"`, and so with `redis`, `tcp_kv` and `tcp_log`. Only with `--print` something follows it:
 //!   a line for each tick. Otherwise a starter may close its end of the pipe. Diagnostics go to
 //!   standard error.
 //! - The line does not wait for a leader: a replica that comes back alone is ready, and has no

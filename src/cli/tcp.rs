@@ -15,9 +15,7 @@ use super::http::Http;
 #[derive(Debug, Default)]
 pub(super) struct Tcp {
     #[cfg(feature = "tcp")]
-    kv: Option<Server>,
-    #[cfg(feature = "tcp")]
-    log: Option<Server>,
+    servers: Vec<(&'static str, Server)>,
 }
 
 #[cfg(feature = "tcp")]
@@ -36,8 +34,11 @@ impl Tcp {
         };
         let not_started = |flag: &'static str| {
             move |error: ServerError| {
-                Failure::from_error(Exit::Usage, &error)
-                    .next(format!("choose another address with {flag}"))
+                let failure = Failure::from_error(Exit::Usage, &error);
+                match matches!(error, ServerError::Bind { .. }) {
+                    true => failure.next(format!("choose another address with {flag}")),
+                    false => failure,
+                }
             }
         };
         let replies = match settings.replies().eq_ignore_ascii_case("code") {
@@ -51,21 +52,25 @@ impl Tcp {
         let log = settings.log.as_ref().map(|text| {
             Server::log(node, host, &address(text)?, options).map_err(not_started("--tcp-log"))
         });
-        let (kv, log) = (kv.transpose()?, log.transpose()?);
-        kv.iter().chain(&log).for_each(|server| http.measure(server));
-        Ok(Self { kv, log })
+        let redis = settings.redis.as_ref().map(|text| {
+            let passwords = settings.redis_password_file.as_deref();
+            Server::redis(node, host, &address(text)?, passwords).map_err(not_started("--redis"))
+        });
+        let all = [("tcp_kv", kv), ("tcp_log", log), ("redis", redis)].into_iter();
+        let started = all.filter_map(|(name, server)| Some(server?.map(|server| (name, server))));
+        let servers = started.collect::<Result<Vec<_>, _>>()?;
+        servers.iter().for_each(|(_, server)| http.measure(server));
+        Ok(Self { servers })
     }
 
     /// What is served where.
     pub(super) fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
-        let address = |server: &Option<Server>| server.as_ref().map(Server::address);
-        let both = [("tcp_kv", address(&self.kv)), ("tcp_log", address(&self.log))];
-        both.into_iter().filter_map(|(name, address)| Some((name, address?)))
+        self.servers.iter().map(|(name, server)| (*name, server.address()))
     }
 
     /// Answers what is under way, and ends.
     pub(super) async fn stop(self) {
-        for server in self.kv.into_iter().chain(self.log) {
+        for (_, server) in self.servers {
             server.stop().await;
         }
     }
@@ -80,9 +85,10 @@ impl Tcp {
         _http: &Http,
     ) -> Result<Self, Failure> {
         let settings = &config.settings().tcp;
-        match settings.kv.is_some() || settings.log.is_some() {
-            true => Err(Failure::new(Exit::Usage, "this zmesh was built without plain TCP")
-                .next("build it with the feature `tcp`, or leave --tcp-kv and --tcp-log out")),
+        match settings.kv.is_some() || settings.log.is_some() || settings.redis.is_some() {
+            true => Err(Failure::new(Exit::Usage, "this zmesh was built without plain TCP").next(
+                "build it with the feature `tcp`, or leave --redis, --tcp-kv and --tcp-log out",
+            )),
             false => Ok(Self::default()),
         }
     }

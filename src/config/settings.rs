@@ -450,9 +450,24 @@ settings! {
         without_tls: bool = false;
     }
 
-    /// What programs with neither zmesh nor HTTP reach: docs/TCP.md has the protocols.
+    /// What programs with neither zmesh nor HTTP reach: docs/REDIS.md and docs/TCP.md have the protocols.
     #[command(next_help_heading = "Plain TCP")]
     tcp: TcpSettings {
+        /// Address for clients of Redis, such as 127.0.0.1:6379 [default: none; without a port, 6379].
+        ///
+        /// An address that other machines can reach needs a password; on a node with keys, every
+        /// address does.
+        #[arg(long, env = "ZMESH_REDIS", value_name = "ADDRESS")]
+        #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1")]
+        redis: String;
+
+        /// File with the passwords that clients of Redis may show, one per line [default: none is
+        /// asked for].
+        ///
+        /// Each has at least 16 characters; a running node follows changes within a second.
+        #[arg(long, env = "ZMESH_REDIS_PASSWORD_FILE", value_name = "FILE")]
+        redis_password_file: PathBuf;
+
         /// Address at which the store has SET, GET, CLEAR and PING, such as 127.0.0.1:6555 [default:
         /// none; without a port, 6555].
         ///
@@ -489,7 +504,7 @@ settings! {
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         redirect: bool = false;
 
-        /// Let whoever reaches these addresses read and write, other machines too [default: false].
+        /// Let whoever reaches tcp.kv or tcp.log read and write, other machines too [default: false].
         ///
         /// Without it, they must be on loopback, and the node must have no keys.
         #[arg(long = "tcp-without-keys", env = "ZMESH_TCP_WITHOUT_KEYS", value_name = "BOOL")]

@@ -1,10 +1,12 @@
 //! The state of the key-value store.
 //!
 //! [`store`] has the keys and their history, [`leases`] the leases that keys are attached to, [`pages`]
-//! answers queries in pages, and [`transaction`] applies several operations at once.
+//! answers queries in pages, and [`transaction`] applies several operations at once. [`redis`] has the
+//! commands of Redis.
 //!
 //! Pure and deterministic: equal commands give equal states, and equal states equal snapshots.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 
 use bytes::Bytes;
@@ -20,6 +22,8 @@ mod key;
 mod leases;
 mod mirrors;
 mod pages;
+#[cfg_attr(not(feature = "tcp"), allow(dead_code, reason = "only the port sends batches"))]
+pub(crate) mod redis;
 mod snapshot;
 mod store;
 mod transaction;
@@ -28,8 +32,10 @@ mod version;
 pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
 
 use leases::Leases;
+use redis::batch::{BATCH, Batch};
+use redis::keyspace;
 use store::{NewValue, Store};
-use version::cost;
+use version::{Version, cost};
 
 /// The replicated map. A clone shares what the two have in common.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +46,8 @@ pub struct KvMachine {
     lift: Lift,
     /// Whether there are [marks](mirrors) of mirrors; follows from the keys.
     has_mirrors: bool,
+    /// The number of keys that are [parts](keyspace::is_inner) of keys of Redis; follows from the keys.
+    inner_keys: usize,
 }
 
 /// By how much revisions are higher than the indexes of their commands, and from which index on.
@@ -90,7 +98,7 @@ impl KvMachine {
         match command {
             Command::Clear { key } => {
                 self.check_mirrors(std::iter::once(&key), effects)?;
-                self.commit(revision, [(key, None)]);
+                self.write(revision, [(key, None)], effects);
             }
             Command::Compact { revision } => self.store.compact(revision),
             Command::Expire { lease, kept } => {
@@ -113,7 +121,7 @@ impl KvMachine {
             Command::Revoke { lease } => self.end_lease(revision, lease, effects)?,
             Command::Set { key, value } => {
                 self.check_mirrors(std::iter::once(&key), effects)?;
-                self.set(revision, key, value)?;
+                self.set(revision, key, value, effects)?;
             }
             Command::Transaction(transaction) => {
                 return self.transact(revision, &transaction, effects);
@@ -122,14 +130,20 @@ impl KvMachine {
         Ok(Response::Done { revision: self.revision() })
     }
 
-    fn set(&mut self, revision: u64, key: Bytes, value: Bytes) -> Result<(), Response> {
+    fn set(
+        &mut self,
+        revision: u64,
+        key: Bytes,
+        value: Bytes,
+        effects: &Effects,
+    ) -> Result<(), Response> {
         let added = cost(key.len(), value.len());
         // The old value is only looked up if that matters.
         let removed = || self.store.get(&key).map_or(0, |version| version.cost());
         if !self.store.has_room(added, 0) && !self.store.has_room(added, removed()) {
             return Err(failed(Failure::Quota { bytes_max: self.store.limits.bytes_max }));
         }
-        self.commit(revision, [(key, Some(NewValue { value, lease: 0 }))]);
+        self.write(revision, [(key, Some(NewValue { value, lease: 0 }))], effects);
         Ok(())
     }
 
@@ -154,7 +168,7 @@ impl KvMachine {
         let Self { store, leases, .. } = &*self;
         let (changes, mut settled) = transaction::evaluate(store, leases, revision, transaction)?;
         self.check_mirrors(changes.keys(), effects)?;
-        self.commit(revision, changes);
+        self.write(revision, changes, effects);
         settled.revision = self.revision();
         Ok(Response::Transaction(settled))
     }
@@ -166,8 +180,35 @@ impl KvMachine {
         effects: &mut Effects,
     ) -> Result<(), Response> {
         let keys = self.leases.end(lease, effects).map_err(failed)?;
-        self.commit(revision, keys.into_iter().map(|key| (key, None)));
+        self.write(revision, keys.into_iter().map(|key| (key, None)), effects);
         Ok(())
+    }
+
+    /// Runs commands of Redis, and returns what they change with their response.
+    fn run_batch(&self, batch: &Bytes, may_write: bool) -> (redis::Changes, Bytes) {
+        let draft = redis::Draft::new(&self.store, self.has_mirrors, self.inner_keys);
+        match Batch::decode(batch.clone()).map(|batch| redis::run(draft, &batch, may_write)) {
+            Ok((changes, outcome)) => (changes, outcome.encode()),
+            Err(malformed) => (redis::Changes::new(), Response::Refused(malformed.into()).encode()),
+        }
+    }
+
+    /// Commits changes. A deadline that a client of Redis has set ends with the value that it was for.
+    fn write(
+        &mut self,
+        revision: u64,
+        changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
+        effects: &Effects,
+    ) {
+        if self.inner_keys == 0 || effects.level() < redis::LEVEL {
+            return self.commit(revision, changes);
+        }
+        let mut all = BTreeMap::new();
+        for (key, new) in changes {
+            keyspace::deadline_key(&self.store, &key).map(|key| all.entry(key).or_insert(None));
+            all.insert(key, new);
+        }
+        self.commit(revision, all);
     }
 
     fn commit(
@@ -175,10 +216,13 @@ impl KvMachine {
         revision: u64,
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
     ) {
-        let Self { store, leases, .. } = self;
+        let Self { store, leases, inner_keys, .. } = self;
+        let inner =
+            |it: &Version| usize::from(!it.is_clear() && keyspace::is_inner(it.key(), it.value()));
         let mut has_marks_changed = false;
         store.commit(revision, changes, |before, after| {
             has_marks_changed |= mirrors::is_mark(after.key());
+            *inner_keys = *inner_keys + inner(after) - before.map_or(0, inner);
             leases.replaced(before, after);
         });
         if has_marks_changed {
@@ -257,6 +301,12 @@ impl Machine for KvMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         let revision = effects.number(index);
         self.lift.observe(index, revision);
+        if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {
+            let (changes, response) = self.run_batch(command, true);
+            let new = |value| NewValue { value, lease: 0 };
+            self.commit(revision, changes.into_iter().map(|(key, value)| (key, value.map(new))));
+            return response;
+        }
         let response = match Command::decode(command) {
             Ok(command) => self.change(revision, command, effects).unwrap_or_else(|it| it),
             Err(reason) => Response::Refused(reason),
@@ -265,6 +315,9 @@ impl Machine for KvMachine {
     }
 
     fn query(&self, query: &Bytes, _: &dyn AppliedLog) -> Bytes {
+        if query.first() == Some(&BATCH) {
+            return self.run_batch(query, false).1;
+        }
         let response = match Query::decode(query) {
             Ok(query) => self.answer(&query).unwrap_or_else(failed),
             Err(reason) => Response::Refused(reason),
@@ -299,6 +352,7 @@ impl Machine for KvMachine {
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
         *self = snapshot::read(snapshot)?;
         self.has_mirrors = mirrors::any(&self.store);
+        self.inner_keys = keyspace::count_inner(&self.store);
         Ok(())
     }
 }

@@ -50,5 +50,7 @@ pub use command::{
     State, StepResult, Transaction, Unmet, VALUE_BYTES_MAX,
 };
 pub use error::Error;
+#[cfg(feature = "tcp")]
+pub(crate) use machine::redis;
 #[cfg(feature = "replica")]
 pub use machine::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};

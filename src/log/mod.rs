@@ -67,7 +67,7 @@ pub mod groups {
     pub use super::client::consumers::error::GroupError;
     pub use super::client::consumers::group::Group;
     pub use super::client::consumers::member::{Member, MemberBuilder};
-    #[cfg(feature = "http")]
+    #[cfg(any(feature = "http", feature = "tcp"))]
     pub(crate) use super::client::consumers::receipt::Receipt;
     #[cfg(feature = "replica")]
     pub use super::consumers::{AlarmChange, GroupAlarm, Groups};

@@ -29,19 +29,19 @@ use crate::{Clock, Effect, ErrorCode};
 /// Connections at once. Those beyond are told so, and closed.
 pub(super) const CONNECTIONS_MAX: usize = 4_096;
 /// Bytes that a request or an answer may have without being counted, and that a connection keeps for the next.
-const SMALL_BYTES: usize = 16 << 10;
+pub(super) const SMALL_BYTES: usize = 16 << 10;
 /// Bytes of all larger requests that are under way.
-const REQUESTS_BYTES_MAX: usize = 64 << 20;
+pub(super) const REQUESTS_BYTES_MAX: usize = 64 << 20;
 /// Bytes of all larger answers that wait for their clients.
-const ANSWERS_BYTES_MAX: usize = 256 << 20;
+pub(super) const ANSWERS_BYTES_MAX: usize = 256 << 20;
 /// How long a connection may be idle.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Time for a request, from its first byte to its last.
-const REQUEST_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 /// How long a client may take nothing of its answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 /// How long what a client still sends is passed over, so that it can read why it is sent away.
-const PARTING_MAX: Duration = Duration::from_secs(1);
+pub(super) const PARTING_MAX: Duration = Duration::from_secs(1);
 
 type Stream = WriteTimeout<TcpStream>;
 /// Requests by their name, and what came of them.
@@ -87,6 +87,17 @@ impl Traffic {
         Self(Arc::new(Counters { protocol, open, refused, requests: Kinds::default() }))
     }
 
+    /// Counts a connection as open until the result is dropped, or as refused.
+    pub(super) fn admit(&self, quota: Quota) -> Option<Open<'_>> {
+        let counter = if quota == Quota::Regular { &self.0.open } else { &self.0.refused };
+        counter.fetch_add(1, Ordering::Relaxed);
+        (quota == Quota::Regular).then(|| Open(counter))
+    }
+
+    pub(super) fn count(&self, request: &'static str, outcome: &'static str, took: Duration) {
+        self.0.requests.count((request, outcome), took);
+    }
+
     /// The name of the protocol.
     pub fn protocol(&self) -> &'static str {
         self.0.protocol
@@ -106,6 +117,15 @@ impl Traffic {
     #[cfg(feature = "http")]
     pub(crate) fn requests(&self) -> BTreeMap<(&'static str, &'static str), Durations> {
         self.0.requests.so_far()
+    }
+}
+
+/// A connection that is counted.
+pub(super) struct Open<'a>(&'a AtomicU64);
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -136,15 +156,12 @@ impl<P: Protocol> Connections<P> {
         mut stop: watch::Receiver<()>,
     ) {
         let mut stream = WriteTimeout::new(stream, PATIENCE);
-        let counters = &self.traffic.0;
-        if quota == Quota::Spare {
-            counters.refused.fetch_add(1, Ordering::Relaxed);
+        let Some(open) = self.traffic.admit(quota) else {
             let many = Problem::busy(format!("{CONNECTIONS_MAX} connections are open"));
             return self.send_away(stream, &many).await;
-        }
-        counters.open.fetch_add(1, Ordering::Relaxed);
+        };
         let ended = self.converse(&mut stream, &mut stop).await;
-        counters.open.fetch_sub(1, Ordering::Relaxed);
+        drop(open);
         if let Err(problem) = ended {
             self.send_away(stream, &problem).await;
         }
@@ -205,7 +222,7 @@ impl<P: Protocol> Connections<P> {
             self.protocol.refuse(&if is_write { problem } else { problem.of_read() }, out);
         }
         let took = self.clock.now().saturating_since(began);
-        self.traffic.0.requests.count((name, outcome), took);
+        self.traffic.count(name, outcome, took);
         held
     }
 

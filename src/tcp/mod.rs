@@ -1,17 +1,22 @@
-//! Shell: The store and a topic over plain TCP, in protocols that a client speaks in ten lines.
+//! Shell: The store and the log over plain TCP.
 //!
 //! [`Server::kv`] has SET, GET, CLEAR and PING; [`Server::log`] appends and reads records. docs/TCP.md describes
 //! every byte. Whoever reaches the address may read and write: neither protocol has keys or tokens.
+//! [`Server::redis`] is for clients of Redis, and may ask for a password; see docs/REDIS.md.
 //!
-//! Both write through the same clients as every program of the mesh, with the same guarantees, and on any node. The
+//! All write through the same clients as every program of the mesh, with the same guarantees, and on any node. The
 //! requests of one connection are done one after the other, in their order.
 
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tokio::task::JoinSet;
+
 use crate::host::Host;
+use crate::listen::tokens::Tokens;
 use crate::listen::{ListenError, Listening, host_and_port};
 use crate::node::Node;
 use crate::transport::Address;
@@ -20,6 +25,7 @@ mod connection;
 pub mod kv;
 pub mod log;
 mod problem;
+mod redis;
 mod wire;
 
 use connection::Connections;
@@ -32,6 +38,8 @@ pub struct Server {
     traffic: Traffic,
     /// Until when other nodes may send clients here.
     announced: Option<log::Announced>,
+    /// What runs beside the connections.
+    tasks: JoinSet<()>,
 }
 
 /// Why a protocol is not served.
@@ -44,6 +52,14 @@ pub enum ServerError {
         /// The address.
         address: String,
         /// What the system said.
+        source: io::Error,
+    },
+    /// The file with the passwords cannot be used.
+    #[error("cannot use the passwords in {}: {source}", path.display())]
+    Passwords {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
         source: io::Error,
     },
     /// The system gives no thread, or no timer.
@@ -85,6 +101,38 @@ impl Server {
         Ok(Self { announced: Some(announced), ..server })
     }
 
+    /// Serves clients of Redis at an address, likewise. They have to show one of the passwords in
+    /// `password_file`, if there is one: one in each line, of at least 16 characters.
+    ///
+    /// # Errors
+    ///
+    /// [`ServerError`]: nothing is served.
+    ///
+    /// # Panics
+    ///
+    /// Outside a runtime of tokio.
+    pub fn redis(
+        node: &Node,
+        host: Option<&Host>,
+        address: &Address,
+        password_file: Option<&Path>,
+    ) -> Result<Self, ServerError> {
+        let passwords = password_file.map(|path| {
+            Tokens::open(path, node.clock())
+                .map_err(|source| ServerError::Passwords { path: path.to_owned(), source })
+        });
+        let (traffic, clients) = (Traffic::new("redis"), Host::clients(host, node));
+        let port =
+            Arc::new(redis::Port::new(node, clients, passwords.transpose()?, traffic.clone()));
+        let maintain = Arc::clone(&port).maintain();
+        let serve = move |stream, quota, stop| redis::serve(Arc::clone(&port), stream, quota, stop);
+        let listening =
+            Listening::start("zmesh-redis", address, connection::CONNECTIONS_MAX, serve);
+        let mut server = Self::started(listening, address, traffic)?;
+        server.tasks.spawn(maintain);
+        Ok(server)
+    }
+
     fn start<P: connection::Protocol>(
         name: &'static str,
         node: &Node,
@@ -95,13 +143,21 @@ impl Server {
         let connections = Arc::new(Connections::new(protocol, node.clock(), traffic.clone()));
         let serve = move |stream, quota, stop| Arc::clone(&connections).serve(stream, quota, stop);
         let listening = Listening::start(name, address, connection::CONNECTIONS_MAX, serve);
+        Self::started(listening, address, traffic)
+    }
+
+    fn started(
+        listening: Result<Listening, ListenError>,
+        address: &Address,
+        traffic: Traffic,
+    ) -> Result<Self, ServerError> {
         let listening = listening.map_err(|error| match error {
             ListenError::Bind(source) => {
                 ServerError::Bind { address: host_and_port(address), source }
             }
             ListenError::Start(source) => ServerError::Start(source),
         })?;
-        Ok(Self { listening, traffic, announced: None })
+        Ok(Self { listening, traffic, announced: None, tasks: JoinSet::new() })
     }
 
     /// Where it listens.

@@ -35,6 +35,11 @@ impl Problem {
         Self::new(ErrorCode::InvalidPayload, Effect::None, message)
     }
 
+    /// As an error of something of which a part was done before.
+    pub(super) fn in_part(self) -> Self {
+        Self { effect: Effect::Unknown, ..self }
+    }
+
     /// As an error of something that changes nothing, whatever became of it.
     pub(super) fn of_read(self) -> Self {
         Self { effect: Effect::None, ..self }
@@ -62,5 +67,22 @@ impl From<kv::Error> for Problem {
 impl From<log::Error> for Problem {
     fn from(error: log::Error) -> Self {
         Self::new(error.code(), error.effect(), error.to_string())
+    }
+}
+
+impl From<log::groups::GroupError> for Problem {
+    fn from(error: log::groups::GroupError) -> Self {
+        Self::new(error.code(), error.effect(), error.to_string())
+    }
+}
+
+impl From<Problem> for kv::redis::reply::Error {
+    fn from(problem: Problem) -> Self {
+        let kind = match problem.effect {
+            Effect::Unknown => "UNCERTAIN",
+            Effect::None if problem.code.is_retryable() => "TRYAGAIN",
+            Effect::None => "ERR",
+        };
+        format!("{kind} {problem}").into()
     }
 }

@@ -9,6 +9,7 @@ use crate::config::{NodeConfig, TcpSettings};
 /// The ports that clients of these protocols expect.
 const KV_PORT: u16 = 6555;
 const LOG_PORT: u16 = 9000;
+const REDIS_PORT: u16 = 6379;
 
 impl Resolver {
     /// Whoever reaches these addresses may read and write, so nobody must be let in that way by accident.
@@ -17,14 +18,20 @@ impl Resolver {
             ("tcp.replies", "tcp.kv (--tcp-kv)", given.replies.is_some() && given.kv.is_none()),
             ("tcp.topic", "tcp.log (--tcp-log)", given.topic.is_some() && given.log.is_none()),
             ("tcp.redirect", "tcp.log (--tcp-log)", given.redirect() && given.log.is_none()),
+            (
+                "tcp.redis_password_file",
+                "tcp.redis (--redis)",
+                given.redis_password_file.is_some() && given.redis.is_none(),
+            ),
         ] {
             if is_lost {
                 let reason = format!("says how it is served, but not where: set {place}");
                 return Err(self.origins.refuse(key, reason));
             }
         }
+        self.redis(given, node)?;
         if given.kv.is_none() && given.log.is_none() {
-            *given = TcpSettings::default();
+            (given.redirect, given.without_keys) = (None, None);
             return Ok(());
         }
         given.complete(&self.origins)?;
@@ -43,12 +50,7 @@ impl Resolver {
                 let reason = format!("{text:?} is no address such as 127.0.0.1:{port}");
                 return Err(self.origins.refuse(key, reason));
             };
-            let trouble = match (address.is_local(), node.keys.is_some()) {
-                (false, _) => Some("other machines can reach it"),
-                (true, true) => Some("this node has keys, and lets in only whom it knows"),
-                (true, false) => None,
-            };
-            if let Some(trouble) = trouble {
+            if let Some(trouble) = exposure(&address, node) {
                 if !without_keys {
                     let reason = format!(
                         "{trouble}, and here whoever comes may read and write: allow that with \
@@ -63,6 +65,33 @@ impl Resolver {
             *value = Some(address.to_string().trim_start_matches("tcp://").to_owned());
         }
         Ok(())
+    }
+
+    fn redis(&mut self, given: &mut TcpSettings, node: &NodeConfig) -> Result<()> {
+        let Some(text) = &mut given.redis else { return Ok(()) };
+        let Some(address) = address(text.trim().trim_start_matches("redis://"), REDIS_PORT) else {
+            let reason = format!("{text:?} is no address such as 127.0.0.1:{REDIS_PORT}");
+            return Err(self.origins.refuse("tcp.redis", reason));
+        };
+        if let (Some(trouble), None) = (exposure(&address, node), &given.redis_password_file) {
+            let reason = format!("{trouble}: set tcp.redis_password_file (--redis-password-file)");
+            return Err(self.origins.refuse("tcp.redis", reason));
+        }
+        if !address.is_local() {
+            self.warnings
+                .push(format!("passwords and data travel to {text} unencrypted (tcp.redis)"));
+        }
+        *text = address.to_string().trim_start_matches("tcp://").to_owned();
+        Ok(())
+    }
+}
+
+/// Why not everybody who reaches an address may be let in.
+fn exposure(address: &Address, node: &NodeConfig) -> Option<&'static str> {
+    match (address.is_local(), node.keys.is_some()) {
+        (false, _) => Some("other machines can reach it"),
+        (true, true) => Some("this node has keys, and lets in only whom it knows"),
+        (true, false) => None,
     }
 }
 

@@ -4,5 +4,6 @@ pub(in crate::log) mod delivery;
 pub(in crate::log) mod error;
 pub(in crate::log) mod group;
 pub(in crate::log) mod member;
-#[cfg(feature = "http")]
+#[cfg(any(feature = "http", feature = "tcp"))]
+#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the gateway shows receipts"))]
 pub(in crate::log) mod receipt;

@@ -1,0 +1,213 @@
+//! Strings as bits. The highest bit of the first byte is bit 0.
+//!
+//! Pure.
+
+use std::ops::Range;
+
+use super::super::args::{Args, parsed};
+use super::super::keyspace::Db;
+use super::super::reply::{Answer, Error, Reply, require};
+use super::command::{Command, read, write};
+use super::strings::part;
+use crate::kv::command::VALUE_BYTES_MAX;
+
+pub(super) const COMMANDS: &[Command] = &[
+    read("getbit", 3, get),
+    write("setbit", 4, set),
+    read("bitcount", -2, count),
+    read("bitpos", -3, position),
+    write("bitop", -4, combine),
+    write("bitfield", -2, |db, args| fields(db, args, true)),
+    read("bitfield_ro", -2, |db, args| fields(db, args, false)),
+];
+
+fn offset(word: &[u8], unit: usize) -> Answer<usize> {
+    let at = parsed(word)
+        .and_then(|at: usize| at.checked_mul(unit))
+        .filter(|at| at / 8 < VALUE_BYTES_MAX);
+    Ok(at.ok_or("ERR bit offset is not an integer or out of range")?)
+}
+
+fn bit(value: &[u8], at: usize) -> bool {
+    value.get(at / 8).is_some_and(|byte| byte & 0x80 >> (at % 8) != 0)
+}
+
+fn put_bit(value: &mut Vec<u8>, at: usize, is_set: bool) {
+    value.resize(value.len().max(at / 8 + 1), 0);
+    if bit(value, at) != is_set {
+        value[at / 8] ^= 0x80 >> (at % 8);
+    }
+}
+
+fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, at) = (args.word()?, offset(args.word()?, 1)?);
+    Ok(bit(db.string(key)?.unwrap_or_default(), at).into())
+}
+
+fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, at) = (args.word()?, offset(args.word()?, 1)?);
+    let new = args.option(&["0", "1"]).ok_or("ERR bit is not an integer or out of range")?;
+    let mut value = db.string(key)?.unwrap_or_default().to_vec();
+    let old = bit(&value, at);
+    put_bit(&mut value, at, new == "1");
+    db.draft.put(key.clone(), value.into());
+    Ok(old.into())
+}
+
+/// Reads `[first [last [BYTE | BIT]]]`, and returns which bits that means in a value of some length.
+fn bounds(args: &mut Args<'_>) -> Answer<impl Fn(usize) -> Range<usize> + use<>> {
+    let first = args.optional(Args::integer)?.unwrap_or(0);
+    let last = args.optional(Args::integer)?.unwrap_or(-1);
+    let unit = if args.option(&["BYTE", "BIT"]) == Some("BIT") { 1 } else { 8 };
+    args.end()?;
+    Ok(move |bytes: usize| {
+        let Range { start, end } = part(first, last, bytes * 8 / unit);
+        start * unit..end * unit
+    })
+}
+
+/// The bytes that have these bits, each with a mask of them.
+fn masks(bits: &Range<usize>) -> impl Iterator<Item = (usize, u8)> {
+    let from = |bit: usize, at: usize| match bit.saturating_sub(at * 8) {
+        skipped @ 0..8 => u8::MAX >> skipped,
+        _ => 0,
+    };
+    (bits.start / 8..bits.end.div_ceil(8))
+        .map(move |at| (at, from(bits.start, at) & !from(bits.end, at)))
+}
+
+fn count(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, bounds) = (args.word()?, bounds(args)?);
+    let value = db.string(key)?.unwrap_or_default();
+    let bits = bounds(value.len());
+    Ok(masks(&bits)
+        .map(|(at, mask)| u64::from((value[at] & mask).count_ones()))
+        .sum::<u64>()
+        .into())
+}
+
+fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, wanted) = (args.word()?, args.integer()?);
+    require(matches!(wanted, 0 | 1), "ERR The bit argument must be 1 or 0.")?;
+    let (has_end, bounds) = (args.len() > 1, bounds(args)?);
+    let Some(value) = db.string(key)? else { return Ok((-wanted).into()) };
+    let bits = bounds(value.len());
+    let found = masks(&bits).find_map(|(at, mask)| {
+        let hits = mask & if wanted == 1 { value[at] } else { !value[at] };
+        (hits != 0).then(|| at * 8 + hits.leading_zeros() as usize)
+    });
+    // Behind a string there are zeros.
+    let behind = (wanted == 0 && !has_end && !bits.is_empty()).then_some(bits.end);
+    Ok(found.or(behind).map_or(Reply::Integer(-1), Reply::from))
+}
+
+fn combine(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let name = args.option(&["AND", "OR", "XOR", "NOT"]).ok_or(Error::SYNTAX)?;
+    let (target, first) = (args.word()?, args.word()?);
+    require(
+        name != "NOT" || args.is_empty(),
+        "ERR BITOP NOT must be called with a single source key.",
+    )?;
+    let mut result = db.string(first)?.unwrap_or_default().to_vec();
+    for key in args.rest() {
+        if !db.draft.spend(result.len()) {
+            break;
+        }
+        let value = db.string(key)?.unwrap_or_default();
+        result.resize(result.len().max(value.len()), 0);
+        let both = result.iter_mut().zip(value.iter().chain(std::iter::repeat(&0)));
+        match name {
+            "AND" => both.for_each(|(byte, other)| *byte &= other),
+            "OR" => both.for_each(|(byte, other)| *byte |= other),
+            _ => both.for_each(|(byte, other)| *byte ^= other),
+        }
+    }
+    if name == "NOT" {
+        result.iter_mut().for_each(|byte| *byte = !*byte);
+    }
+    let length = result.len();
+    db.delete(target);
+    if length > 0 {
+        db.set(target, result.into(), None);
+    }
+    Ok(length.into())
+}
+
+/// An integer of some bits in a string.
+struct Field {
+    bits: Range<usize>,
+    values: Range<i128>,
+}
+
+impl Field {
+    fn read(args: &mut Args<'_>) -> Answer<Self> {
+        let kind = args
+            .word()?
+            .split_first()
+            .map(|(sign, width)| (sign.to_ascii_lowercase(), parsed::<usize>(width)));
+        let (width, least) = match kind {
+            Some((b'i', Some(width @ 1..=64))) => (width, -1 << (width - 1)),
+            Some((b'u', Some(width @ 1..=63))) => (width, 0),
+            _ => return Err("ERR Invalid bitfield type. Use i1 to i64, or u1 to u63".into()),
+        };
+        let start = match &args.word()?[..] {
+            [b'#', number @ ..] => offset(number, width)?,
+            number => offset(number, 1)?,
+        };
+        Ok(Self { bits: start..start + width, values: least..least + (1 << width) })
+    }
+
+    fn wrapped(&self, number: i128) -> i128 {
+        (number - self.values.start).rem_euclid(1 << self.bits.len()) + self.values.start
+    }
+
+    fn get(&self, value: &[u8]) -> i128 {
+        self.wrapped(
+            self.bits.clone().fold(0, |number, at| number << 1 | i128::from(bit(value, at))),
+        )
+    }
+
+    fn put(&self, value: &mut Vec<u8>, number: i128) {
+        self.bits
+            .clone()
+            .rev()
+            .enumerate()
+            .for_each(|(shift, at)| put_bit(value, at, number >> shift & 1 == 1));
+    }
+}
+
+fn fields(db: &mut Db<'_>, args: &mut Args<'_>, may_write: bool) -> Answer {
+    let key = args.word()?;
+    let mut value = db.string(key)?.unwrap_or_default().to_vec();
+    let (mut overflow, mut has_written, mut results) = ("WRAP", false, Vec::new());
+    while let Some(name) = args.option(&["GET", "SET", "INCRBY", "OVERFLOW"]) {
+        if name == "OVERFLOW" {
+            overflow = args
+                .option(&["WRAP", "SAT", "FAIL"])
+                .ok_or("ERR Invalid OVERFLOW type specified")?;
+            continue;
+        }
+        let field = Field::read(args)?;
+        let old = field.get(&value);
+        if name == "GET" {
+            results.push(Some(old));
+            continue;
+        }
+        require(may_write, "ERR BITFIELD_RO only supports the GET subcommand")?;
+        let exact = i128::from(args.integer()?) + if name == "SET" { 0 } else { old };
+        let new = match overflow {
+            "WRAP" => Some(field.wrapped(exact)),
+            "SAT" => Some(exact.clamp(field.values.start, field.values.end - 1)),
+            _ => field.values.contains(&exact).then_some(exact),
+        };
+        db.draft.spend((field.bits.end / 8).saturating_sub(value.len()));
+        field.put(&mut value, new.unwrap_or(old));
+        has_written = true;
+        results.push(new.map(|new| if name == "SET" { old } else { new }));
+    }
+    args.end()?;
+    if has_written {
+        db.draft.put(key.clone(), value.into());
+    }
+    Ok(Reply::array(results.into_iter().map(|number| i64::try_from(number?).ok())))
+}

@@ -1,0 +1,408 @@
+//! Consumer groups of streams. Their elements, with the length (8) of the name before `group`:
+//!
+//! ```text
+//! g | name                   the last id that was delivered
+//! c | group | consumer       when it was seen | when it last got something
+//! p | group | id             pending: when it was delivered | how often | consumer
+//! ```
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::super::args::Args;
+use super::super::keyspace::Db;
+use super::super::reply::{Answer, Error, OK, Reply, require, shown};
+use super::command::{Command, read, write};
+use super::stream_id::{Id, Reading, numbers, packed};
+use super::streams::{Stream, found_or_wait};
+use crate::kv::command::KeyRange;
+
+pub(super) const COMMANDS: &[Command] = &[
+    write("xgroup", -2, manage),
+    write("xreadgroup", -7, deliver),
+    write("xack", -4, acknowledge),
+    write("xclaim", -6, claim),
+    write("xautoclaim", -6, claim_idle),
+    read("xpending", -3, pending),
+    read("xinfo", -2, info),
+];
+
+/// A lag is counted up to here, and unknown beyond.
+const LAG_MAX: usize = 50_000;
+
+struct Group {
+    stream: Stream,
+    name: Bytes,
+}
+
+/// An entry that was delivered and not acknowledged.
+#[derive(Clone)]
+struct Pending {
+    id: Id,
+    time: u64,
+    deliveries: u64,
+    consumer: Bytes,
+}
+
+impl Group {
+    fn named(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
+        require(name.len() <= 1_024, "ERR the name of a group has at most 1024 bytes")?;
+        Ok(Self { stream: Stream::open(db, key)?, name: name.clone() })
+    }
+
+    fn existing(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
+        let missing =
+            || format!("NOGROUP No such key '{}' or consumer group '{}'", shown(key), shown(name));
+        Ok(Some(Self::named(db, key, name)?)
+            .filter(|group| group.last(db).is_some())
+            .ok_or_else(missing)?)
+    }
+
+    fn key(&self) -> Bytes {
+        self.stream.object.element(&[b"g", &self.name])
+    }
+
+    fn element(&self, part: u8, rest: &[u8]) -> Bytes {
+        self.stream.object.element(&[&[part], &packed(&[self.name.len() as u64], &self.name), rest])
+    }
+
+    fn last(&self, db: &Db<'_>) -> Option<Id> {
+        db.draft.get(&self.key()).map(Id::decode)
+    }
+
+    fn set_last(&self, db: &mut Db<'_>, last: Id) {
+        db.draft.put(self.key(), last.encode().to_vec().into());
+    }
+
+    /// Notes that a consumer was here, and whether it got something.
+    fn see(&self, db: &mut Db<'_>, consumer: &[u8], is_active: bool) {
+        let key = self.element(b'c', consumer);
+        let [_, active] = numbers(db.draft.get(&key).unwrap_or_default());
+        db.draft.put(key, packed(&[db.now, if is_active { db.now } else { active }], &[]));
+    }
+
+    fn consumers<'a, 'd>(
+        &self,
+        db: &'a Db<'d>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a, 'd> {
+        db.elements(self.element(b'c', &[]), &KeyRange::all(), false)
+    }
+
+    fn pending<'a, 'd>(
+        &self,
+        db: &'a Db<'d>,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = Pending> + use<'a, 'd> {
+        db.elements(self.element(b'p', &[]), range, false).map(|(id, value)| {
+            let [time, deliveries] = numbers(value);
+            Pending {
+                id: Id::decode(id),
+                time,
+                deliveries,
+                consumer: db.copy(value.get(16..).unwrap_or_default()),
+            }
+        })
+    }
+
+    fn pending_by_consumer(&self, db: &Db<'_>) -> BTreeMap<Bytes, Vec<Id>> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        self.pending(db, &KeyRange::all())
+            .for_each(|it| all.entry(it.consumer).or_default().push(it.id));
+        all
+    }
+
+    fn put(&self, db: &mut Db<'_>, Pending { id, time, deliveries, consumer }: Pending) {
+        if db.draft.spend(consumer.len()) {
+            db.draft.put(self.element(b'p', &id.encode()), packed(&[time, deliveries], &consumer));
+        }
+    }
+
+    /// Returns whether the entry was pending.
+    fn settle(&self, db: &mut Db<'_>, id: Id) -> bool {
+        db.draft.remove(self.element(b'p', &id.encode()))
+    }
+}
+
+impl Pending {
+    fn new(id: Id, consumer: &Bytes, now: u64) -> Self {
+        Self { id, time: now, deliveries: 1, consumer: consumer.clone() }
+    }
+
+    /// The entry as it is given to a consumer again.
+    fn again(&self, consumer: &Bytes, now: u64, counts: bool) -> Self {
+        Self {
+            deliveries: self.deliveries.saturating_add(counts.into()),
+            ..Self::new(self.id, consumer, now)
+        }
+    }
+
+    fn idle(&self, now: u64) -> u64 {
+        now.saturating_sub(self.time)
+    }
+}
+
+/// A number of which negative ones count as 0.
+fn natural(args: &mut Args<'_>) -> Answer<u64> {
+    Ok(args.integer()?.try_into().unwrap_or(0))
+}
+
+fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let action = args.option(&["CREATE", "SETID", "DESTROY", "CREATECONSUMER", "DELCONSUMER"]);
+    let (action, key, name) =
+        (action.ok_or_else(|| args.unknown_subcommand())?, args.word()?, args.word()?);
+    let argument = if action == "DESTROY" { name } else { args.word()? };
+    let mut creates = false;
+    while let Some(option) = args.option(&["MKSTREAM", "ENTRIESREAD"]) {
+        creates |= option == "MKSTREAM" && action == "CREATE";
+        require(
+            option == "MKSTREAM" || args.integer()? >= -1,
+            "ERR value for ENTRIESREAD must be positive or -1",
+        )?;
+    }
+    args.end()?;
+    require(
+        creates || db.find(key).is_some(),
+        "ERR The XGROUP subcommand requires the key to exist. CREATE has the option MKSTREAM",
+    )?;
+    let group = match action {
+        "CREATE" | "DESTROY" => Group::named(db, key, name)?,
+        _ => Group::existing(db, key, name)?,
+    };
+    db.save(&group.stream.object);
+    Ok(match action {
+        "CREATE" | "SETID" => {
+            require(
+                action == "SETID" || group.last(db).is_none(),
+                "BUSYGROUP Consumer Group name already exists",
+            )?;
+            group.set_last(
+                db,
+                if argument == "$" { group.stream.last } else { Id::bound(argument, false)? },
+            );
+            OK
+        }
+        "DESTROY" => {
+            db.remove_all(group.element(b'c', &[]), usize::MAX);
+            db.remove_all(group.element(b'p', &[]), usize::MAX);
+            db.draft.remove(group.key()).into()
+        }
+        "CREATECONSUMER" => (!db.draft.has(&group.element(b'c', argument)))
+            .then(|| group.see(db, argument, false))
+            .is_some()
+            .into(),
+        _ => {
+            db.draft.remove(group.element(b'c', argument));
+            let ids = group.pending_by_consumer(db).remove(argument).unwrap_or_default();
+            ids.into_iter().filter(|id| group.settle(db, *id)).count().into()
+        }
+    })
+}
+
+fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let reading = Reading::read(args)?;
+    let ((name, consumer), mut found) = (reading.group.ok_or(Error::SYNTAX)?, Vec::new());
+    for (key, id) in reading.keys.iter().zip(reading.ids) {
+        let (group, wants_new) = (Group::existing(db, key, name)?, id == ">");
+        let given: Vec<Pending> = if wants_new {
+            let ids = group.stream.after(db, group.last(db).unwrap_or_default(), reading.count);
+            ids.last().inspect(|last| group.set_last(db, **last));
+            ids.into_iter().map(|id| Pending::new(id, consumer, db.now)).collect()
+        } else {
+            let own =
+                group.pending(db, &Id::parse(id)?.later()).filter(|it| it.consumer == consumer);
+            own.take(reading.count)
+                .map(|it| it.again(consumer, db.now, group.stream.has(db, it.id)))
+                .collect()
+        };
+        group.see(db, consumer, wants_new && !given.is_empty());
+        if !wants_new || !given.is_empty() {
+            found.push((key.into(), group.stream.entries(db, given.iter().map(|it| it.id))));
+        }
+        if reading.needs_ack {
+            given.into_iter().for_each(|pending| group.put(db, pending));
+        }
+    }
+    Ok(found_or_wait(db, &reading, found, args.all))
+}
+
+fn acknowledge(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let group = Group::named(db, args.word()?, args.word()?)?;
+    let settled = args.rest().iter().map(|id| Ok(usize::from(group.settle(db, Id::parse(id)?))));
+    settled.sum::<Answer<usize>>().map(Reply::from)
+}
+
+fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (group, consumer, idle) =
+        (Group::existing(db, args.word()?, args.word()?)?, args.word()?, natural(args)?);
+    let mut ids: Vec<Id> =
+        args.clone().rest().iter().map_while(|word| Id::parse(word).ok()).collect();
+    args.words(ids.len())?;
+    let (mut time, mut deliveries, mut forces, mut only_ids) = (db.now, None, false, false);
+    while let Some(name) = args.option(&["IDLE", "TIME", "RETRYCOUNT", "FORCE", "JUSTID", "LASTID"])
+    {
+        match name {
+            "IDLE" => time = db.now.saturating_sub(natural(args)?),
+            "TIME" => time = natural(args)?.min(db.now),
+            "RETRYCOUNT" => deliveries = Some(natural(args)?),
+            "FORCE" => forces = true,
+            "JUSTID" => only_ids = true,
+            _ => {
+                group.set_last(db, Id::parse(args.word()?)?.max(group.last(db).unwrap_or_default()))
+            }
+        }
+    }
+    args.end()?;
+    ids.retain(|&id| {
+        if !group.stream.has(db, id) {
+            group.settle(db, id);
+            return false;
+        }
+        let found = group
+            .pending(db, &id.to(id))
+            .next()
+            .or_else(|| forces.then(|| Pending::new(id, consumer, 0)));
+        let Some(found) = found.filter(|it| it.idle(db.now) >= idle) else { return false };
+        let again = found.again(consumer, time, !only_ids);
+        group.put(db, Pending { deliveries: deliveries.unwrap_or(again.deliveries), ..again });
+        true
+    });
+    group.see(db, consumer, !ids.is_empty());
+    Ok(if only_ids { Reply::array(ids) } else { group.stream.entries(db, ids) })
+}
+
+fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, name, consumer, idle) = (args.word()?, args.word()?, args.word()?, natural(args)?);
+    let (from, mut count, mut only_ids) = (Id::bound(args.word()?, false)?, 100, false);
+    while let Some(name) = args.option(&["COUNT", "JUSTID"]) {
+        match name {
+            "COUNT" => count = args.at_least(1, "ERR COUNT must be > 0")?.min(10_000),
+            _ => only_ids = true,
+        }
+    }
+    args.end()?;
+    let group = Group::existing(db, key, name)?;
+    let candidates: Vec<Pending> =
+        group.pending(db, &from.to(Id::MAX)).take(count * 10 + 1).collect();
+    let (mut claimed, mut deleted, mut next) = (Vec::new(), Vec::new(), Id::MIN);
+    for (number, pending) in candidates.iter().enumerate() {
+        if number == count * 10 || claimed.len() + deleted.len() == count {
+            next = pending.id;
+            break;
+        } else if !group.stream.has(db, pending.id) {
+            group.settle(db, pending.id);
+            deleted.push(pending.id);
+        } else if pending.idle(db.now) >= idle {
+            group.put(db, pending.again(consumer, db.now, !only_ids));
+            claimed.push(pending.id);
+        }
+    }
+    group.see(db, consumer, !claimed.is_empty());
+    let claimed = if only_ids { Reply::array(claimed) } else { group.stream.entries(db, claimed) };
+    Ok(Reply::array([next.into(), claimed, Reply::array(deleted)]))
+}
+
+fn pending(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let group = Group::existing(db, args.word()?, args.word()?)?;
+    if args.is_empty() {
+        let all = group.pending_by_consumer(db);
+        let ids = || all.values().flatten().copied();
+        let consumers =
+            all.iter().map(|(consumer, ids)| Reply::pair(consumer, ids.len().to_string()));
+        let consumers = if all.is_empty() { Reply::NullArray } else { Reply::array(consumers) };
+        return Ok(Reply::array([
+            ids().count().into(),
+            ids().min().into(),
+            ids().max().into(),
+            consumers,
+        ]));
+    }
+    let idle = if args.flag("IDLE") { natural(args)? } else { 0 };
+    let range = Id::bound(args.word()?, false)?.to(Id::bound(args.word()?, true)?);
+    let (count, consumer) = (args.integer()?.try_into().unwrap_or(0), args.optional(Args::word)?);
+    args.end()?;
+    let found = group
+        .pending(db, &range)
+        .filter(|it| it.idle(db.now) >= idle && consumer.is_none_or(|name| it.consumer == name));
+    Ok(Reply::array(found.take(count).map(|it| {
+        Reply::Array(vec![
+            it.id.into(),
+            (&it.consumer).into(),
+            it.idle(db.now).into(),
+            it.deliveries.into(),
+        ])
+    })))
+}
+
+fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let about =
+        args.option(&["STREAM", "GROUPS", "CONSUMERS"]).ok_or_else(|| args.unknown_subcommand())?;
+    let key = args.word()?;
+    let stream = Stream::existing(db, key)?;
+    let names = db.elements(stream.object.element(&[b"g"]), &KeyRange::all(), false);
+    let names: Vec<Bytes> = names.map(|(name, _)| db.copy(name)).collect();
+    let reply = match about {
+        "STREAM" => describe_stream(db, &stream, names.len()),
+        "GROUPS" => {
+            let groups = names
+                .iter()
+                .map(|name| Group::existing(db, key, name).map(|it| describe_group(db, &it)));
+            Reply::Array(groups.collect::<Answer<_>>()?)
+        }
+        _ => Group::existing(db, key, args.word()?).map(|group| describe_consumers(db, &group))?,
+    };
+    args.end().map(|()| reply)
+}
+
+fn describe_stream(db: &Db<'_>, stream: &Stream, groups: usize) -> Reply {
+    let [first, last] =
+        [false, true].map(|is_last| stream.ids(db, &KeyRange::all(), is_last).next());
+    Reply::map([
+        ("length", stream.object.length.into()),
+        // Clients expect these two, although there is no such tree here.
+        ("radix-tree-keys", Reply::Integer(0)),
+        ("radix-tree-nodes", Reply::Integer(0)),
+        ("last-generated-id", stream.last.into()),
+        ("max-deleted-entry-id", stream.last_deleted.into()),
+        ("entries-added", stream.added.into()),
+        ("recorded-first-entry-id", first.unwrap_or_default().into()),
+        ("groups", groups.into()),
+        ("first-entry", first.map(|id| stream.entry(db, id)).into()),
+        ("last-entry", last.map(|id| stream.entry(db, id)).into()),
+    ])
+}
+
+fn describe_group(db: &Db<'_>, group: &Group) -> Reply {
+    let last = group.last(db).unwrap_or_default();
+    let lag = Some(group.stream.ids(db, &last.later(), false).take(LAG_MAX).count())
+        .filter(|lag| *lag < LAG_MAX);
+    let read =
+        lag.filter(|_| last > Id::MIN).map(|lag| group.stream.added.saturating_sub(lag as u64));
+    Reply::map([
+        ("name", (&group.name).into()),
+        ("consumers", group.consumers(db).count().into()),
+        ("pending", group.pending(db, &KeyRange::all()).count().into()),
+        ("last-delivered-id", last.into()),
+        ("entries-read", read.into()),
+        ("lag", lag.into()),
+    ])
+}
+
+fn describe_consumers(db: &Db<'_>, group: &Group) -> Reply {
+    let pending = group.pending_by_consumer(db);
+    Reply::array(group.consumers(db).map(|(name, times)| {
+        let [idle, inactive] = numbers(times).map(|time| match time {
+            0 => Reply::Integer(-1),
+            time => db.now.saturating_sub(time).into(),
+        });
+        let pending = pending.get(name).map_or(0, Vec::len).into();
+        Reply::map([
+            ("name", name.into()),
+            ("pending", pending),
+            ("idle", idle),
+            ("inactive", inactive),
+        ])
+    }))
+}

@@ -1,0 +1,96 @@
+//! Hashes: their fields are [members](super::members).
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::super::args::{Args, float, integer};
+use super::super::keyspace::{Db, Kind, Object};
+use super::super::reply::{Answer, OK, Reply, require};
+use super::command::{Command, read, write};
+use super::{members, strings};
+
+pub(super) const COMMANDS: &[Command] = &[
+    write("hset", -4, set),
+    write("hmset", -4, |db, args| set(db, args).map(|_| OK)),
+    write("hsetnx", 4, |db, args| {
+        if field(db, &mut args.clone())?.is_none() { set(db, args) } else { Ok(false.into()) }
+    }),
+    write("hdel", -3, delete),
+    write("hincrby", 4, add),
+    write("hincrbyfloat", 4, add_float),
+    read("hget", 3, |db, args| Ok(field(db, args)?.into())),
+    read("hexists", 3, |db, args| Ok(field(db, args)?.is_some().into())),
+    read("hstrlen", 3, |db, args| Ok(field(db, args)?.map_or(0, <[u8]>::len).into())),
+    read("hmget", -3, get_many),
+    read("hlen", 2, |db, args| Ok(open(db, args)?.length.into())),
+    read("hkeys", 2, |db, args| Ok(Reply::array(all(db, args)?.into_keys()))),
+    read("hvals", 2, |db, args| Ok(Reply::array(all(db, args)?.into_values()))),
+    read("hgetall", 2, get_all),
+    read("hrandfield", -2, |db, args| {
+        members::random(db, args, Kind::Hash, &["WITHVALUES"], Reply::Bulk)
+    }),
+    read("hscan", -3, |db, args| {
+        members::scan(db, args, Kind::Hash, "NOVALUES", |it| Some(it.into()))
+    }),
+];
+
+fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
+    db.open(args.word()?, Kind::Hash)
+}
+
+fn field<'a>(db: &'a mut Db<'_>, args: &mut Args<'_>) -> Answer<Option<&'a [u8]>> {
+    let hash = open(db, args)?;
+    Ok(members::get(db, &hash, args.word()?))
+}
+
+fn all(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<BTreeMap<Bytes, Bytes>> {
+    open(db, args).map(|hash| members::all(db, &hash))
+}
+
+fn get_all(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    Ok(Reply::Map(
+        all(db, args)?.into_iter().map(|(field, value)| (field.into(), value.into())).collect(),
+    ))
+}
+
+fn get_many(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let hash = open(db, args)?;
+    Ok(Reply::array(args.rest().iter().map(|field| members::get(db, &hash, field))))
+}
+
+fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, pairs) = (args.word()?, args.pairs()?);
+    let mut hash = db.open(key, Kind::Hash)?;
+    let new = pairs
+        .iter()
+        .filter(|[field, value]| members::put(db, &mut hash, field, value.clone()))
+        .count();
+    db.save(&hash);
+    Ok(new.into())
+}
+
+fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    open(db, args).map(|hash| members::change_each(db, hash, args.rest(), members::remove))
+}
+
+fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (mut hash, field, delta) = (open(db, args)?, args.word()?, args.integer()?);
+    let old = members::get(db, &hash, field).map_or(Ok(0), integer);
+    let sum = strings::sum(old.map_err(|_| "ERR hash value is not an integer")?, delta)?;
+    members::put(db, &mut hash, field, sum.to_string().into());
+    db.save(&hash);
+    Ok(sum.into())
+}
+
+fn add_float(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (mut hash, field, delta) = (open(db, args)?, args.word()?, float(args.word()?)?);
+    require(delta.is_finite(), "ERR value is NaN or Infinity")?;
+    let old = members::get(db, &hash, field).map_or(Ok(0.0), float);
+    let sum = strings::decimal_sum(old.map_err(|_| "ERR hash value is not a float")?, delta)?;
+    members::put(db, &mut hash, field, sum.clone());
+    db.save(&hash);
+    Ok(sum.into())
+}

@@ -1,0 +1,162 @@
+//! Commands for keys of any type.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::super::args::Args;
+use super::super::batch::End;
+use super::super::glob::Glob;
+use super::super::keyspace::{Db, Kind, Object};
+use super::super::reply::{Answer, Error, OK, Reply, require};
+use super::command::{Command, read, write};
+use super::members::Scan;
+use crate::kv::command::KeyRange;
+use crate::kv::machine::version::cost;
+
+pub(super) const COMMANDS: &[Command] = &[
+    write("del", -2, delete),
+    write("unlink", -2, delete),
+    read("exists", -2, exists),
+    read("touch", -2, exists),
+    read("type", 2, |db, args| {
+        Ok(Reply::Status(db.find(args.word()?).map_or("none", |it| it.kind.name())))
+    }),
+    write("rename", 3, |db, args| rename(db, args, true).map(|_| OK)),
+    write("renamenx", 3, |db, args| rename(db, args, false)),
+    write("copy", -3, copy),
+    read("keys", 2, keys),
+    read("memory", -2, memory),
+    read("randomkey", 1, random),
+    read("dbsize", 1, |db, _| Ok(db.size().into())),
+    write("flushall", -1, flush),
+    write("flushdb", -1, flush),
+    read("_scan", -2, scan),
+    read("_watch", -2, watch),
+];
+
+/// Keys that one step of `FLUSHALL` deletes, and among which `RANDOMKEY` chooses.
+const KEYS_MAX: usize = 4_096;
+
+fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    Ok(args.rest().iter().filter(|key| db.delete(key)).count().into())
+}
+
+fn exists(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    Ok(args.rest().iter().filter_map(|key| db.find(key)).count().into())
+}
+
+fn rename(db: &mut Db<'_>, args: &mut Args<'_>, replaces: bool) -> Answer {
+    let (from, to) = (args.word()?, args.word()?);
+    let mut object = db.find(from).ok_or(Error::NO_KEY)?;
+    if from == to || !replaces && db.find(to).is_some() {
+        return Ok(false.into());
+    }
+    if object.kind == Kind::String {
+        duplicate(db, &object, to);
+        db.delete(from);
+    } else {
+        db.delete(to);
+        db.remove_header(&object);
+        object.key = to.clone();
+        let deadline = object.deadline;
+        db.expire(object, deadline);
+    }
+    Ok(true.into())
+}
+
+fn copy(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (from, to, mut replaces) = (args.word()?, args.word()?, false);
+    while let Some(name) = args.option(&["REPLACE", "DB"]) {
+        replaces |= name == "REPLACE";
+        require(name == "REPLACE" || args.integer()? == 0, "ERR DB index is out of range")?;
+    }
+    args.end()?;
+    require(from != to, "ERR source and destination objects are the same")?;
+    let source = db.find(from).filter(|_| replaces || db.find(to).is_none());
+    Ok(source.inspect(|source| duplicate(db, source, to)).is_some().into())
+}
+
+fn duplicate(db: &mut Db<'_>, source: &Object, to: &Bytes) {
+    if source.kind == Kind::String {
+        let value = db.copy(db.draft.get(&source.key).unwrap_or_default());
+        return db.set(to, value, source.deadline);
+    }
+    db.delete(to);
+    let mut target = db.empty(to, source.kind);
+    (target.length, target.head) = (source.length, source.head);
+    let elements = db.elements(source.element(&[]), &KeyRange::all(), false);
+    let elements: Vec<_> =
+        elements.map(|(key, value)| (target.element(&[key]), db.copy(value))).collect();
+    elements.into_iter().for_each(|(key, value)| db.draft.put(key, value));
+    db.expire(target, source.deadline);
+}
+
+fn keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let glob = Glob::new(args.word()?)?;
+    let keys = db.keys(&KeyRange::prefix(glob.prefix()));
+    Ok(Reply::array(
+        keys.filter(|(key, kind)| kind.is_some() && db.matches(&glob, key)).map(|(key, _)| key),
+    ))
+}
+
+/// What a key counts towards the limit of the store.
+fn memory(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    require(args.flag("USAGE"), args.unknown_subcommand())?;
+    let Some(object) = db.find(args.word()?) else { return Ok(Reply::Null) };
+    let range = match object.kind == Kind::String {
+        true => KeyRange::key(object.key),
+        false => KeyRange::prefix(object.element(&[])),
+    };
+    Ok(db
+        .draft
+        .range(&range, false)
+        .map(|(key, value)| cost(key.len(), value.len()))
+        .sum::<u64>()
+        .into())
+}
+
+fn visible(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
+    db.keys(&KeyRange::all()).filter_map(|(key, kind)| kind.map(|_| Bytes::copy_from_slice(key)))
+}
+
+fn random(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
+    let keys: Vec<Bytes> = visible(db).take(KEYS_MAX).collect();
+    Ok(keys.get(db.random_below(keys.len())).into())
+}
+
+fn flush(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    args.option(&["SYNC", "ASYNC"]);
+    args.end()?;
+    let keys: Vec<Bytes> =
+        visible(db).filter(|key| !db.draft.is_mirrored(key)).take(KEYS_MAX).collect();
+    let deleted =
+        keys.iter().take_while(|key| db.delete(key) && !db.draft.has_done_enough()).count();
+    if deleted < keys.len() || deleted == KEYS_MAX {
+        db.end = End::Again;
+    }
+    Ok(OK)
+}
+
+/// `SCAN` with the next key in the place of the cursor. The port remembers which number stands for it.
+fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (from, scan) = (args.word()?, Scan::read(args, "TYPE")?);
+    let mut range = KeyRange::prefix(scan.glob.prefix());
+    range.start = range.start.max(from.clone());
+    let mut keys = db.keys(&range);
+    let found = keys.by_ref().take(scan.count).filter(|(key, kind)| {
+        kind.is_some_and(|kind| scan.kind.is_none_or(|name| name == kind.name()))
+            && db.matches(&scan.glob, key)
+    });
+    let found = Reply::array(found.map(|(key, _)| key));
+    let next = { keys }.next().map(|(key, _)| Bytes::copy_from_slice(key));
+    // Some clients keep a cursor in a double.
+    let cursor = next.as_ref().map_or(0, |_| (db.random() >> 12) + 1);
+    db.numbered.extend(next.map(|key| (cursor, key)));
+    Ok(Reply::pair(cursor.to_string(), found))
+}
+
+fn watch(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    db.numbered = args.rest().iter().map(|key| (db.version(key), key.clone())).collect();
+    Ok(OK)
+}

@@ -1,0 +1,270 @@
+//! Lists. Their elements are `l | number (8)`, numbered without gaps from the head on.
+//!
+//! Pure.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::super::args::{Args, positions};
+use super::super::keyspace::{Db, Kind, Object};
+use super::super::reply::{Answer, Error, OK, Reply, require};
+use super::command::{Command, read, write};
+use super::pops::Pop;
+use crate::kv::command::KeyRange;
+use Side::{Left, Right};
+
+pub(super) const COMMANDS: &[Command] = &[
+    write("lpush", -3, |db, args| push(db, args, Left, true)),
+    write("rpush", -3, |db, args| push(db, args, Right, true)),
+    write("lpushx", -3, |db, args| push(db, args, Left, false)),
+    write("rpushx", -3, |db, args| push(db, args, Right, false)),
+    write("lpop", -2, |db, args| pop(db, args, Left)),
+    write("rpop", -2, |db, args| pop(db, args, Right)),
+    write("blpop", -3, |db, args| pop_any(db, &Pop::one(args, false)?, only)),
+    write("brpop", -3, |db, args| pop_any(db, &Pop::one(args, true)?, only)),
+    write("lmpop", -4, |db, args| pop_any(db, &Pop::many(args, false, SIDES)?, Reply::array)),
+    write("blmpop", -5, |db, args| pop_any(db, &Pop::many(args, true, SIDES)?, Reply::array)),
+    write("lmove", 5, move_element),
+    write("blmove", 6, move_element),
+    write("rpoplpush", 3, move_element),
+    write("brpoplpush", 4, move_element),
+    write("lset", 4, set),
+    write("linsert", 5, insert),
+    write("lrem", 4, remove),
+    write("ltrim", 4, trim),
+    read("llen", 2, |db, args| Ok(open(db, args)?.length.into())),
+    read("lindex", 3, get),
+    read("lrange", 4, range),
+    read("lpos", -3, position),
+];
+
+const SIDES: [&str; 2] = ["LEFT", "RIGHT"];
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Side {
+    Left,
+    Right,
+}
+
+impl Side {
+    fn right_if(holds: bool) -> Self {
+        if holds { Right } else { Left }
+    }
+
+    fn read(args: &mut Args<'_>) -> Answer<Self> {
+        Ok(Self::right_if(args.option(&SIDES).ok_or(Error::SYNTAX)? == "RIGHT"))
+    }
+}
+
+fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
+    db.open(args.word()?, Kind::List)
+}
+
+fn number(list: &Object, at: usize) -> [u8; 8] {
+    list.head.wrapping_add(at as u64).to_be_bytes()
+}
+
+fn element(list: &Object, at: usize) -> Bytes {
+    list.element(&[b"l", &number(list, at)])
+}
+
+fn values<'a, 'd>(
+    db: &'a Db<'d>,
+    list: &Object,
+    at: Range<usize>,
+    from: Side,
+) -> impl Iterator<Item = &'a [u8]> + use<'a, 'd> {
+    let range = KeyRange::between(number(list, at.start).to_vec(), number(list, at.end).to_vec());
+    db.elements(list.element(&[b"l"]), &range, from == Right).map(|(_, value)| value).take(at.len())
+}
+
+/// Where a value is among the first `max` of a side, counted from that side.
+fn find(
+    db: &Db<'_>,
+    list: &Object,
+    value: &[u8],
+    from: Side,
+    max: usize,
+) -> impl Iterator<Item = usize> {
+    let values = values(db, list, 0..list.length, from).take(max).enumerate();
+    values
+        .filter(move |(_, it)| it.len() == value.len() && db.draft.spend(it.len()) && *it == value)
+        .map(|(at, _)| at)
+}
+
+fn put(db: &mut Db<'_>, list: &mut Object, side: Side, values: impl IntoIterator<Item = Bytes>) {
+    for value in values {
+        list.head = list.head.wrapping_sub((side == Left).into());
+        db.draft.put(element(list, if side == Left { 0 } else { list.length }), value);
+        list.length += 1;
+    }
+}
+
+fn take(db: &mut Db<'_>, list: &mut Object, side: Side, count: usize) -> Vec<Bytes> {
+    let taken: Vec<Bytes> =
+        values(db, list, 0..list.length, side).take(count).map(|it| db.copy(it)).collect();
+    for _ in &taken {
+        list.shrink(1);
+        db.draft.remove(element(list, if side == Left { 0 } else { list.length }));
+        list.head = list.head.wrapping_add((side == Left).into());
+    }
+    taken
+}
+
+fn only(mut values: Vec<Bytes>) -> Reply {
+    values.pop().into()
+}
+
+fn push(db: &mut Db<'_>, args: &mut Args<'_>, side: Side, creates: bool) -> Answer {
+    let mut list = open(db, args)?;
+    if creates || list.length > 0 {
+        put(db, &mut list, side, args.rest().iter().cloned());
+        db.save(&list);
+    }
+    Ok(list.length.into())
+}
+
+fn pop(db: &mut Db<'_>, args: &mut Args<'_>, side: Side) -> Answer {
+    let (key, count) = (args.word()?, args.optional(Args::count)?);
+    args.end().map_err(|_| args.wrong_number())?;
+    let Some(mut list) = db.existing(key, Kind::List)? else {
+        return Ok(count.map(|_| Reply::NullArray).into());
+    };
+    let taken = take(db, &mut list, side, count.unwrap_or(1));
+    db.save(&list);
+    Ok(if count.is_some() { Reply::array(taken) } else { only(taken) })
+}
+
+fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, reply: fn(Vec<Bytes>) -> Reply) -> Answer {
+    let Some(mut list) = pop.source(db, Kind::List)? else { return Ok(Reply::NullArray) };
+    let taken = take(db, &mut list, Side::right_if(pop.is_last), pop.count);
+    db.save(&list);
+    Ok(Reply::pair(list.key, reply(taken)))
+}
+
+/// `source target [side side] [timeout]`
+fn move_element(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (source, target) = (args.word()?, args.word()?);
+    let (from, to) =
+        if args.len() > 1 { (Side::read(args)?, Side::read(args)?) } else { (Right, Left) };
+    let timeout = args.optional(Args::timeout)?;
+    let Some(mut list) = db.existing(source, Kind::List)? else {
+        timeout.inspect(|millis| db.block(*millis, std::slice::from_ref(source), args.all));
+        return Ok(Reply::Null);
+    };
+    let taken = take(db, &mut list, from, 1);
+    if source != target {
+        db.save(&list);
+        list = db.open(target, Kind::List)?;
+    }
+    put(db, &mut list, to, taken.clone());
+    db.save(&list);
+    Ok(only(taken))
+}
+
+fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (list, at) = (open(db, args)?, args.integer()?);
+    Ok(positions(at, at, list.length)
+        .next()
+        .and_then(|at| db.draft.get(&element(&list, at)))
+        .into())
+}
+
+fn range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let list = open(db, args)?;
+    let at = positions(args.integer()?, args.integer()?, list.length);
+    Ok(Reply::array(values(db, &list, at, Left).map(|it| db.copy(it))))
+}
+
+fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (list, at) =
+        (db.existing(args.word()?, Kind::List)?.ok_or(Error::NO_KEY)?, args.integer()?);
+    let at = positions(at, at, list.length).next().ok_or("ERR index out of range")?;
+    db.draft.put(element(&list, at), args.word()?.clone());
+    db.save(&list);
+    Ok(OK)
+}
+
+/// Changes the elements at some positions. Those between them and the nearer end get new numbers.
+fn edit(
+    db: &mut Db<'_>,
+    list: &mut Object,
+    at: Range<usize>,
+    change: impl FnOnce(&mut Vec<Bytes>),
+) {
+    let behind = list.length - at.end;
+    let side = Side::right_if(behind < at.start);
+    let outer = take(db, list, side, behind.min(at.start));
+    let mut inner = take(db, list, side, at.len());
+    change(&mut inner);
+    put(db, list, side, outer.into_iter().chain(inner).rev());
+    db.save(list);
+}
+
+fn insert(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, place) = (args.word()?, args.option(&["BEFORE", "AFTER"]).ok_or(Error::SYNTAX)?);
+    let Some(mut list) = db.existing(key, Kind::List)? else { return Ok(false.into()) };
+    let Some(at) = find(db, &list, args.word()?, Left, usize::MAX).next() else {
+        return Ok(Reply::Integer(-1));
+    };
+    let (at, value) = (at + usize::from(place == "AFTER"), args.word()?);
+    edit(db, &mut list, at..at, |none| none.push(value.clone()));
+    Ok(list.length.into())
+}
+
+/// 0 means no limit.
+fn limit(count: u64) -> usize {
+    usize::try_from(count).ok().filter(|count| *count > 0).unwrap_or(usize::MAX)
+}
+
+fn remove(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (mut list, count, value) = (open(db, args)?, args.integer()?, args.word()?);
+    let found = find(db, &list, value, Side::right_if(count < 0), usize::MAX);
+    let found: Vec<usize> = found.take(limit(count.unsigned_abs())).collect();
+    if let Some((&first, &last)) = found.first().zip(found.last()) {
+        let at =
+            if count < 0 { list.length - last - 1..list.length - first } else { first..last + 1 };
+        edit(db, &mut list, at, |values| values.retain(|it| it != value));
+    }
+    Ok(found.len().into())
+}
+
+fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let mut list = open(db, args)?;
+    let kept = positions(args.integer()?, args.integer()?, list.length);
+    if kept.is_empty() {
+        db.delete(&list.key);
+        return Ok(OK);
+    }
+    for (side, count) in [(Left, kept.start), (Right, list.length - kept.end)] {
+        take(db, &mut list, side, count);
+    }
+    db.save(&list);
+    Ok(OK)
+}
+
+fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (list, value) = (open(db, args)?, args.word()?);
+    let (mut rank, mut count, mut max) = (1, None, 0);
+    while let Some(name) = args.option(&["RANK", "COUNT", "MAXLEN"]) {
+        match name {
+            "RANK" => rank = args.integer()?,
+            "COUNT" => count = Some(args.at_least(0, "ERR COUNT can't be negative")?),
+            _ => max = args.at_least(0, "ERR MAXLEN can't be negative")?,
+        }
+    }
+    args.end()?;
+    require(
+        rank != 0,
+        "ERR RANK can't be zero: use 1 to start from the first match, or -1 from the last",
+    )?;
+    let found = find(db, &list, value, Side::right_if(rank < 0), limit(max as u64));
+    let mut found = found
+        .skip(limit(rank.unsigned_abs()) - 1)
+        .map(|at| if rank < 0 { list.length - at - 1 } else { at });
+    Ok(match count {
+        Some(count) => Reply::array(found.take(limit(count as u64))),
+        None => found.next().into(),
+    })
+}

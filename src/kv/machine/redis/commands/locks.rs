@@ -1,0 +1,79 @@
+//! What the scripts of lock libraries do. A lock is a string that has the token of its holder.
+//!
+//! Each command has a number of keys, the keys, the token, and what else its script has.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::super::args::Args;
+use super::super::keyspace::Db;
+use super::super::reply::{Answer, Error, Reply};
+use super::command::{Command, write};
+use super::expiry::deadline;
+
+pub(super) const COMMANDS: &[Command] = &[
+    write("delifeq", 3, |db, args| release(db, args.words(1)?, args.word()?)),
+    write("_lock.acquire", -5, acquire),
+    write("_lock.release", -4, |db, args| release(db, args.keys()?, args.word()?)),
+    write("_lock.release-or-gone", -4, release_or_gone),
+    write("_lock.renew", -5, renew),
+    write("_lock.extend", -5, extend),
+];
+
+/// Takes all of the locks or none.
+fn acquire(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (keys, token, until) = (args.keys()?, args.word()?, deadline(db, args, "PX", 1)?);
+    if keys.iter().any(|key| db.find(key).is_some()) {
+        return Ok(false.into());
+    }
+    keys.iter().for_each(|key| db.set(key, token.clone(), Some(until)));
+    Ok(keys.len().into())
+}
+
+fn release(db: &mut Db<'_>, keys: &[Bytes], token: &[u8]) -> Answer {
+    let mut released = 0;
+    for key in keys {
+        released += usize::from(db.string(key)? == Some(token) && db.delete(key));
+    }
+    Ok(released.into())
+}
+
+/// Answers -1 if nobody has the lock.
+fn release_or_gone(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    match args.keys()? {
+        [key] if db.find(key).is_none() => Ok(Reply::Integer(-1)),
+        keys => release(db, keys, args.word()?),
+    }
+}
+
+/// Gives all of the locks a new time, or none.
+fn renew(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (keys, token, until) = (args.keys()?, args.word()?, deadline(db, args, "PX", i64::MIN)?);
+    for key in keys {
+        if db.string(key)? != Some(token) {
+            return Ok(false.into());
+        }
+    }
+    keys.iter().for_each(|key| db.set(key, token.clone(), Some(until)));
+    Ok(keys.len().into())
+}
+
+/// As redis-py: a last `0` adds to the time that is left, and a time that is over changes nothing.
+fn extend(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let ([key], token, millis) = (args.keys()?, args.word()?, args.integer()?) else {
+        return Err(Error::SYNTAX);
+    };
+    let is_held = db.string(key)? == Some(token);
+    let Some(lock) = db.find(key).filter(|_| is_held) else { return Ok(false.into()) };
+    let start = match (args.option(&["0", "1"]), lock.deadline) {
+        (Some(_), None) => return Ok(false.into()),
+        (Some("0"), Some(deadline)) => deadline,
+        _ => db.now,
+    };
+    let until = start.saturating_add_signed(millis);
+    if until > db.now {
+        db.expire(lock, Some(until));
+    }
+    Ok(true.into())
+}

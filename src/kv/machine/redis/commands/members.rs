@@ -1,0 +1,183 @@
+//! What hashes, sets and sorted sets have in common: members with a value each.
+//!
+//! The element of a member is `m | hash (4) | member`. The order of the hashes gives a scan a number as its
+//! cursor, and a random member in one lookup.
+//!
+//! Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::super::args::{Args, parsed};
+use super::super::draft::STEP;
+use super::super::glob::Glob;
+use super::super::keyspace::{Db, Kind, Object, mixed};
+use super::super::reply::{Answer, Reply, require};
+use crate::kv::command::{KeyRange, VALUE_BYTES_MAX};
+
+/// Up to so many members, a scan returns all at once and a random choice is uniform.
+const FEW: usize = 512;
+/// What one step of a scan looks at, at most.
+const SCANNED_MAX: usize = 10_000;
+
+fn element(object: &Object, member: &[u8]) -> Bytes {
+    object.element(&[b"m", &mixed(crc32c::crc32c(member).into()).to_be_bytes()[..4], member])
+}
+
+pub(super) fn get<'a>(db: &'a Db<'_>, object: &Object, member: &[u8]) -> Option<&'a [u8]> {
+    db.draft.get(&element(object, member))
+}
+
+/// Returns whether the member is new.
+pub(super) fn put(db: &mut Db<'_>, object: &mut Object, member: &[u8], value: Bytes) -> bool {
+    let key = element(object, member);
+    let is_new = !db.draft.has(&key);
+    db.draft.put(key, value);
+    object.length += usize::from(is_new);
+    is_new
+}
+
+/// Returns whether the member was there.
+pub(super) fn remove(db: &mut Db<'_>, object: &mut Object, member: &[u8]) -> bool {
+    db.draft.remove(element(object, member)).then(|| object.shrink(1)).is_some()
+}
+
+/// Changes a collection once for each item, and returns how many of them made a difference.
+pub(super) fn change_each(
+    db: &mut Db<'_>,
+    mut object: Object,
+    items: &[Bytes],
+    change: impl Fn(&mut Db<'_>, &mut Object, &[u8]) -> bool,
+) -> Reply {
+    let changed = items.iter().filter(|item| change(db, &mut object, item)).count();
+    if changed > 0 {
+        db.save(&object);
+    }
+    changed.into()
+}
+
+/// The members from a hash on, each behind its hash and before its value.
+fn from<'a, 'd>(
+    db: &'a Db<'d>,
+    object: &Object,
+    hash: u32,
+) -> impl Iterator<Item = (u32, &'a [u8], &'a [u8])> + use<'a, 'd> {
+    let range = KeyRange::between(hash.to_be_bytes().to_vec(), Bytes::new());
+    db.elements(object.element(&[b"m"]), &range, false).filter_map(|(key, value)| {
+        let (hash, member) = key.split_first_chunk()?;
+        Some((u32::from_be_bytes(*hash), member, value))
+    })
+}
+
+/// All members with their values, sorted.
+pub(super) fn all(db: &Db<'_>, object: &Object) -> BTreeMap<Bytes, Bytes> {
+    let all = from(db, object, 0).take_while(|_| db.draft.spend(2 * STEP));
+    all.map(|(_, member, value)| (db.copy(member), db.copy(value))).collect()
+}
+
+/// Up to `count` different members; if it is negative, so many of which some may be the same.
+pub(super) fn sample(db: &mut Db<'_>, object: &Object, count: i64) -> Answer<Vec<(Bytes, Bytes)>> {
+    require(count > i64::MIN / 2, "ERR value is out of range")?;
+    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let is_loaded = object.length <= FEW || wanted > object.length / 4;
+    let mut pool: Vec<_> =
+        if is_loaded { all(db, object).into_iter().collect() } else { Vec::new() };
+    let (mut chosen, mut seen) = (Vec::new(), BTreeSet::new());
+    while chosen.len() < wanted && !(is_loaded && pool.is_empty()) {
+        let (at, hash) = (db.random_below(pool.len()), (db.random() >> 32) as u32);
+        let (member, value) = match (is_loaded, count < 0) {
+            (true, true) => pool[at].clone(),
+            (true, false) => pool.swap_remove(at),
+            // The gaps between hashes differ. Going on a few members evens that out.
+            (false, _) => {
+                match from(db, object, hash).chain(from(db, object, 0)).nth(hash as usize % 8) {
+                    Some((_, member, value)) => (db.copy(member), db.copy(value)),
+                    None => break,
+                }
+            }
+        };
+        if !db.draft.spend(STEP + member.len() + value.len()) {
+            break;
+        }
+        if count < 0 || seen.insert(member.clone()) {
+            chosen.push((member, value));
+        }
+    }
+    Ok(chosen)
+}
+
+/// `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. The option `with` asks for the values too.
+pub(super) fn random(
+    db: &mut Db<'_>,
+    args: &mut Args<'_>,
+    kind: Kind,
+    with: &[&'static str],
+    value: fn(Bytes) -> Reply,
+) -> Answer {
+    let (key, count, with) = (args.word()?, args.optional(Args::integer)?, args.option(with));
+    args.end()?;
+    let object = db.open(key, kind)?;
+    let mut chosen = sample(db, &object, count.unwrap_or(1))?.into_iter();
+    Ok(match (count, with) {
+        (None, _) => chosen.next().map(|(member, _)| member).into(),
+        (_, None) => Reply::array(chosen.map(|(member, _)| member)),
+        (_, Some(_)) => {
+            Reply::Pairs(chosen.map(|(member, it)| (member.into(), value(it))).collect())
+        }
+    })
+}
+
+/// The options of a scan.
+pub(super) struct Scan {
+    pub(super) glob: Glob,
+    pub(super) count: usize,
+    pub(super) kind: Option<&'static str>,
+    wants_values: bool,
+}
+
+impl Scan {
+    /// `own` is the option that only this command has.
+    pub(super) fn read(args: &mut Args<'_>, own: &'static str) -> Answer<Self> {
+        let mut scan = Self { glob: Glob::ALL, count: 100, kind: None, wants_values: true };
+        while let Some(name) = args.option(&["MATCH", "COUNT", own]) {
+            match name {
+                "MATCH" => scan.glob = Glob::new(args.word()?)?,
+                "COUNT" => scan.count = args.at_least(1, "ERR syntax error")?.min(SCANNED_MAX),
+                "TYPE" => {
+                    scan.kind = Some(args.option(&Kind::NAMES).ok_or("ERR unknown type name")?)
+                }
+                _ => scan.wants_values = false,
+            }
+        }
+        args.end().map(|()| scan)
+    }
+}
+
+/// `SSCAN`, `HSCAN` and `ZSCAN`. The option `without` leaves the values out.
+pub(super) fn scan(
+    db: &mut Db<'_>,
+    args: &mut Args<'_>,
+    kind: Kind,
+    without: &'static str,
+    value: fn(Bytes) -> Option<Reply>,
+) -> Answer {
+    let (key, cursor) = (args.word()?, parsed(args.word()?).ok_or("ERR invalid cursor")?);
+    let (object, scan) = (db.open(key, kind)?, Scan::read(args, without)?);
+    let (mut found, mut last, mut next, mut bytes) = (BTreeMap::new(), None, 0, 0);
+    for (number, (hash, member, value)) in from(db, &object, cursor).enumerate() {
+        let is_enough = number >= scan.count && object.length > FEW || bytes > VALUE_BYTES_MAX / 8;
+        // A cursor cannot stand between members of the same hash.
+        if last.replace(hash) != Some(hash) && is_enough {
+            next = hash;
+            break;
+        }
+        if db.matches(&scan.glob, member) {
+            bytes += member.len() + value.len();
+            found.insert(member, scan.wants_values.then(|| db.copy(value)));
+        }
+    }
+    let found =
+        found.into_iter().flat_map(|(member, it)| [Some(member.into()), it.and_then(value)]);
+    Ok(Reply::pair(next.to_string(), Reply::array(found.flatten())))
+}

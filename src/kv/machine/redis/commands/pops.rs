@@ -1,0 +1,48 @@
+//! Taking from the first of several lists or sorted sets that has something, or waiting for one.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::super::args::Args;
+use super::super::keyspace::{Db, Kind, Object};
+use super::super::reply::{Answer, Error};
+
+/// Which collections to take from, and how.
+pub(super) struct Pop<'a> {
+    keys: &'a [Bytes],
+    timeout: Option<u64>,
+    pub(super) is_last: bool,
+    pub(super) count: usize,
+    words: &'a [Bytes],
+}
+
+impl<'a> Pop<'a> {
+    /// Reads `key... timeout`.
+    pub(super) fn one(args: &mut Args<'a>, is_last: bool) -> Answer<Self> {
+        let keys = args.words(args.len().saturating_sub(1))?;
+        Ok(Self { keys, timeout: Some(args.timeout()?), is_last, count: 1, words: args.all })
+    }
+
+    /// Reads `[timeout] number key... end [COUNT count]`. `ends` are the names of the first and the last.
+    pub(super) fn many(args: &mut Args<'a>, blocks: bool, ends: [&'static str; 2]) -> Answer<Self> {
+        let (timeout, keys) = (blocks.then(|| args.timeout()).transpose()?, args.keys()?);
+        let is_last = args.option(&ends).ok_or(Error::SYNTAX)? == ends[1];
+        let count = if args.flag("COUNT") {
+            args.at_least(1, "ERR count should be greater than 0")?
+        } else {
+            1
+        };
+        args.end().map(|()| Self { keys, timeout, is_last, count, words: args.all })
+    }
+
+    /// The first collection that exists.
+    pub(super) fn source(&self, db: &mut Db<'_>, kind: Kind) -> Answer<Option<Object>> {
+        let found =
+            self.keys.iter().find_map(|key| db.existing(key, kind).transpose()).transpose()?;
+        if let (None, Some(millis)) = (&found, self.timeout) {
+            db.block(millis, self.keys, self.words);
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,154 @@
+//! The order of a sorted set, and ranges of it.
+//!
+//! The value of a [member](super::members) is its score, and the element `s | score (8) | member` gives the
+//! order. A rank is found by counting from the nearer end.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::super::args::{float, integer, positions};
+use super::super::keyspace::{Db, Object};
+use super::super::reply::Answer;
+use super::members;
+use crate::kv::command::KeyRange;
+
+const SIGN: u64 = 1 << 63;
+
+/// A number that sorts as the score does.
+fn sortable(score: f64) -> u64 {
+    // Adding zero takes the sign off a negative zero.
+    let bits = (score + 0.0).to_bits();
+    if bits & SIGN == 0 { bits | SIGN } else { !bits }
+}
+
+/// The score at the beginning of some bytes. A member of a plain set has none, which counts as 1.
+pub(super) fn decode(bytes: &[u8]) -> f64 {
+    let bits = bytes.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+    let score = bits.map(|bits| f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN }));
+    score.filter(|score| !score.is_nan()).unwrap_or(1.0)
+}
+
+fn place(score: f64, member: &[u8]) -> Vec<u8> {
+    [&sortable(score).to_be_bytes(), member].concat()
+}
+
+pub(super) fn get(db: &Db<'_>, set: &Object, member: &[u8]) -> Option<f64> {
+    members::get(db, set, member).map(decode)
+}
+
+pub(super) fn put(db: &mut Db<'_>, set: &mut Object, member: &[u8], score: f64) {
+    remove(db, set, member);
+    members::put(db, set, member, place(score, &[]).into());
+    db.draft.put(set.element(&[b"s", &place(score, member)]), Bytes::new());
+}
+
+/// Returns whether the member was there.
+pub(super) fn remove(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
+    let Some(score) = get(db, set, member) else { return false };
+    db.draft.remove(set.element(&[b"s", &place(score, member)]));
+    members::remove(db, set, member)
+}
+
+fn ordered<'a, 'd>(
+    db: &'a Db<'d>,
+    set: &Object,
+    range: &KeyRange,
+    is_reverse: bool,
+) -> impl Iterator<Item = (&'a [u8], f64)> + use<'a, 'd> {
+    db.elements(set.element(&[b"s"]), range, is_reverse)
+        .filter_map(|(key, _)| Some((key.get(8..)?, decode(key))))
+}
+
+pub(super) fn rank(db: &Db<'_>, set: &Object, member: &[u8], is_reverse: bool) -> Option<usize> {
+    let from =
+        |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse).map(|(it, _)| it == member);
+    from(is_reverse).zip(from(!is_reverse)).enumerate().find_map(|(at, found)| match found {
+        (true, _) => Some(at),
+        (_, true) => set.length.checked_sub(at + 1),
+        _ => None,
+    })
+}
+
+/// What the ends of a range are.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum By {
+    Member,
+    Rank,
+    Score,
+}
+
+/// Some members, in their order or against it.
+pub(super) struct Selection {
+    range: KeyRange,
+    is_reverse: bool,
+    pub(super) skip: usize,
+    pub(super) count: usize,
+    /// Whether the members are read from the other end than they are returned.
+    is_turned: bool,
+}
+
+impl Selection {
+    pub(super) fn first(count: usize, is_reverse: bool) -> Self {
+        Self { range: KeyRange::all(), is_reverse, skip: 0, count, is_turned: false }
+    }
+
+    pub(super) fn between(
+        db: &Db<'_>,
+        set: &Object,
+        by: By,
+        [from, to]: [&Bytes; 2],
+        is_reverse: bool,
+    ) -> Answer<Self> {
+        let (low, high) = if is_reverse { (to, from) } else { (from, to) };
+        let range = match by {
+            By::Score => KeyRange::between(score_bound(low, false)?, score_bound(high, true)?),
+            By::Member => {
+                // Redis defines these ranges only where all scores are the same.
+                let score = ordered(db, set, &KeyRange::all(), false)
+                    .next()
+                    .map_or(0.0, |(_, score)| score);
+                KeyRange::between(
+                    member_bound(score, low, false)?,
+                    member_bound(score, high, true)?,
+                )
+            }
+            By::Rank => {
+                let at = positions(integer(from)?, integer(to)?, set.length);
+                let skip = at.start.min(set.length - at.end);
+                let is_turned = skip < at.start;
+                return Ok(Self {
+                    skip,
+                    is_turned,
+                    ..Self::first(at.len(), is_reverse != is_turned)
+                });
+            }
+        };
+        Ok(Self { range, ..Self::first(usize::MAX, is_reverse) })
+    }
+
+    pub(super) fn of(&self, db: &Db<'_>, set: &Object) -> Vec<(Bytes, f64)> {
+        let found = ordered(db, set, &self.range, self.is_reverse).skip(self.skip).take(self.count);
+        let mut found: Vec<_> = found.map(|(member, score)| (db.copy(member), score)).collect();
+        if self.is_turned {
+            found.reverse();
+        }
+        found
+    }
+}
+
+fn score_bound(word: &[u8], is_high: bool) -> Answer<Vec<u8>> {
+    let open = word.strip_prefix(b"(");
+    let score = float(open.unwrap_or(word)).map_err(|_| "ERR min or max is not a float")?;
+    Ok((sortable(score) + u64::from(open.is_some() != is_high)).to_be_bytes().to_vec())
+}
+
+fn member_bound(score: f64, word: &[u8], is_high: bool) -> Answer<Vec<u8>> {
+    match (word, is_high) {
+        ([b'-'], _) => Ok(vec![0]),
+        ([b'+'], _) => Ok(vec![0xff; 8]),
+        ([b'[', member @ ..], false) | ([b'(', member @ ..], true) => Ok(place(score, member)),
+        ([b'[' | b'(', member @ ..], _) => Ok(place(score, &[member, &[0]].concat())),
+        _ => Err("ERR min or max not valid string range item".into()),
+    }
+}

@@ -1,0 +1,124 @@
+//! Sets: [members](super::members) with empty values. Also unions and the like, which sorted sets share.
+//!
+//! Pure.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::super::args::Args;
+use super::super::keyspace::{Db, Kind, Object};
+use super::super::reply::{Answer, Reply};
+use super::command::{Command, read, write};
+use super::members;
+use Combination::{Difference, Intersection, Union};
+
+pub(super) const COMMANDS: &[Command] = &[
+    write("sadd", -3, |db, args| {
+        open(db, args).map(|set| members::change_each(db, set, args.rest(), add))
+    }),
+    write("srem", -3, |db, args| {
+        open(db, args).map(|set| members::change_each(db, set, args.rest(), members::remove))
+    }),
+    write("smove", 4, move_member),
+    write("spop", -2, pop),
+    read("scard", 2, |db, args| Ok(open(db, args)?.length.into())),
+    read("sismember", 3, |db, args| Ok(has_each(db, args)?.pop().into())),
+    read("smismember", -3, |db, args| has_each(db, args).map(Reply::array)),
+    read("smembers", 2, |db, args| combine(db, args.rest(), Union).map(reply)),
+    read("sunion", -2, |db, args| combine(db, args.rest(), Union).map(reply)),
+    read("sinter", -2, |db, args| combine(db, args.rest(), Intersection).map(reply)),
+    read("sdiff", -2, |db, args| combine(db, args.rest(), Difference).map(reply)),
+    write("sunionstore", -3, |db, args| store(db, args, Union)),
+    write("sinterstore", -3, |db, args| store(db, args, Intersection)),
+    write("sdiffstore", -3, |db, args| store(db, args, Difference)),
+    read("sintercard", -3, |db, args| {
+        limited(combine(db, args.keys()?, Intersection)?.len(), args)
+    }),
+    read("srandmember", -2, |db, args| members::random(db, args, Kind::Set, &[], Reply::Bulk)),
+    read("sscan", -3, |db, args| members::scan(db, args, Kind::Set, "NOVALUES", |_| None)),
+];
+
+/// How sets are combined.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Combination {
+    Difference,
+    Intersection,
+    Union,
+}
+
+impl Combination {
+    /// The members of the result, sorted.
+    pub(super) fn of(self, db: &Db<'_>, sets: &[Object]) -> Vec<Bytes> {
+        let all = |set: &Object| members::all(db, set).into_keys();
+        let has = |set: &Object, member: &Bytes| members::get(db, set, member).is_some();
+        match self {
+            Union => sets.iter().flat_map(all).collect::<BTreeSet<_>>().into_iter().collect(),
+            Intersection => {
+                let fewest = sets.iter().min_by_key(|set| set.length).into_iter().flat_map(all);
+                fewest.filter(|member| sets.iter().all(|set| has(set, member))).collect()
+            }
+            Difference => {
+                let first = sets.iter().take(1).flat_map(all).take_while(|_| db.draft.spend(0));
+                first.filter(|member| !sets[1..].iter().any(|set| has(set, member))).collect()
+            }
+        }
+    }
+}
+
+/// A count, but no more than the option `LIMIT` says.
+pub(super) fn limited(count: usize, args: &mut Args<'_>) -> Answer {
+    let limit =
+        if args.flag("LIMIT") { args.at_least(0, "ERR LIMIT can't be negative")? } else { 0 };
+    args.end()?;
+    Ok(if limit == 0 { count } else { count.min(limit) }.into())
+}
+
+fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
+    db.open(args.word()?, Kind::Set)
+}
+
+fn reply(members: Vec<Bytes>) -> Reply {
+    Reply::Set(members.into_iter().map(Reply::Bulk).collect())
+}
+
+fn add(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
+    members::get(db, set, member).is_none() && members::put(db, set, member, Bytes::new())
+}
+
+fn has_each(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Vec<bool>> {
+    let set = open(db, args)?;
+    Ok(args.rest().iter().map(|member| members::get(db, &set, member).is_some()).collect())
+}
+
+fn move_member(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let Some(from) = db.existing(args.word()?, Kind::Set)? else { return Ok(false.into()) };
+    let (to, member) = (open(db, args)?, args.words(1)?);
+    let has = members::get(db, &from, &member[0]).is_some();
+    if has && from.key != to.key {
+        members::change_each(db, from, member, members::remove);
+        members::change_each(db, to, member, add);
+    }
+    Ok(has.into())
+}
+
+fn pop(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (set, count) = (open(db, args)?, args.optional(Args::count)?);
+    args.end()?;
+    let chosen = members::sample(db, &set, count.unwrap_or(1).try_into().unwrap_or(i64::MAX))?;
+    let mut chosen: Vec<Bytes> = chosen.into_iter().map(|(member, _)| member).collect();
+    members::change_each(db, set, &chosen, members::remove);
+    Ok(if count.is_some() { reply(chosen) } else { chosen.pop().into() })
+}
+
+fn combine(db: &mut Db<'_>, keys: &[Bytes], how: Combination) -> Answer<Vec<Bytes>> {
+    let sets = keys.iter().map(|key| db.open(key, Kind::Set)).collect::<Answer<Vec<_>>>()?;
+    Ok(how.of(db, &sets))
+}
+
+fn store(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer {
+    let (key, result) = (args.word()?, combine(db, args.rest(), how)?);
+    db.delete(key);
+    let set = db.empty(key, Kind::Set);
+    Ok(members::change_each(db, set, &result, add))
+}

@@ -1,0 +1,274 @@
+//! Streams. An entry is the element `x | id (16)`; the element `i` has the ids that a stream remembers.
+//!
+//! Pure.
+
+use bytes::{Bytes, BytesMut};
+
+use super::super::args::Args;
+use super::super::batch::{self};
+use super::super::draft::STEP;
+use super::super::keyspace::{Db, Kind, Object};
+use super::super::reply::{Answer, Error, OK, Reply, require};
+use super::command::{Command, read, write};
+use super::stream_id::{Id, Reading, interval, numbers, packed};
+use crate::kv::command::KeyRange;
+
+pub(super) const COMMANDS: &[Command] = &[
+    write("xadd", -5, add),
+    write("xdel", -3, delete),
+    write("xtrim", -4, trim),
+    write("xsetid", -3, set_id),
+    read("xlen", 2, |db, args| Ok(db.open(args.word()?, Kind::Stream)?.length.into())),
+    read("xrange", -4, |db, args| range(db, args, false)),
+    read("xrevrange", -4, |db, args| range(db, args, true)),
+    read("xread", -4, follow),
+];
+
+/// Entries that one command trims, where it may leave some.
+const TRIMMED_MAX: usize = 10_000;
+
+/// A stream.
+pub(super) struct Stream {
+    pub(super) object: Object,
+    pub(super) last: Id,
+    pub(super) last_deleted: Id,
+    /// Entries that were ever added.
+    pub(super) added: u64,
+}
+
+impl Stream {
+    pub(super) fn open(db: &mut Db<'_>, key: &Bytes) -> Answer<Self> {
+        let object = db.open(key, Kind::Stream)?;
+        let ids = db.draft.get(&object.element(&[b"i"])).unwrap_or_default();
+        let [_, _, time, sequence, added] = numbers(ids);
+        Ok(Self { object, last: Id::decode(ids), last_deleted: Id { time, sequence }, added })
+    }
+
+    pub(super) fn existing(db: &mut Db<'_>, key: &Bytes) -> Answer<Self> {
+        db.find(key).ok_or(Error::NO_KEY).and_then(|_| Self::open(db, key))
+    }
+
+    fn save(&self, db: &mut Db<'_>) {
+        let Self { object, last, last_deleted: deleted, added } = self;
+        db.draft.put(
+            object.element(&[b"i"]),
+            packed(&[last.time, last.sequence, deleted.time, deleted.sequence, *added], &[]),
+        );
+        db.save(object);
+    }
+
+    fn key(&self, id: Id) -> Bytes {
+        self.object.element(&[b"x", &id.encode()])
+    }
+
+    pub(super) fn has(&self, db: &Db<'_>, id: Id) -> bool {
+        db.draft.has(&self.key(id))
+    }
+
+    pub(super) fn ids<'a, 'd>(
+        &self,
+        db: &'a Db<'d>,
+        range: &KeyRange,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = Id> + use<'a, 'd> {
+        db.elements(self.object.element(&[b"x"]), range, is_reverse).map(|(id, _)| Id::decode(id))
+    }
+
+    /// The next entries for a reader, who has to come again for more than a MiB.
+    pub(super) fn after(&self, db: &Db<'_>, id: Id, count: usize) -> Vec<Id> {
+        let mut bytes = 0;
+        let entries =
+            db.elements(self.object.element(&[b"x"]), &id.later(), false).take(count).enumerate();
+        let entries = entries.take_while(|(at, (_, fields))| {
+            bytes += STEP + fields.len();
+            *at == 0 || bytes <= 1 << 20
+        });
+        entries.map(|(_, (id, _))| Id::decode(id)).collect()
+    }
+
+    /// An id with its fields, or with none if it was deleted.
+    pub(super) fn entry(&self, db: &Db<'_>, id: Id) -> Reply {
+        let fields =
+            db.draft.get(&self.key(id)).and_then(|fields| batch::words(&mut db.copy(fields)).ok());
+        let fields = fields.filter(|fields| db.draft.spend(fields.len() * STEP));
+        Reply::pair(id, fields.map_or(Reply::NullArray, Reply::array))
+    }
+
+    pub(super) fn entries(&self, db: &Db<'_>, ids: impl IntoIterator<Item = Id>) -> Reply {
+        Reply::array(ids.into_iter().map(|id| self.entry(db, id)))
+    }
+
+    fn remove(&mut self, db: &mut Db<'_>, id: Id) -> bool {
+        db.draft.remove(self.key(id)).then(|| self.object.shrink(1)).is_some()
+    }
+
+    /// The id that `XADD` is given, or is asked to make.
+    fn next_id(&self, word: &[u8], now: u64) -> Answer<Id> {
+        let least = self
+            .last
+            .plus(1)
+            .ok_or("ERR The stream has exhausted the last possible ID, unable to add more items")?;
+        let id = match word {
+            b"*" => least.max(Id { time: now, sequence: 0 }),
+            [time @ .., b'-', b'*'] => {
+                Id::parse(time).map(|id| if id.time == least.time { least } else { id })?
+            }
+            id => Some(Id::parse(id)?)
+                .filter(|id| *id > Id::MIN)
+                .ok_or("ERR The ID specified in XADD must be greater than 0-0")?,
+        };
+        require(
+            id >= least,
+            "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+        )?;
+        Ok(id)
+    }
+}
+
+/// Which entries go: those before `least` as long as there are more than `length`, but at most `limit`.
+struct Trim {
+    length: usize,
+    least: Option<Id>,
+    limit: usize,
+}
+
+impl Trim {
+    fn read(args: &mut Args<'_>) -> Answer<Option<Self>> {
+        let Some(by) = args.option(&["MAXLEN", "MINID"]) else { return Ok(None) };
+        let is_rough = args.option(&["~", "="]) == Some("~");
+        let (length, least) = match by {
+            "MAXLEN" => (args.at_least(0, "ERR The MAXLEN argument must be >= 0.")?, None),
+            _ => (0, Some(Id::parse(args.word()?)?)),
+        };
+        let limit = match (args.flag("LIMIT"), is_rough) {
+            (true, false) => {
+                return Err(
+                    "ERR syntax error, LIMIT cannot be used without the special ~ option".into()
+                );
+            }
+            (true, true) => Some(args.count()?).filter(|limit| *limit > 0),
+            (false, _) => is_rough.then_some(TRIMMED_MAX),
+        };
+        Ok(Some(Self { length, least, limit: limit.unwrap_or(usize::MAX) }))
+    }
+
+    fn apply(&self, db: &mut Db<'_>, stream: &mut Stream) -> usize {
+        let count = stream.object.length.saturating_sub(self.length).min(self.limit);
+        let old = stream.ids(db, &KeyRange::all(), false).take(count);
+        let old: Vec<Id> =
+            old.take_while(|id| self.least.is_none_or(|least| *id < least)).collect();
+        old.into_iter().filter(|id| stream.remove(db, *id)).count()
+    }
+}
+
+fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, must_exist, trim) = (args.word()?, args.flag("NOMKSTREAM"), Trim::read(args)?);
+    let (must_exist, id, fields) =
+        (must_exist | args.flag("NOMKSTREAM"), args.word()?, args.pairs()?);
+    let (mut stream, mut value) = (Stream::open(db, key)?, BytesMut::new());
+    (stream.last, stream.added) = (stream.next_id(id, db.now)?, stream.added.saturating_add(1));
+    if must_exist && db.find(key).is_none() {
+        return Ok(Reply::Null);
+    }
+    batch::put_words(&mut value, fields.as_flattened());
+    db.draft.put(stream.key(stream.last), value.freeze());
+    stream.object.length += 1;
+    trim.map(|trim| trim.apply(db, &mut stream));
+    stream.save(db);
+    Ok(stream.last.into())
+}
+
+fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (mut stream, mut deleted) = (Stream::open(db, args.word()?)?, 0_usize);
+    for word in args.rest() {
+        let id = Id::parse(word)?;
+        if stream.remove(db, id) {
+            (stream.last_deleted, deleted) = (stream.last_deleted.max(id), deleted + 1);
+        }
+    }
+    if deleted > 0 {
+        stream.save(db);
+    }
+    Ok(deleted.into())
+}
+
+fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (mut stream, trim) =
+        (Stream::open(db, args.word()?)?, Trim::read(args)?.ok_or(Error::SYNTAX)?);
+    args.end()?;
+    let trimmed = trim.apply(db, &mut stream);
+    if trimmed > 0 {
+        stream.save(db);
+    }
+    Ok(trimmed.into())
+}
+
+fn set_id(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, last, mut added, mut deleted) = (args.word()?, Id::parse(args.word()?)?, None, None);
+    while let Some(name) = args.option(&["ENTRIESADDED", "MAXDELETEDID"]) {
+        match name {
+            "ENTRIESADDED" => {
+                added = Some(args.at_least(0, "ERR entries_added must be positive")? as u64)
+            }
+            _ => deleted = Some(Id::parse(args.word()?)?),
+        }
+    }
+    args.end()?;
+    let stream = Stream::existing(db, key)?;
+    let top =
+        stream.ids(db, &KeyRange::all(), true).next().max(deleted).max(Some(stream.last_deleted));
+    require(
+        Some(last) >= top,
+        "ERR The ID specified in XSETID is smaller than the target stream top item",
+    )?;
+    let (added, last_deleted) =
+        (added.unwrap_or(stream.added), deleted.unwrap_or(stream.last_deleted));
+    require(added >= stream.object.length as u64, "ERR entries_added is smaller than the stream")?;
+    Stream { last, added, last_deleted, ..stream }.save(db);
+    Ok(OK)
+}
+
+fn range(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
+    let (stream, (first, last, count)) =
+        (Stream::open(db, args.word()?)?, interval(args, is_reverse)?);
+    Ok(stream.entries(db, stream.ids(db, &first.to(last), is_reverse).take(count)))
+}
+
+fn follow(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let reading = Reading::read(args)?;
+    // A later try has to begin where `$` is now.
+    let (mut found, mut again) =
+        (Vec::new(), args.all[..args.all.len() - reading.ids.len()].to_vec());
+    for (key, id) in reading.keys.iter().zip(reading.ids) {
+        let stream = Stream::open(db, key)?;
+        let after = match &id[..] {
+            b"$" => stream.last,
+            b"+" => stream
+                .ids(db, &KeyRange::all(), true)
+                .next()
+                .and_then(|id| id.plus(-1))
+                .unwrap_or(stream.last),
+            id => Id::parse(id)?,
+        };
+        again.push(after.text());
+        let ids = stream.after(db, after, reading.count);
+        if !ids.is_empty() {
+            found.push((key.into(), stream.entries(db, ids)));
+        }
+    }
+    Ok(found_or_wait(db, &reading, found, &again))
+}
+
+/// The reply to a read, which blocks if it has found nothing and may wait.
+pub(super) fn found_or_wait(
+    db: &mut Db<'_>,
+    reading: &Reading<'_>,
+    found: Vec<(Reply, Reply)>,
+    again: &[Bytes],
+) -> Reply {
+    if !found.is_empty() {
+        return Reply::Streams(found);
+    }
+    reading.timeout.inspect(|millis| db.block(*millis, reading.keys, again));
+    Reply::NullArray
+}

@@ -1,0 +1,151 @@
+//! What comparing with Valkey (tests/redis) cannot show: time, limits, feature levels and damaged input.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::kv::{Command, KeyRange, KvMachine, Limits};
+use crate::replica::{Effects, Machine, image_bytes};
+
+#[derive(Default)]
+struct World {
+    machine: KvMachine,
+    index: u64,
+    now: u64,
+}
+
+impl World {
+    /// Commands are separated by `;`.
+    fn batch(&self, text: &str) -> Batch {
+        let words = |line: &str| line.split_whitespace().map(|it| it.to_owned().into()).collect();
+        Batch {
+            now: self.now,
+            seed: self.index,
+            commands: text.split(';').map(words).collect(),
+            ..Batch::default()
+        }
+    }
+
+    fn apply(&mut self, command: &Bytes) -> Bytes {
+        self.index += 1;
+        self.machine.apply(self.index, command, &mut Effects::at_level(LEVEL))
+    }
+
+    fn outcome(&mut self, batch: &Batch) -> Outcome {
+        Outcome::decode(self.apply(&batch.encode())).unwrap()
+    }
+
+    fn run(&mut self, text: &str) -> String {
+        let replies = self.outcome(&self.batch(text)).replies.concat();
+        String::from_utf8_lossy(&replies).trim().replace("\r\n", " ")
+    }
+
+    fn query(&self, text: &str) -> End {
+        Outcome::decode(self.machine.run_batch(&self.batch(text).encode(), false).1).unwrap().end
+    }
+}
+
+fn numbers(count: usize) -> String {
+    (0..count).map(|number| number.to_string()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn expired_key_does_not_come_back_for_a_slower_clock() {
+    let mut world = World::default();
+    assert_eq!(world.run("set k v px 100; pttl k"), "+OK :100");
+    assert_eq!((world.query("get k"), world.query("_sweep")), (End::Done, End::Done));
+    world.now = 101;
+    assert_eq!((world.query("get k"), world.run("get k")), (End::Writes, "$-1".to_owned()));
+    world.now = 50;
+    assert_eq!((world.run("exists k"), world.machine.len()), (":0".to_owned(), 0));
+}
+
+#[test]
+fn large_collection_ends_at_once_and_is_swept_later() {
+    let mut world = World::default();
+    world.run(&format!("sadd s {}; pexpire s 5", numbers(5_000)));
+    world.now = 6;
+    assert_eq!(world.run("_sweep; dbsize; sadd s 1; scard s"), ":1 :0 :1 :1");
+    assert!(world.machine.len() > 2_000);
+    while world.run("_sweep") == ":1" {}
+    assert_eq!(world.machine.len(), 2);
+}
+
+#[test]
+fn flush_goes_in_steps_and_leaves_locks_alone() {
+    let mut world = World::default();
+    world.apply(&Command::Set { key: "_lock/a/1".into(), value: "ada".into() }.encode().unwrap());
+    assert_eq!(world.run(&format!("mset {}; dbsize", numbers(10_000))), "+OK :5000");
+    assert_eq!([world.run("flushall"), world.run("flushall")], ["", "+OK"]);
+    assert!(world.run("del _lock/a/1").starts_with("-ERR") && world.machine.len() == 1);
+}
+
+#[test]
+fn limit_undoes_its_command_or_its_transaction() {
+    let machine = KvMachine::with_limits(Limits { bytes_max: 1_000, ..Limits::default() });
+    let (mut world, much) =
+        (World { machine, ..World::default() }, format!("rpush l {}", numbers(9)));
+    let both = world.batch(&format!("sadd s a; {much}"));
+    let outcome = world.outcome(&Batch { watched: Some(Vec::new()), ..both.clone() });
+    assert!(matches!(outcome.end, End::Failed(_)) && world.machine.is_empty());
+    assert_eq!(world.outcome(&both).replies, [":1\r\n"]);
+    assert!(world.run(&much).starts_with("-OOM"));
+    assert!(world.run("srandmember s -999999999999").starts_with("-ERR too much work"));
+    assert_eq!(world.run("del s l"), ":1");
+}
+
+#[test]
+fn batches_are_refused_until_all_members_know_them() {
+    let (batch, mut machine) = (World::default().batch("set k v").encode(), KvMachine::new());
+    let response = machine.apply(1, &batch, &mut Effects::at_level(LEVEL - 1));
+    assert!(Outcome::decode(response).is_err() && machine.is_empty());
+}
+
+const EVERY_TYPE: &str = "set k 1 px 9; hset h a 1; rpush l a 1 a; sadd s a 1; zadd z 1 a 2 1; xadd x 1 a 1; \
+                          xgroup create x a 0; xreadgroup group a a streams x >";
+
+/// Members of all builds have to write the same keys. If this changes, a new feature level is due.
+#[test]
+fn layout_stays() {
+    let mut world = World::default();
+    world.run(EVERY_TYPE);
+    let all = world.machine.store.range(&KeyRange::all()).flat_map(|it| [it.key(), it.value()]);
+    assert_eq!(all.fold(0, crc32c::crc32c_append), 3_161_839_286);
+}
+
+/// A command with words that are likely to mean something to it.
+fn any_command(rng: &mut fastrand::Rng) -> String {
+    const WORDS: &str = "k h l s z x a a a 0 0 1 1 1 2 -1 -1 9223372036854775807 -9223372036854775808 \
+        18446744073709551615 inf -inf 1e308 - + * $ > (1 [a left min count limit rank px bit i64 incrby streams";
+    let (all, words): (Vec<_>, Vec<_>) =
+        (commands::all().collect(), WORDS.split_whitespace().collect());
+    let command = rng.choice(all).unwrap();
+    let count = command.arity.unsigned_abs() + if command.arity < 0 { rng.u8(..3) } else { 0 };
+    let own = Some(&command.name[..1]).filter(|letter| "hlszx".contains(letter)).unwrap_or("k");
+    let args = (1..count)
+        .map(|at| if at == 1 && rng.u8(..4) > 0 { own } else { rng.choice(&words).unwrap() });
+    [command.name].into_iter().chain(args).collect::<Vec<_>>().join(" ")
+}
+
+proptest! {
+    /// A panic would stop every replica, and again at each restart.
+    #[test]
+    fn any_commands_on_any_keys_leave_a_sound_store(seed: u64, is_damaged: bool) {
+        let (mut world, mut rng) = (World::default(), fastrand::Rng::with_seed(seed));
+        for _ in 0..10 {
+            world.now += 3;
+            world.run(EVERY_TYPE);
+            let victim = rng.choice(world.machine.store.range(&KeyRange::all()).collect::<Vec<_>>());
+            if let Some(victim) = victim.filter(|_| is_damaged) {
+                let value = victim.value().iter().map(|byte| *[0, 1, 0xff].get(rng.usize(..30)).unwrap_or(byte)).collect();
+                let key = victim.key()[..rng.usize(1..60).min(victim.key().len())].to_vec().into();
+                world.apply(&Command::Set { key, value }.encode().unwrap());
+            }
+            (0..30).for_each(|_| drop(world.run(&any_command(&mut rng))));
+        }
+        let mut restored = KvMachine::new();
+        restored.restore(&mut &image_bytes(world.machine.snapshot())[..]).unwrap();
+        prop_assert!(restored == world.machine && restored.inner_keys == world.machine.inner_keys);
+        world.run("flushall; _sweep");
+        prop_assert!(is_damaged || world.machine.is_empty(), "something is left behind");
+    }
+}

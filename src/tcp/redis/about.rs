@@ -1,0 +1,155 @@
+//! Shell: What the port says about itself: `HELLO`, `INFO`, `CONFIG` and `COMMAND`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::port::Port;
+use super::request::OWN;
+use crate::kv::VALUE_BYTES_MAX;
+use crate::kv::redis::args::Args;
+use crate::kv::redis::commands;
+use crate::kv::redis::glob::Glob;
+use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
+use crate::tcp::connection::CONNECTIONS_MAX;
+
+/// The release of Redis whose commands these are. Libraries choose what they send by it.
+const REDIS_VERSION: &str = "7.2.0";
+/// How long `INFO` waits for the store. Clients ask at connect, which has to work without a quorum too.
+const STORE_WITHIN: Duration = Duration::from_millis(500);
+/// Parts of the names of settings that only choose how Redis lays data out in memory, or when it frees it.
+const LAYOUT: [&str; 7] =
+    ["-listpack-", "-ziplist-", "-intset-", "list-compress-", "stream-node-", "lazyfree-", "hz"];
+
+pub(super) fn hello(id: u64, is_resp3: bool) -> Reply {
+    Reply::map([
+        ("server", "zmesh".into()),
+        ("version", REDIS_VERSION.into()),
+        ("proto", Reply::Integer(if is_resp3 { 3 } else { 2 })),
+        ("id", id.into()),
+        ("mode", "standalone".into()),
+        ("role", "master".into()),
+        ("modules", Reply::Array(Vec::new())),
+    ])
+}
+
+pub(super) async fn info(port: &Port, asked: &[Bytes]) -> Reply {
+    let is_asked = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let is_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(is_asked);
+    let mut sections = Vec::new();
+    for name in [
+        "Server",
+        "Clients",
+        "Memory",
+        "Persistence",
+        "Stats",
+        "Replication",
+        "Cluster",
+        "Keyspace",
+    ] {
+        if is_all || is_asked(name) {
+            let lines =
+                timeout(STORE_WITHIN, section(port, name)).await.ok().flatten().unwrap_or_default();
+            sections.push(format!("# {name}\n{lines}"));
+        }
+    }
+    sections.join("\n").replace('\n', "\r\n").into()
+}
+
+async fn section(port: &Port, name: &str) -> Option<String> {
+    Some(match name {
+        "Server" => format!(
+            "redis_version:{REDIS_VERSION}\nredis_mode:standalone\nserver_name:zmesh\nzmesh_version:{}\n\
+             zmesh_node:{}\narch_bits:{}\nprocess_id:{}\nuptime_in_seconds:{}\n",
+            env!("CARGO_PKG_VERSION"),
+            port.node.id(),
+            usize::BITS,
+            std::process::id(),
+            port.node.clock().now().since_start().as_secs(),
+        ),
+        "Clients" => format!(
+            "connected_clients:{}\nblocked_clients:{}\nmaxclients:{CONNECTIONS_MAX}\n",
+            port.traffic.connections(),
+            port.clients.lock().blocked(),
+        ),
+        "Memory" => {
+            let state = port.store.kv.state().await.ok()?;
+            format!(
+                "used_memory:{}\nmaxmemory:{}\nmaxmemory_policy:noeviction\n",
+                state.bytes, state.limits.bytes_max
+            )
+        }
+        "Persistence" => "loading:0\n".to_owned(),
+        "Stats" => format!(
+            "total_connections_received:{}\nrejected_connections:{}\nevicted_keys:0\n",
+            port.clients.lock().total,
+            port.traffic.refused()
+        ),
+        // Every node takes writes, and no client has to know the others.
+        "Replication" => "role:master\nconnected_slaves:0\n".to_owned(),
+        "Cluster" => "cluster_enabled:0\n".to_owned(),
+        _ => format!("db0:keys={}\n", port.store.number("dbsize").await?),
+    })
+}
+
+pub(super) fn config(args: &mut Args<'_>) -> Answer {
+    let (clients, bytes) = (CONNECTIONS_MAX.to_string(), VALUE_BYTES_MAX.to_string());
+    let settings = [
+        ("appendonly", "yes"),
+        ("cluster-enabled", "no"),
+        ("databases", "1"),
+        ("maxclients", &clients),
+        ("maxmemory-policy", "noeviction"),
+        ("notify-keyspace-events", ""),
+        ("proto-max-bulk-len", &bytes),
+        ("save", ""),
+        ("timeout", "0"),
+    ];
+    if args.option(&["GET", "SET"]).ok_or_else(|| args.unknown_subcommand())? == "SET" {
+        let changes_nothing = |[name, value]: &[Bytes; 2]| {
+            settings.contains(&(&shown(name), &shown(value)))
+                || LAYOUT.iter().any(|part| shown(name).contains(part))
+        };
+        let error = "ERR CONFIG SET is not supported: `zmesh config print` shows the settings";
+        return require(args.pairs()?.iter().all(changes_nothing), error).map(|()| OK);
+    }
+    let globs = args
+        .rest()
+        .iter()
+        .map(|it| Glob::new(&it.to_ascii_lowercase()))
+        .collect::<Answer<Vec<_>>>()?;
+    let found = settings
+        .into_iter()
+        .filter(|(name, _)| globs.iter().any(|glob| glob.matches(name.as_bytes(), &mut 0)));
+    Ok(Reply::map(found.map(|(name, value)| (name, value.into()))))
+}
+
+pub(super) fn command(args: &mut Args<'_>) -> Answer {
+    let of_store = commands::all()
+        .map(|it| (it.name, (it.arity, Some(if it.is_write { "write" } else { "readonly" }))));
+    let all = of_store.chain(OWN.iter().map(|&(name, arity)| (name, (arity, None))));
+    let all: BTreeMap<_, _> = all.filter(|(name, _)| !name.starts_with('_')).collect();
+    let describe = |name: &str| {
+        let (arity, flag) = *all.get(name)?;
+        let known = [
+            name.into(),
+            i64::from(arity).into(),
+            Reply::Set(flag.map(Reply::Status).into_iter().collect()),
+        ];
+        // Where the keys are matters only to clients of a Redis cluster.
+        let rest = [vec![Reply::Integer(0); 3], vec![Reply::Array(Vec::new()); 4]];
+        Some(Reply::array(known.into_iter().chain(rest.concat())))
+    };
+    match (args.option(&["COUNT", "LIST", "INFO"]), args.rest()) {
+        (Some("COUNT"), []) => Ok(all.len().into()),
+        (Some("LIST"), []) => Ok(Reply::array(all.keys().copied())),
+        (_, []) => Ok(Reply::array(all.keys().map(|name| describe(name)))),
+        (Some("INFO"), names) => {
+            Ok(Reply::array(names.iter().map(|it| describe(&shown(it).to_ascii_lowercase()))))
+        }
+        // `DOCS` too: redis-cli then shows its own help.
+        _ => Err(args.unknown_subcommand()),
+    }
+}

@@ -1,0 +1,94 @@
+//! Who is connected, and the command `CLIENT`.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use crate::kv::redis::args::Args;
+use crate::kv::redis::reply::{Answer, Error, OK, require};
+
+const NAME_BYTES_MAX: usize = 256;
+
+/// The clients of a port, by their ids.
+#[derive(Debug, Default)]
+pub(super) struct Clients {
+    all: BTreeMap<u64, Client>,
+    /// The number of clients since the start, and so the last id.
+    pub(super) total: u64,
+}
+
+/// One connection.
+#[derive(Debug, Default)]
+pub(super) struct Client {
+    address: String,
+    pub(super) name: String,
+    library: String,
+    version: String,
+    pub(super) is_blocked: bool,
+}
+
+impl Clients {
+    pub(super) fn add(&mut self, address: String) -> u64 {
+        self.total += 1;
+        self.all.insert(self.total, Client { address, ..Client::default() });
+        self.total
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        self.all.remove(&id);
+    }
+
+    pub(super) fn get(&mut self, id: u64) -> &mut Client {
+        self.all.entry(id).or_default()
+    }
+
+    pub(super) fn blocked(&self) -> usize {
+        self.all.values().filter(|client| client.is_blocked).count()
+    }
+
+    /// `CLIENT`, from the client with this id.
+    pub(super) fn answer(&mut self, id: u64, args: &mut Args<'_>) -> Answer {
+        let known = ["ID", "INFO", "LIST", "GETNAME", "SETNAME", "SETINFO", "NO-EVICT", "NO-TOUCH"];
+        let own = self.get(id);
+        match args.option(&known).ok_or_else(|| args.unknown_subcommand())? {
+            "ID" => return Ok(id.into()),
+            "INFO" => return Ok(own.line(id).into()),
+            "GETNAME" => return Ok(Some(own.name.as_str()).filter(|name| !name.is_empty()).into()),
+            "LIST" => {
+                args.end()?;
+                return Ok(self
+                    .all
+                    .iter()
+                    .map(|(id, client)| client.line(*id))
+                    .collect::<String>()
+                    .into());
+            }
+            "SETNAME" => own.name = name(args.word()?)?,
+            "SETINFO" if args.flag("LIB-NAME") => own.library = name(args.word()?)?,
+            "SETINFO" if args.flag("LIB-VER") => own.version = name(args.word()?)?,
+            // Nothing is ever evicted.
+            _ => require(args.option(&["ON", "OFF"]).is_some(), Error::SYNTAX)?,
+        }
+        Ok(OK)
+    }
+}
+
+impl Client {
+    fn line(&self, id: u64) -> String {
+        let Self { address, name, library, version, is_blocked } = self;
+        let flags = if *is_blocked { 'b' } else { 'N' };
+        format!(
+            "id={id} addr={address} name={name} flags={flags} db=0 user=default lib-name={library} lib-ver={version}\n"
+        )
+    }
+}
+
+/// A name that can stand in a line of `CLIENT LIST`.
+pub(super) fn name(word: &[u8]) -> Answer<String> {
+    require(
+        word.iter().all(u8::is_ascii_graphic),
+        "ERR Client names cannot contain spaces, newlines or special characters.",
+    )?;
+    require(word.len() <= NAME_BYTES_MAX, "ERR a name has at most 256 bytes")?;
+    Ok(String::from_utf8_lossy(word).into_owned())
+}

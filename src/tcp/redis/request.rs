@@ -1,0 +1,92 @@
+//! Which command some words are, and who runs it.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::store::Store;
+use super::{scripts, topics};
+use crate::kv::redis::args::Args;
+use crate::kv::redis::commands;
+use crate::kv::redis::reply::Answer;
+
+/// The commands that the port knows beside those of the store, each with its arity.
+pub(super) const OWN: &[(&str, i8)] = &[
+    ("auth", -2),
+    ("client", -2),
+    ("command", -1),
+    ("config", -2),
+    ("discard", 1),
+    ("echo", 2),
+    ("eval", -3),
+    ("evalsha", -3),
+    ("exec", 1),
+    ("function", -2),
+    ("hello", -1),
+    ("info", -1),
+    ("multi", 1),
+    ("ping", -1),
+    ("psubscribe", -2),
+    ("publish", 3),
+    ("pubsub", -2),
+    ("punsubscribe", -1),
+    ("quit", -1),
+    ("readonly", 1),
+    ("readwrite", 1),
+    ("reset", 1),
+    ("scan", -2),
+    ("script", -2),
+    ("select", 2),
+    ("subscribe", -2),
+    ("time", 1),
+    ("unsubscribe", -1),
+    ("unwatch", 1),
+    ("watch", -2),
+];
+
+/// A command of a client.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) name: &'static str,
+    pub(super) place: Place,
+    pub(super) is_write: bool,
+    pub(super) words: Vec<Bytes>,
+}
+
+/// Where a command runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Place {
+    Log,
+    Port,
+    Store,
+}
+
+impl Request {
+    pub(super) fn new(mut words: Vec<Bytes>, store: &Store) -> Answer<Self> {
+        let own = OWN.iter().find(|(name, _)| words[0].eq_ignore_ascii_case(name.as_bytes()));
+        if let Some(&(name, arity)) = own {
+            Args::new(&words).check_arity(arity)?;
+            match name {
+                "scan" => (words[0], words[1]) = ("_scan".into(), store.key_of(&words[1])?),
+                "eval" => words[0] = scripts::command(&scripts::load(&words.remove(1))?)?.into(),
+                "evalsha" => words[0] = scripts::command(&words.remove(1))?.into(),
+                _ => return Ok(Self { name, place: Place::Port, is_write: false, words }),
+            }
+        }
+        let command = commands::find(&words)?;
+        let place = if topics::is_meant(command.name, &words) { Place::Log } else { Place::Store };
+        Ok(Self {
+            name: own.map_or(command.name, |own| own.0),
+            place,
+            is_write: command.is_write,
+            words,
+        })
+    }
+
+    /// Whether it changes the state of the connection, or in another way cannot be a part of a transaction.
+    pub(super) fn stands_alone(&self) -> bool {
+        self.place == Place::Log
+            || self.name.ends_with("subscribe")
+            || matches!(self.name, "auth" | "hello" | "multi" | "watch")
+    }
+}

@@ -1,0 +1,119 @@
+//! Shell: Clients that are blocked, and the one watch that wakes them.
+//!
+//! Of those with the same command only the first is woken, and the next when that one leaves. So a job for a
+//! hundred workers costs a few tries, and goes to who has waited longest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use crate::kv::redis::batch::Blocked;
+use crate::kv::redis::keyspace::HEADERS;
+use crate::kv::{KeyRange, Kv};
+
+/// How long the watch goes on without anybody waiting.
+const LINGER: Duration = Duration::from_secs(10);
+/// The pause after the watch has failed.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Who waits for a key, in their order, each with the hash of its command.
+type Queue = BTreeMap<u64, (u64, Arc<Notify>)>;
+
+/// All who wait.
+#[derive(Default)]
+pub(super) struct Waiters {
+    by_key: Mutex<BTreeMap<Bytes, Queue>>,
+    numbers: AtomicU64,
+    hasher: RandomState,
+    joined: Notify,
+}
+
+/// One who waits, until it is dropped.
+pub(super) struct Waiter<'a> {
+    all: &'a Waiters,
+    keys: &'a [Bytes],
+    number: u64,
+    /// Notified when a key may have changed.
+    pub(super) woken: Arc<Notify>,
+}
+
+impl Waiters {
+    pub(super) fn join<'a>(&'a self, blocked: &'a Blocked) -> Waiter<'a> {
+        let (number, woken) = (self.numbers.fetch_add(1, Ordering::Relaxed), Arc::default());
+        let command = self.hasher.hash_one(&blocked.words);
+        for key in &blocked.keys {
+            self.by_key
+                .lock()
+                .entry(Bytes::copy_from_slice(key))
+                .or_default()
+                .insert(number, (command, Arc::clone(&woken)));
+        }
+        self.joined.notify_one();
+        Waiter { all: self, keys: &blocked.keys, number, woken }
+    }
+
+    /// Watches the headers of all keys whenever somebody waits.
+    pub(super) async fn watch(&self, kv: &Kv) {
+        loop {
+            while self.by_key.lock().is_empty() {
+                self.joined.notified().await;
+            }
+            tokio::select! {
+                _failed = self.follow(kv) => sleep(PAUSE).await,
+                () = self.all_left() => {}
+            }
+        }
+    }
+
+    async fn all_left(&self) {
+        while timeout(LINGER, self.joined.notified()).await.is_ok()
+            || !self.by_key.lock().is_empty()
+        {}
+    }
+
+    async fn follow(&self, kv: &Kv) -> Result<(), crate::kv::Error> {
+        let mut watch = kv.watch(KeyRange::prefix(HEADERS)).await?;
+        // Anything may have happened before.
+        self.by_key.lock().values().for_each(wake);
+        loop {
+            let events = watch.next_batch().await?;
+            let by_key = self.by_key.lock();
+            events
+                .iter()
+                .filter_map(|event| by_key.get(event.key.strip_prefix(HEADERS)?))
+                .for_each(wake);
+        }
+    }
+}
+
+fn wake(queue: &Queue) {
+    let mut commands = BTreeSet::new();
+    queue
+        .values()
+        .filter(|(command, _)| commands.insert(*command))
+        .for_each(|(_, woken)| woken.notify_one());
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let mut by_key = self.all.by_key.lock();
+        for key in self.keys {
+            let Some(queue) = by_key.get_mut(key) else { continue };
+            let own = queue.remove(&self.number).map(|(command, _)| command);
+            queue
+                .values()
+                .find(|(command, _)| Some(*command) == own)
+                .inspect(|(_, next)| next.notify_one());
+            if queue.is_empty() {
+                by_key.remove(key);
+            }
+        }
+    }
+}
