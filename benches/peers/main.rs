@@ -1,6 +1,5 @@
-//! The same work, side by side with others: raw libzmq, raw TCP, and what of etcd, NATS and Redis is
-//! installed (Debian packages `etcd-server`, `nats-server`, `redis-server`), as clusters of three
-//! processes.
+//! The same work, side by side with others: raw libzmq, raw TCP, and what of etcd, NATS and Valkey or
+//! Redis is in the `PATH`, as clusters of three processes. docs/bench says how to install them.
 //!
 //! Every round runs a case on one of them after the other, each time with somebody else first; only
 //! the ratio of the runs of one round counts, and the result is the median of the rounds. The other
@@ -21,7 +20,8 @@
 //!
 //! What is not the same is said: Redis with `appendfsync always` and `WAIT 1` has the write on the
 //! disk of its primary and in the memory of a replica; JetStream acknowledges what a quorum has in
-//! its files, and syncs every two minutes. zmesh, as etcd, has it on the disks of a quorum, except in
+//! its files, and syncs every two minutes, or each write where it says `synced`.
+//! zmesh, as etcd, has it on the disks of a quorum, except in
 //! the cases that say `not synced`, where it, and Redis, sync each second. A GET of JetStream and of
 //! Redis asks one process.
 
@@ -55,6 +55,8 @@ use servers::Servers;
 /// Bytes of keys are 16, of values and records 128.
 const VALUE: [u8; 128] = [0xA5; 128];
 const KEYS: u64 = 10_000;
+/// Commands of one pipeline.
+const PIPELINE: u64 = 64;
 /// What never takes so long unless it is broken.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
 
@@ -95,6 +97,10 @@ enum Operation {
     Set,
     Get,
     Append,
+    /// So many SETs of a hundred commands, and GETs, sent together.
+    Pipeline {
+        sets: u64,
+    },
 }
 
 /// Whom it is done with.
@@ -102,11 +108,13 @@ enum Operation {
 enum Peer {
     Zmesh,
     ZmeshUnsynced,
+    ZmeshRedis,
     Libzmq,
     Tcp,
     Etcd,
     Nats,
     Jetstream,
+    JetstreamSynced,
     JetstreamKv,
     Redis,
     RedisEverysec,
@@ -116,6 +124,8 @@ impl Peer {
     fn name(self) -> &'static str {
         match self {
             Self::Zmesh | Self::ZmeshUnsynced => "zmesh",
+            Self::ZmeshRedis => "zmesh --redis",
+            Self::JetstreamSynced => "jetstream synced",
             Self::Libzmq => "libzmq",
             Self::Tcp => "tcp",
             Self::Etcd => "etcd",
@@ -134,10 +144,11 @@ type Case = (&'static str, Operation, usize, &'static [Peer]);
 const REQUEST: [Peer; 4] = [Peer::Zmesh, Peer::Libzmq, Peer::Tcp, Peer::Nats];
 const SET: [Peer; 4] = [Peer::Zmesh, Peer::Etcd, Peer::Redis, Peer::JetstreamKv];
 const GET: [Peer; 4] = SET;
-const APPEND: [Peer; 2] = [Peer::Zmesh, Peer::Jetstream];
+const APPEND: [Peer; 3] = [Peer::Zmesh, Peer::JetstreamSynced, Peer::Jetstream];
+const RESP: [Peer; 2] = [Peer::ZmeshRedis, Peer::Redis];
 const UNSYNCED: [Peer; 3] = [Peer::ZmeshUnsynced, Peer::Jetstream, Peer::RedisEverysec];
 
-const CASES: [Case; 12] = [
+const CASES: [Case; 18] = [
     ("request", Operation::Request, 1, &REQUEST),
     ("request, 128 at once", Operation::Request, 128, &[Peer::Zmesh, Peer::Nats]),
     ("set", Operation::Set, 1, &SET),
@@ -150,6 +161,12 @@ const CASES: [Case; 12] = [
     ("set not synced", Operation::Set, 1, &UNSYNCED),
     ("set not synced, 64 at once", Operation::Set, 64, &UNSYNCED),
     ("set not synced, 256 at once", Operation::Set, 256, &UNSYNCED),
+    ("resp set", Operation::Set, 1, &RESP),
+    ("resp set, 64 at once", Operation::Set, 64, &RESP),
+    ("resp get, 64 at once", Operation::Get, 64, &RESP),
+    ("resp set, 1 pipeline", Operation::Pipeline { sets: 100 }, 1, &RESP),
+    ("resp set, 8 pipelines", Operation::Pipeline { sets: 100 }, 8, &RESP),
+    ("resp mixed, 8 pipelines", Operation::Pipeline { sets: 50 }, 8, &RESP),
 ];
 
 /// One place at which operations are done one after the other.
@@ -198,8 +215,8 @@ async fn run(options: &Options) {
         }
         let mut there = Vec::new();
         for peer in peers.iter().filter(|peer| servers.has(**peer)) {
-            let is_alone =
-                operation == Operation::Set && matches!(peer, Peer::Redis | Peer::RedisEverysec);
+            let is_alone = operation != Operation::Get
+                && matches!(peer, Peer::ZmeshRedis | Peer::Redis | Peer::RedisEverysec);
             let connections =
                 options.connections.filter(|_| !is_alone).map_or(at_once, usize::from);
             there.push((*peer, servers.slots(*peer, at_once, connections).await));
@@ -253,7 +270,8 @@ async fn measure(slots: &mut Vec<Slot>, operation: Operation, period: Duration) 
         all.add(latencies).unwrap();
     }
     let us = |quantile| all.value_at_quantile(quantile) as f64 / 1e3;
-    let per_second = all.len() as f64 / began.elapsed().as_secs_f64();
+    let each = if let Operation::Pipeline { .. } = operation { PIPELINE } else { 1 };
+    let per_second = (all.len() * each) as f64 / began.elapsed().as_secs_f64();
     Sample { p50_us: us(0.5), p99_us: us(0.99), p999_us: us(0.999), per_second }
 }
 

@@ -61,9 +61,10 @@ impl Slot {
                 let subject = format!("$JS.API.STREAM.MSG.GET.{BUCKET}");
                 self.request(&subject, format!("{{\"last_by_subj\":\"{key}\"}}").as_bytes()).await
             }
-            Operation::Set | Operation::Append | Operation::Request => {
-                self.request(&key, &VALUE).await
-            }
+            Operation::Set
+            | Operation::Append
+            | Operation::Request
+            | Operation::Pipeline { .. } => self.request(&key, &VALUE).await,
         };
         let reply = reply.unwrap();
         // A key that nobody has set is none.

@@ -3,7 +3,7 @@
 use tokio::io::AsyncBufRead;
 
 use super::pipe::{Heard, Pipe, Protocol, block, line};
-use super::{Operation, VALUE};
+use super::{KEYS, Operation, PIPELINE, VALUE};
 
 /// RESP, as far as its replies are lines and bulks.
 pub(crate) struct Resp;
@@ -24,34 +24,48 @@ impl Protocol for Resp {
 }
 
 #[derive(Clone)]
-pub(crate) struct Slot(Pipe);
+pub(crate) struct Slot {
+    pipe: Pipe,
+    /// Whether writes are followed by `WAIT 1`. zmesh waits for its replicas unasked.
+    waits: bool,
+}
 
 impl Slot {
-    pub(crate) async fn connect(port: u16) -> Option<Self> {
-        Pipe::connect::<Resp>(port).await.map(Self)
+    pub(crate) async fn connect(port: u16, waits: bool) -> Option<Self> {
+        Pipe::connect::<Resp>(port).await.map(|pipe| Self { pipe, waits })
     }
 
     pub(crate) async fn run(&self, operation: Operation, key: u64) {
-        let key = format!("key-{key:012}");
-        match operation {
-            Operation::Get => {
-                let value = self.call(&[b"GET", key.as_bytes()]).await.unwrap();
-                // A key that nobody has set is none.
-                assert!(value.is_empty() || value == VALUE, "{}", String::from_utf8_lossy(&value));
-            }
-            Operation::Set | Operation::Append | Operation::Request => {
-                let set = self.0.ask(command(&[b"SET", key.as_bytes(), &VALUE]));
-                let wait = self.0.ask(command(&[b"WAIT", b"1", b"0"]));
-                assert_eq!(set.await.unwrap(), b"+OK");
-                let replicas = wait.await.unwrap();
-                assert!(replicas == b":1" || replicas == b":2", "{replicas:?}");
-            }
+        let (commands, sets) = match operation {
+            Operation::Get => (1, 0),
+            Operation::Set | Operation::Append | Operation::Request => (1, 1),
+            Operation::Pipeline { sets } => (PIPELINE, PIPELINE * sets / 100),
+        };
+        let ask = |number: u64| {
+            let key = format!("key-{:012}", (key + number * 157) % KEYS);
+            self.pipe.ask(match number < sets {
+                true => command(&[b"SET", key.as_bytes(), &VALUE]),
+                false => command(&[b"GET", key.as_bytes()]),
+            })
+        };
+        let replies: Vec<_> = (0..commands).map(ask).collect();
+        let wait = (self.waits && sets > 0).then(|| self.pipe.ask(command(&[b"WAIT", b"1", b"0"])));
+        for (number, reply) in (0..).zip(replies) {
+            let reply = reply.await.unwrap();
+            // A key that nobody has set is none.
+            let is_right =
+                if number < sets { reply == b"+OK" } else { reply.is_empty() || reply == VALUE };
+            assert!(is_right, "{}", String::from_utf8_lossy(&reply));
+        }
+        if let Some(wait) = wait {
+            let replicas = wait.await.unwrap();
+            assert!(replicas == b":1" || replicas == b":2", "{replicas:?}");
         }
     }
 
     /// The reply to a command; none without a connection.
     pub(crate) async fn call(&self, words: &[&[u8]]) -> Option<Vec<u8>> {
-        self.0.ask(command(words)).await.ok()
+        self.pipe.ask(command(words)).await.ok()
     }
 }
 

@@ -43,7 +43,7 @@ impl Row {
     }
 
     fn is_ours(&self) -> bool {
-        matches!(self.peer, Peer::Zmesh | Peer::ZmeshUnsynced)
+        matches!(self.peer, Peer::Zmesh | Peer::ZmeshUnsynced | Peer::ZmeshRedis)
     }
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn print(options: &Options, rows: &[Row], versions: &str) {
     };
     line([
         format!("{:<27}", "case"),
-        format!("{:<14}", "peer"),
+        format!("{:<16}", "peer"),
         format!("{:>8}", "p50 us"),
         format!("{:>8}", "p99 us"),
         format!("{:>9}", "a second"),
@@ -108,7 +108,7 @@ pub(crate) fn print(options: &Options, rows: &[Row], versions: &str) {
         let Sample { p50_us, p99_us, per_second, .. } = row.sample;
         line([
             format!("{:<27}", row.scenario),
-            format!("{:<14}", row.peer()),
+            format!("{:<16}", row.peer()),
             format!("{p50_us:>8.0}"),
             format!("{p99_us:>8.0}"),
             format!("{per_second:>9.0}"),

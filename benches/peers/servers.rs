@@ -20,6 +20,7 @@ pub(crate) struct Servers {
     libzmq: String,
     etcd: Option<Cluster>,
     nats: Option<Cluster>,
+    nats_synced: Option<Cluster>,
     redis: Option<Cluster>,
     redis_unsynced: Option<Cluster>,
     _dir: tempfile::TempDir,
@@ -49,18 +50,22 @@ impl Servers {
     pub(crate) async fn start(kind: Kind, is_needed: impl Fn(Peer) -> bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();
-        let zmesh = async |peer, flags: &[&str]| match is_needed(peer) {
-            true => Some(zmesh_peer::Cluster::start(kind, flags).await),
+        let zmesh = async |is_needed: bool, flags: &[&str]| match is_needed {
+            true => Some(zmesh_peer::Cluster::start(kind, flags, ports()).await),
             false => None,
         };
         let nats = [Peer::Nats, Peer::Jetstream, Peer::JetstreamKv].into_iter().any(&is_needed);
         Self {
-            zmesh: zmesh(Peer::Zmesh, &[]).await,
-            zmesh_unsynced: zmesh(Peer::ZmeshUnsynced, &["--sync", "interval"]).await,
+            zmesh: zmesh(is_needed(Peer::Zmesh) || is_needed(Peer::ZmeshRedis), &[]).await,
+            zmesh_unsynced: zmesh(is_needed(Peer::ZmeshUnsynced), &["--sync", "interval"]).await,
             tcp: tcp::serve(),
             libzmq: libzmq::serve(),
             etcd: if is_needed(Peer::Etcd) { start_etcd(path).await } else { None },
-            nats: if nats { start_nats(path).await } else { None },
+            nats: if nats { start_nats(path, "2m").await } else { None },
+            nats_synced: match is_needed(Peer::JetstreamSynced) {
+                true => start_nats(path, "always").await,
+                false => None,
+            },
             redis: if is_needed(Peer::Redis) { start_redis(path, "always").await } else { None },
             redis_unsynced: match is_needed(Peer::RedisEverysec) {
                 true => start_redis(path, "everysec").await,
@@ -74,14 +79,18 @@ impl Servers {
         match peer {
             Peer::Etcd => self.etcd.as_ref(),
             Peer::Nats | Peer::Jetstream | Peer::JetstreamKv => self.nats.as_ref(),
+            Peer::JetstreamSynced => self.nats_synced.as_ref(),
             Peer::Redis => self.redis.as_ref(),
             Peer::RedisEverysec => self.redis_unsynced.as_ref(),
-            Peer::Libzmq | Peer::Tcp | Peer::Zmesh | Peer::ZmeshUnsynced => None,
+            Peer::Libzmq | Peer::Tcp | Peer::Zmesh | Peer::ZmeshUnsynced | Peer::ZmeshRedis => None,
         }
     }
 
     pub(crate) fn has(&self, peer: Peer) -> bool {
-        let is_ours = matches!(peer, Peer::Libzmq | Peer::Tcp | Peer::Zmesh | Peer::ZmeshUnsynced);
+        let is_ours = matches!(
+            peer,
+            Peer::Libzmq | Peer::Tcp | Peer::Zmesh | Peer::ZmeshUnsynced | Peer::ZmeshRedis
+        );
         is_ours || self.cluster(peer).is_some()
     }
 
@@ -108,16 +117,22 @@ impl Servers {
         match peer {
             Peer::Zmesh => Slot::Zmesh(self.zmesh.as_ref().unwrap().slot()),
             Peer::ZmeshUnsynced => Slot::Zmesh(self.zmesh_unsynced.as_ref().unwrap().slot()),
+            Peer::ZmeshRedis => {
+                let port = self.zmesh.as_ref().unwrap().redis_port;
+                Slot::Redis(redis::Slot::connect(port, false).await.unwrap())
+            }
             Peer::Tcp => Slot::Tcp(tcp::Slot::connect(self.tcp).await),
             Peer::Libzmq => Slot::Libzmq(libzmq::Slot::connect(&self.libzmq)),
             Peer::Etcd => Slot::Etcd(etcd::Slot::connect(port()).await.unwrap()),
-            Peer::Nats | Peer::Jetstream => Slot::Nats(nats::Slot::connect(port()).await.unwrap()),
+            Peer::Nats | Peer::Jetstream | Peer::JetstreamSynced => {
+                Slot::Nats(nats::Slot::connect(port()).await.unwrap())
+            }
             Peer::JetstreamKv => {
                 let port = self.cluster(peer).unwrap().keys_port;
                 Slot::NatsKeys(nats::Slot::connect(port).await.unwrap())
             }
             Peer::Redis | Peer::RedisEverysec => {
-                Slot::Redis(redis::Slot::connect(port()).await.unwrap())
+                Slot::Redis(redis::Slot::connect(port(), true).await.unwrap())
             }
         }
     }
@@ -200,15 +215,17 @@ async fn start_etcd(dir: &Path) -> Option<Cluster> {
     Some(cluster)
 }
 
-async fn start_nats(dir: &Path) -> Option<Cluster> {
+/// Needs NATS 2.10 or later.
+async fn start_nats(dir: &Path, sync: &str) -> Option<Cluster> {
     let version = version("nats-server")?;
     let (client, route) = (ports::<3>(), ports::<3>());
     let routes = route.map(|port| format!("nats://127.0.0.1:{port}")).join(", ");
     let start = |at: usize| {
-        let own = dir.join(format!("nats{at}"));
+        let own = dir.join(format!("nats-{sync}{at}"));
         std::fs::create_dir_all(&own).unwrap();
         let config = format!(
-            "host: 127.0.0.1\nport: {}\nserver_name: n{at}\njetstream {{ store_dir: \"js\" }}\n\
+            "host: 127.0.0.1\nport: {}\nserver_name: n{at}\n\
+             jetstream {{ store_dir: \"js\", sync_interval: \"{sync}\" }}\n\
              cluster {{ name: peers, host: 127.0.0.1, port: {}, routes: [{routes}] }}\n",
             client[at], route[at]
         );
@@ -237,7 +254,8 @@ async fn start_nats(dir: &Path) -> Option<Cluster> {
 }
 
 async fn start_redis(dir: &Path, sync: &str) -> Option<Cluster> {
-    let version = version("redis-server")?;
+    let (program, version) =
+        ["valkey-server", "redis-server"].into_iter().find_map(|it| Some((it, version(it)?)))?;
     let ports = ports::<3>();
     let start = |at: usize| {
         let port = ports[at].to_string();
@@ -248,12 +266,12 @@ async fn start_redis(dir: &Path, sync: &str) -> Option<Cluster> {
             args.extend(["--replicaof", &primary]);
         }
         let args: Vec<_> = args.into_iter().map(str::to_owned).collect();
-        spawn("redis-server", &args, &dir.join(format!("redis-{sync}{at}")))
+        spawn(program, &args, &dir.join(format!("redis-{sync}{at}")))
     };
     let processes = (0..3).map(start).collect();
     let cluster = Cluster { port: ports[0], keys_port: 0, version, processes };
-    until("redis-server", async || {
-        let Some(slot) = redis::Slot::connect(cluster.port).await else { return false };
+    until(program, async || {
+        let Some(slot) = redis::Slot::connect(cluster.port, true).await else { return false };
         let info = slot.call(&[b"INFO", b"replication"]).await.unwrap_or_default();
         String::from_utf8_lossy(&info).matches("state=online").count() == 2
     })

@@ -20,6 +20,8 @@ const ECHO: &str = "zmesh.echo";
 
 pub(crate) struct Cluster {
     slot: Slot,
+    /// Where the leader serves clients of Redis.
+    pub(crate) redis_port: u16,
     /// Ends with this.
     _processes: Processes,
 }
@@ -34,18 +36,23 @@ pub(crate) struct Slot {
 
 impl Cluster {
     /// Three members, and a client, with this transport.
-    pub(crate) async fn start(kind: Kind, flags: &[&str]) -> Self {
+    pub(crate) async fn start(kind: Kind, flags: &[&str], redis_ports: [u16; 3]) -> Self {
         let kind_name = kind.to_string();
         let transport = ["--transport", &kind_name];
-        let processes = Processes::start_with(3, &[&transport[..], flags].concat()).await;
+        let mut processes = Processes::describe(3, &[&transport[..], flags].concat());
+        for (number, port) in redis_ports.into_iter().enumerate() {
+            processes
+                .set_environment(number, [("ZMESH_REDIS", format!("127.0.0.1:{port}").into())]);
+            processes.spawn(number).await;
+        }
         let builder = Node::builder("client").heartbeat(HEARTBEAT).transport_kind(kind);
         let node = builder.connect(processes.address(0)).start().unwrap();
         node.wait_for_peers(&Filter::any(), 3, DEADLINE).await.unwrap();
         let leader = processes.leader(&node, None).await;
-        let leader = processes.id(leader).to_owned();
+        let (redis_port, leader) = (redis_ports[leader], processes.id(leader).to_owned());
         let kv = Kv::new(&node).with_timeout(DEADLINE);
         let topic = Log::new(&node).with_timeout(DEADLINE).topic("peers");
-        Self { slot: Slot { node, kv, topic, leader }, _processes: processes }
+        Self { slot: Slot { node, kv, topic, leader }, redis_port, _processes: processes }
     }
 
     pub(crate) fn slot(&self) -> Slot {
@@ -60,6 +67,7 @@ impl Slot {
             Operation::Request => {
                 drop(self.node.request_raw(&self.leader, ECHO, value).await.unwrap());
             }
+            Operation::Pipeline { .. } => panic!("only clients of Redis have pipelines"),
             Operation::Set => drop(self.kv.set(key, value).await.unwrap()),
             Operation::Get => drop(self.kv.get(key).await.unwrap()),
             Operation::Append => drop(self.topic.append(Record::new(value)).await.unwrap()),

@@ -1,8 +1,10 @@
 //! A member and what it holds.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use tokio::task::JoinSet;
-use zmesh::kv::Kv;
+use zmesh::kv::{Kv, Limits};
 use zmesh::log::{Log, Record};
 
 use super::usage::memory;
@@ -20,11 +22,12 @@ const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 const AT_ONCE: u64 = 256;
 
 pub(crate) async fn run(options: &Options) {
-    let counts: &[u64] = if options.test { &[300] } else { &[10_000, 100_000, 1_000_000] };
+    let counts: &[u64] =
+        if options.test { &[300] } else { &[10_000, 100_000, 1_000_000, 10_000_000] };
     for count in counts {
         keys(options, *count).await;
     }
-    let counts: &[u64] = if options.test { &[300] } else { &[1_000, 10_000] };
+    let counts: &[u64] = if options.test { &[300] } else { &[1_000, 10_000, 99_999] };
     for count in counts {
         topics(options, *count).await;
     }
@@ -32,25 +35,29 @@ pub(crate) async fn run(options: &Options) {
 
 /// The memory of a member that has done as much with one key as it then does with so many.
 async fn keys(options: &Options, count: u64) {
-    let (one, many) = (filled_keys(count, true).await, filled_keys(count, false).await);
+    // With one key, nothing grows after the history is full.
+    let ((one, _), (many, micros)) =
+        (filled_keys(count.min(1_000_000), true).await, filled_keys(count, false).await);
     let figures = [
         ("resident_mib", many),
         ("one_key_mib", one),
+        ("us_per_key", micros),
         ("bytes_per_key", (many - one) * 1_048_576.0 / count as f64),
     ];
     print(options, &format!("{count} keys"), &figures);
 }
 
-async fn filled_keys(count: u64, is_same: bool) -> f64 {
+async fn filled_keys(count: u64, is_same: bool) -> (f64, f64) {
     let cluster = Processes::start(1).await;
     let node = cluster.client("client", 0).await;
     let kv = Kv::new(&node).with_timeout(DEADLINE);
+    kv.limits(Limits { bytes_max: 8 << 30, ..Limits::default() }).await.unwrap();
     let set = |number: u64| {
         let (kv, number) = (kv.clone(), if is_same { 0 } else { number });
         async move { drop(kv.set(format!("key-{number:012}"), VALUE).await.unwrap()) }
     };
-    at_once(count, set).await;
-    memory(cluster.pid(0), "VmRSS").unwrap()
+    let micros = at_once(count, set).await;
+    (memory(cluster.pid(0), "VmRSS").unwrap(), micros)
 }
 
 async fn topics(options: &Options, count: u64) {
@@ -66,18 +73,23 @@ async fn topics(options: &Options, count: u64) {
     // As many records in one topic, so that only the topics make the difference.
     at_once(count, |_| append("one".to_owned())).await;
     let one = memory(cluster.pid(0), "VmRSS").unwrap();
-    at_once(count, |number| append(format!("topic-{number}"))).await;
+    let micros = at_once(count, |number| append(format!("topic-{number}"))).await;
     let many = memory(cluster.pid(0), "VmRSS").unwrap();
     let figures = [
         ("resident_mib", many),
         ("one_topic_mib", one),
+        ("us_per_topic", micros),
         ("bytes_per_topic", (many - one) * 1_048_576.0 / count as f64),
     ];
     print(options, &format!("{count} topics"), &figures);
 }
 
-/// Does something so many times, some at once.
-async fn at_once<F: Future<Output = ()> + Send + 'static>(count: u64, work: impl Fn(u64) -> F) {
+/// Does something so many times, some at once. Returns the microseconds for each.
+async fn at_once<F: Future<Output = ()> + Send + 'static>(
+    count: u64,
+    work: impl Fn(u64) -> F,
+) -> f64 {
+    let began = Instant::now();
     let mut running = JoinSet::new();
     for number in 0..count {
         if number >= AT_ONCE {
@@ -88,4 +100,5 @@ async fn at_once<F: Future<Output = ()> + Send + 'static>(count: u64, work: impl
     while let Some(done) = running.join_next().await {
         done.unwrap();
     }
+    began.elapsed().as_secs_f64() * 1e6 / count as f64
 }
