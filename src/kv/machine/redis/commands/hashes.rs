@@ -2,7 +2,7 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -19,6 +19,7 @@ pub(super) const COMMANDS: &[Command] = &[
         if field(db, &mut args.clone())?.is_none() { set(db, args) } else { Ok(false.into()) }
     }),
     write("hdel", -3, delete),
+    write("hgetdel", -5, get_and_delete),
     write("hincrby", 4, add),
     write("hincrbyfloat", 4, add_float),
     read("hget", 3, |db, args| Ok(field(db, args)?.into())),
@@ -74,6 +75,19 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     open(db, args).map(|hash| members::change_each(db, hash, args.rest(), members::remove))
+}
+
+fn get_and_delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let hash = open(db, args)?;
+    require(args.flag("FIELDS"), "ERR syntax error")?;
+    let error = "ERR numfields should be greater than 0 and match the provided number of fields";
+    require(args.integer()?.try_into() == Ok(args.len()), error)?;
+    let (fields, mut seen) = (args.rest(), BTreeSet::new());
+    let old = Reply::array(
+        fields.iter().map(|it| members::get(db, &hash, it).filter(|_| seen.insert(it))),
+    );
+    members::change_each(db, hash, fields, members::remove);
+    Ok(old)
 }
 
 fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {

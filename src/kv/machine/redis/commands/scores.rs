@@ -103,16 +103,10 @@ impl Selection {
         let (low, high) = if is_reverse { (to, from) } else { (from, to) };
         let range = match by {
             By::Score => KeyRange::between(score_bound(low, false)?, score_bound(high, true)?),
-            By::Member => {
-                // Redis defines these ranges only where all scores are the same.
-                let score = ordered(db, set, &KeyRange::all(), false)
-                    .next()
-                    .map_or(0.0, |(_, score)| score);
-                KeyRange::between(
-                    member_bound(score, low, false)?,
-                    member_bound(score, high, true)?,
-                )
-            }
+            By::Member => KeyRange::between(
+                member_bound(db, set, low, false)?,
+                member_bound(db, set, high, true)?,
+            ),
             By::Rank => {
                 let at = positions(integer(from)?, integer(to)?, set.length);
                 let skip = at.start.min(set.length - at.end);
@@ -143,12 +137,19 @@ fn score_bound(word: &[u8], is_high: bool) -> Answer<Vec<u8>> {
     Ok((sortable(score) + u64::from(open.is_some() != is_high)).to_be_bytes().to_vec())
 }
 
-fn member_bound(score: f64, word: &[u8], is_high: bool) -> Answer<Vec<u8>> {
-    match (word, is_high) {
-        ([b'-'], _) => Ok(vec![0]),
-        ([b'+'], _) => Ok(vec![0xff; 8]),
-        ([b'[', member @ ..], false) | ([b'(', member @ ..], true) => Ok(place(score, member)),
-        ([b'[' | b'(', member @ ..], _) => Ok(place(score, &[member, &[0]].concat())),
-        _ => Err("ERR min or max not valid string range item".into()),
-    }
+fn member_bound(db: &Db<'_>, set: &Object, word: &[u8], is_high: bool) -> Answer<Vec<u8>> {
+    let end = vec![0xff; 8];
+    let least = match (word, is_high) {
+        ([b'-'], _) => return Ok(vec![0]),
+        ([b'+'], _) => return Ok(end),
+        ([b'[', member @ ..], false) | ([b'(', member @ ..], true) => member.to_vec(),
+        ([b'[' | b'(', member @ ..], _) => [member, &[0]].concat(),
+        _ => return Err("ERR min or max not valid string range item".into()),
+    };
+    let all = |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse);
+    Ok(match all(false).next().zip(all(true).next()) {
+        Some(((_, lowest), (_, highest))) if lowest == highest => place(lowest, &least),
+        // These ranges are meant for equal scores, but work in Redis wherever both orders agree.
+        _ => all(false).find(|(it, _)| **it >= *least).map_or(end, |(it, score)| place(score, it)),
+    })
 }
