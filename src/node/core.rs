@@ -557,7 +557,13 @@ impl<T> Core<T> {
         earliest(earliest(presence, self.discovery.poll_timeout()), self.requests.next_deadline())
     }
 
+    /// Takes all effects, in exchange for an empty queue. They are large, and stay where they are.
+    pub(crate) fn swap_outputs(&mut self, empty: &mut VecDeque<Output<T>>) {
+        std::mem::swap(&mut self.outputs, empty);
+    }
+
     /// The next effect.
+    #[cfg(test)]
     pub(crate) fn poll_output(&mut self) -> Option<Output<T>> {
         self.outputs.pop_front()
     }

@@ -6,9 +6,8 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker, ready};
@@ -42,7 +41,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 struct Job {
     handler: HandlerFn,
     call: Call,
-    middleware: Arc<[Arc<dyn Middleware>]>,
+    middleware: Option<Arc<[Arc<dyn Middleware>]>>,
     reply_to: ReplyTo,
     deadline: Option<Time>,
     /// Told when the handler is started, or when it never will be.
@@ -58,7 +57,7 @@ struct Queued {
 
 /// A handler that waits for something.
 struct Started {
-    future: CatchPanic,
+    future: Running,
     reply_to: ReplyTo,
     held: Held,
     hold: Hold,
@@ -77,6 +76,8 @@ pub(crate) struct Dispatcher {
     outcomes: Vec<(ReplyTo, Outcome)>,
     /// Reused for the handlers of one message.
     found: Vec<Handler>,
+    /// When the last request of this turn ended, and so the next begins. It saves reading the clock.
+    ended: Option<Time>,
 }
 
 impl Dispatcher {
@@ -88,6 +89,7 @@ impl Dispatcher {
             drops: Arc::default(),
             outcomes: Vec::new(),
             found: Vec::new(),
+            ended: None,
         }
     }
 
@@ -127,7 +129,7 @@ impl Dispatcher {
         let call = Call::new(self.shared.clock, verb, delivery, &self.shared.in_hand);
         let mut found = std::mem::take(&mut self.found);
         for Handler { call: handler, order, .. } in found.drain(..) {
-            let (call, middleware) = (call.clone(), Arc::clone(&middleware));
+            let (call, middleware) = (call.clone(), middleware.clone());
             let receipt = receipt.clone();
             self.submit(order, Job { handler, call, middleware, reply_to, deadline, receipt });
         }
@@ -164,19 +166,19 @@ impl Dispatcher {
     }
 
     /// Puts the handlers for a message into `found`, and returns the middlewares around them.
-    fn find(&mut self, verb: Verb, subject: &str) -> Arc<[Arc<dyn Middleware>]> {
+    fn find(&mut self, verb: Verb, subject: &str) -> Option<Arc<[Arc<dyn Middleware>]>> {
         let registry = self.shared.registry.read();
         // What an application wraps around its handlers must not hold up or reorder the system's.
         let (table, middleware) = match subject.starts_with('_') {
-            true => (&registry.system, Arc::default()),
-            false => (&registry.handlers, Arc::clone(&registry.middleware)),
+            true => (&registry.system, None),
+            false => (&registry.handlers, Some(&registry.middleware)),
         };
         let clone = |(_, handler): (_, &Handler)| handler.clone();
         match verb {
             Verb::Request => self.found.extend(table.request_handler(subject).map(clone)),
             Verb::Tick => self.found.extend(table.tick_handlers(subject).map(clone)),
         }
-        middleware
+        middleware.filter(|all| !all.is_empty()).cloned()
     }
 
     fn unhandled(&mut self, reply_to: ReplyTo, subject: &str) {
@@ -219,9 +221,11 @@ impl Dispatcher {
         let bytes = job.held_bytes();
         let (reply_to, is_system) = (job.reply_to, job.is_system());
         let subject = (order.queue == SHARED_QUEUE).then(|| job.call.peer.subject.clone());
-        let mut future = job.start(&self.shared);
-        match poll_once(&mut future) {
-            Poll::Ready(outcome) => {
+        let mut future = job.start(&self.shared, self.ended.take());
+        // A future that is not ready is polled again by its own task.
+        match future.poll(&self.shared, &mut Context::from_waker(Waker::noop())) {
+            Poll::Ready((outcome, ended)) => {
+                self.ended = ended;
                 if reply_to.request != RequestId::NONE || outcome.is_err() {
                     self.outcomes.push((reply_to, outcome));
                 }
@@ -315,6 +319,7 @@ impl Dispatcher {
 
     /// Hands the outcomes of handlers that finished at once to the core.
     pub(crate) fn answer(&mut self, core: &mut Core<Ticket>, now: Time) {
+        self.ended = None;
         for (reply_to, outcome) in self.outcomes.drain(..) {
             reply(core, now, reply_to, outcome);
         }
@@ -333,21 +338,21 @@ impl Job {
     }
 
     #[inline(always)]
-    fn start(self, shared: &Arc<Shared>) -> CatchPanic {
+    fn start(self, shared: &Shared, now: Option<Time>) -> Running {
         let is_counted = self.reply_to.request != RequestId::NONE && !self.is_system();
-        let began = is_counted.then(|| shared.clock.now());
+        let began = is_counted.then(|| now.unwrap_or_else(|| shared.clock.now()));
         let (handler, span) = (self.handler, Span::handler(&self.call));
-        let future = span.within(|| match self.middleware.is_empty() {
+        let future = span.within(|| match self.middleware {
             // What a handler does before it returns its future may panic as well.
-            true => catch_unwind(AssertUnwindSafe(|| handler(self.call))).unwrap_or_else(|panic| {
+            None => catch_unwind(AssertUnwindSafe(|| handler(self.call))).unwrap_or_else(|panic| {
                 let outcome = note_panic(shared, panic.as_ref());
                 Box::pin(std::future::ready(outcome))
             }),
             // Called when it is polled, where a panic is caught.
-            false => Box::pin(async { Next::new(self.middleware, handler).run(self.call).await }),
+            Some(all) => Box::pin(async { Next::new(all, handler).run(self.call).await }),
         });
         let future = span.around(future);
-        CatchPanic { shared: Arc::clone(shared), future, began }
+        Running { future, began }
     }
 }
 
@@ -381,8 +386,9 @@ impl Drop for Receipt {
 /// Finishes a handler that had to wait, then whatever waited for its place.
 async fn run_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, first: Started) {
     let mut next = Some(first);
-    while let Some(Started { future, reply_to, held, hold }) = next {
-        let outcome = future.await;
+    while let Some(Started { mut future, reply_to, held, hold }) = next {
+        let (outcome, _) = poll_fn(|cx| future.poll(&shared, cx)).await;
+        drop(future);
         drop(held);
         // The place is free before the caller has its answer, and may send the next request.
         let waiting = queue.pop();
@@ -407,7 +413,7 @@ fn start_next(
         let given_up = reply_to.request != RequestId::NONE
             && shared.in_hand.is_given_up(reply_to.route, reply_to.request);
         if !expired && !given_up {
-            return Some(Started { future: job.start(shared), reply_to, held, hold });
+            return Some(Started { future: job.start(shared, None), reply_to, held, hold });
         }
         let outcome = expire(shared);
         if !given_up {
@@ -453,32 +459,27 @@ fn reply(core: &mut Core<Ticket>, now: Time, to: ReplyTo, outcome: Outcome) {
     }
 }
 
-/// Polls without a real waker: a future that is not ready is polled again by its own task.
-fn poll_once(future: &mut CatchPanic) -> Poll<Outcome> {
-    Pin::new(future).poll(&mut Context::from_waker(Waker::noop()))
-}
-
-/// Turns a panic of a handler into its outcome, and counts how long requests take.
-struct CatchPanic {
-    shared: Arc<Shared>,
+/// A handler that has begun.
+struct Running {
     future: HandlerFuture,
     /// Only of requests of applications.
     began: Option<Time>,
 }
 
-impl Future for CatchPanic {
-    type Output = Outcome;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
+impl Running {
+    /// Turns a panic into the outcome. Counts how long a request took, and returns when it ended.
+    fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<(Outcome, Option<Time>)> {
         // A future that panicked is never polled again, so nothing broken can be observed.
         let outcome = match catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(cx))) {
             Ok(poll) => ready!(poll),
-            Err(panic) => note_panic(&self.shared, panic.as_ref()),
+            Err(panic) => note_panic(shared, panic.as_ref()),
         };
-        if let Some(began) = self.began {
-            self.shared.handled.record(self.shared.clock.now() - began);
-        }
-        Poll::Ready(outcome)
+        let ended = self.began.map(|began| {
+            let now = shared.clock.now();
+            shared.handled.record(now - began);
+            now
+        });
+        Poll::Ready((outcome, ended))
     }
 }
 

@@ -4,6 +4,7 @@
 //! wake-ups for every message. It works in turns of limited size and yields between them, so that a flood of
 //! messages does not starve other tasks.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -42,7 +43,7 @@ pub(crate) struct Driver {
     dispatcher: Dispatcher,
     incoming: Vec<transport::Event>,
     reports: Vec<transport::Report>,
-    outputs: Vec<Output<Ticket>>,
+    outputs: VecDeque<Output<Ticket>>,
     timer: Pin<Box<Sleep>>,
     timer_due: Option<Time>,
     /// When to end at the latest, once the node is stopped.
@@ -75,7 +76,7 @@ impl Driver {
             transport,
             incoming: Vec::with_capacity(EVENTS_PER_TURN),
             reports: Vec::new(),
-            outputs: Vec::new(),
+            outputs: VecDeque::new(),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             timer_due: None,
             end: None,
@@ -120,9 +121,7 @@ impl Driver {
         if state.core.poll_timeout().is_some_and(|due| due <= now) {
             state.core.handle_timeout(now);
         }
-        while let Some(output) = state.core.poll_output() {
-            self.outputs.push(output);
-        }
+        state.core.swap_outputs(&mut self.outputs);
     }
 
     fn perform(&mut self) {

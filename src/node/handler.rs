@@ -203,7 +203,8 @@ impl Next {
                 self.position += 1;
                 middleware.handle(call, self)
             }
-            None => (self.handler)(call),
+            // Nothing of the handler runs before the middleware awaits it.
+            None => Box::pin(async move { (self.handler)(call).await }),
         }
     }
 }
@@ -223,14 +224,9 @@ where
     R: Serialize + Send + 'static,
     E: Into<HandlerError> + Send + 'static,
 {
-    let handler = Arc::new(handler);
     Arc::new(move |call| {
-        let handler = Arc::clone(&handler);
-        Box::pin(async move {
-            let payload = decode(&call)?;
-            let reply = handler(call.peer, payload).await.map_err(Into::into)?;
-            encode(&reply)
-        }) as HandlerFuture
+        let handling = decode(&call).map(|payload| handler(call.peer, payload));
+        Box::pin(async move { encode(&handling?.await.map_err(Into::into)?) }) as HandlerFuture
     })
 }
 
@@ -241,12 +237,10 @@ where
     Fut: Future<Output = ()> + Send + 'static,
     P: DeserializeOwned + Send + 'static,
 {
-    let handler = Arc::new(handler);
     Arc::new(move |call| {
-        let handler = Arc::clone(&handler);
+        let handling = decode(&call).map(|payload| handler(call.peer, payload));
         Box::pin(async move {
-            let payload = decode(&call)?;
-            handler(call.peer, payload).await;
+            handling?.await;
             Ok((Format::Raw, Bytes::new()))
         }) as HandlerFuture
     })
@@ -258,11 +252,9 @@ where
     F: Fn(Call) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = Result<Bytes, HandlerError>> + Send + 'static,
 {
-    let handler = Arc::new(handler);
     Arc::new(move |call| {
-        let handler = Arc::clone(&handler);
-        Box::pin(async move { handler(call).await.map(|reply| (Format::Raw, reply)) })
-            as HandlerFuture
+        let handling = handler(call);
+        Box::pin(async move { handling.await.map(|reply| (Format::Raw, reply)) }) as HandlerFuture
     })
 }
 
