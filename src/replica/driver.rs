@@ -306,6 +306,8 @@ impl<M: Machine> Driver<M> {
             self.core.prefer_as_leader(&labels::preferred_leaders(&self.node));
         }
         let mut work = Work::beside(self.syncing.is_some());
+        // After a long sync there is much to apply at once. Nobody waits for that, so others come first.
+        work.pause = self.waiting.is_slow().then_some(std::thread::yield_now);
         if let Some(written) = self.written.take() {
             self.written(&mut work, written);
             // With a slow disk, the next write would otherwise always come before the work on files.

@@ -53,6 +53,8 @@ pub(super) struct Work {
     is_writing: bool,
     /// Whether work on files comes before the next write.
     files_first: bool,
+    /// What a follower calls between many entries that it applies.
+    pub(super) pause: Option<fn()>,
 }
 
 /// The most bytes of commands in one write, if there is a choice.
@@ -140,7 +142,7 @@ impl Work {
             }
             return Next::OnDisk(Task::Write(persist));
         }
-        if !core.is_leader() && core.apply() {
+        if !core.is_leader() && core.apply_with(self.pause.unwrap_or(|| {})) {
             return Next::More;
         }
         if self.is_writing {

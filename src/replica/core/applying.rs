@@ -12,10 +12,18 @@ use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
 use crate::wal;
 
+/// Entries that take about a tenth of a millisecond.
+const PAUSE_AFTER: u64 = 128;
+
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Applies committed entries that wait for no write; returns whether there were any. If there are many,
     /// the rest is left for the next turn.
     pub fn apply(&mut self) -> bool {
+        self.apply_with(|| {})
+    }
+
+    /// As [`apply`](Self::apply), and calls `pause` between many entries.
+    pub(crate) fn apply_with(&mut self, pause: impl Fn()) -> bool {
         if self.failure.is_some() || !self.may_apply() {
             return false;
         }
@@ -27,6 +35,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             let Some((_, entries)) = self.to_apply.pop_front() else { break };
             for entry in &entries {
                 self.apply_entry(entry);
+                if (self.applied - self.applied_before).is_multiple_of(PAUSE_AFTER) {
+                    pause();
+                }
             }
             self.consensus.applied(self.applied);
         }

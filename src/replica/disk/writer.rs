@@ -23,6 +23,8 @@ use crate::wal::{Entry, EntryKind, FORMAT_VERSION, HardState, Wal};
 
 /// How long the replica polls for the end of a write before it sleeps.
 const LOOKS_FOR: Duration = Duration::from_micros(200);
+/// The average duration of a write from which on a disk counts as slow.
+const SLOW_FROM: Duration = Duration::from_millis(5);
 
 /// The format of a directory is the feature level that its members have agreed on, so a build that does not
 /// support what is in the log refuses it with a clear error.
@@ -153,6 +155,11 @@ pub(crate) struct Waiting {
 impl Waiting {
     pub(crate) fn new(clock: Clock, blocks: bool, sleeps_from: Duration) -> Self {
         Self { clock, blocks, sleeps_from, average: Duration::ZERO }
+    }
+
+    /// Whether recent writes took much longer than those of a sound disk.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.average >= SLOW_FROM
     }
 
     /// Writes. If that takes long, this returns as soon as only the sync is left.
