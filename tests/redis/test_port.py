@@ -65,6 +65,8 @@ def test_topics_are_streams(cluster: Cluster, one: Redis, other: Redis) -> None:
     assert other.xreadgroup("packers", "ada", {key: ">"}, block=0)[0][1] == entries
     assert [other.xack(key, "packers", "0-1", "1-1", "2-1") for _ in range(2)] == [3, 0]
     assert not other.xreadgroup("packers", "bob", {key: ">"}, block=50)
+    one.xgroup_create(key, "lookers", "0")
+    assert other.xreadgroup("lookers", "ada", {key: ">"}, block=0, noack=True)[0][1] == entries
     assert (one.xtrim(key, 1), one.xlen(key), one.xgroup_destroy(key, "packers")) == (2, 1, True)
 
 
@@ -161,3 +163,21 @@ def test_large_values_and_long_pipelines(cluster: Cluster, one: Redis) -> None:
     with pytest.raises(RedisError):
         connect(cluster).set("k", largest * 2)
     assert one.strlen("k") == len(largest)
+
+
+def test_commands_of_the_port_itself_are_unknown(one: Redis) -> None:
+    with pytest.raises(ResponseError, match="unknown command"):
+        one.execute_command("_watch", "k")
+
+
+def test_a_command_too_large_to_block_is_refused(one: Redis) -> None:
+    with pytest.raises(ResponseError, match="at most 1 MiB"):
+        one.blpop([bytes(5 << 20)], 1)
+
+
+def test_the_documented_numbers_of_elements_fit(tmp_path: Path) -> None:
+    with Cluster(tmp_path, ["n1"]) as cluster, connect(cluster) as client:
+        for first in range(0, 240_000, 60_000):
+            assert client.sadd("set", *range(first, first + 60_000)) == 60_000
+        assert len(client.smembers("set")) == 240_000
+        assert client.zadd("sorted", {str(it): it for it in range(40_000)}) == 40_000

@@ -63,6 +63,10 @@ pub(super) enum Place {
 
 impl Request {
     pub(super) fn new(mut words: Vec<Bytes>, store: &Store) -> Answer<Self> {
+        // The port trusts what comes of its own commands, and keeps some of it.
+        if words[0].starts_with(b"_") {
+            return Err(commands::unknown(&words));
+        }
         let own = OWN.iter().find(|(name, _)| words[0].eq_ignore_ascii_case(name.as_bytes()));
         if let Some(&(name, arity)) = own {
             Args::new(&words).check_arity(arity)?;

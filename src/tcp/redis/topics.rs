@@ -125,7 +125,10 @@ impl Topics {
         let fetched = group.fetch_as(&String::from_utf8_lossy(consumer), count, wait).await?;
         for one in &fetched {
             if !reading.needs_ack {
-                group.settle(one.receipt, Verdict::Ack).await?;
+                // An error would lose the records before this one. The group delivers the rest again.
+                if group.settle(one.receipt, Verdict::Ack).await.is_err() {
+                    break;
+                }
                 continue;
             }
             let (receipts, order) = &mut *self.receipts.lock();

@@ -20,7 +20,7 @@
 use bytes::{BufMut, Bytes};
 
 use super::super::store::Store;
-use super::batch::{Blocked, End};
+use super::batch::{Blocked, End, size};
 use super::draft::{Draft, merged};
 use super::glob::Glob;
 use super::reply::{Answer, Error, require};
@@ -35,6 +35,8 @@ pub(crate) const HEADERS: &[u8] = b"\xffredis/h";
 const DEADLINES: &[u8] = b"\xffredis/t";
 /// Elements that go together with their collection. [`Db::sweep`] removes the others.
 const REMOVED_MAX: usize = 256;
+/// Bytes of a command that waits. It travels back in the outcome, with its keys.
+const BLOCKED_BYTES_MAX: usize = 1 << 20;
 
 pub(super) const WRONG_TYPE: Error =
     Error::new("WRONGTYPE Operation against a key holding the wrong kind of value");
@@ -136,6 +138,11 @@ impl<'a> Db<'a> {
 
     /// Lets the client wait until one of the keys changes, and then try `words`.
     pub(super) fn block(&mut self, millis: u64, keys: &[Bytes], words: &[Bytes]) {
+        if size(words) > BLOCKED_BYTES_MAX {
+            return self
+                .draft
+                .fail("ERR a command that blocks has at most 1 MiB: name fewer keys".into());
+        }
         self.end = End::Blocked(Blocked { millis, keys: keys.to_vec(), words: words.to_vec() });
     }
 

@@ -64,7 +64,7 @@ pub(crate) fn find(words: &[Bytes]) -> Answer<&'static Command> {
     Args::new(words).check_arity(command.arity).map(|()| command)
 }
 
-fn unknown(words: &[Bytes]) -> Error {
+pub(crate) fn unknown(words: &[Bytes]) -> Error {
     let mut words = words.iter().map(|word| shown(word));
     let name = words.next().unwrap_or_default();
     let args: String = words.take(4).flat_map(|word| ["'".into(), word, "' ".into()]).collect();
