@@ -33,6 +33,7 @@ impl<L: Log> Consensus<L> {
         let due = *self.telling.due.get_or_insert(now + TELL_AFTER);
         if due <= now {
             self.telling = Telling { told: committed, due: None };
+            self.send_to_all();
             self.node.raft.bcast_append();
             self.after_call();
         }

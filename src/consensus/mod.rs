@@ -16,6 +16,7 @@ mod install;
 mod lease;
 pub mod membership;
 mod options;
+mod outbox;
 mod output;
 mod progress;
 mod report;
@@ -49,6 +50,7 @@ use crate::wal;
 use commit::Telling;
 use lease::{Lease, Promise, Reign};
 use membership::{Bootstrap, Change, Membership};
+use outbox::Outbox;
 use report::Report;
 use storage::{Window, entry_to_log, membership_entry};
 use wire::Envelope;
@@ -90,7 +92,7 @@ pub struct Consensus<L: Log> {
     writing: VecDeque<(u64, Option<(u64, u64)>)>,
     /// Messages that wait for the write with this number, in order.
     held: VecDeque<(u64, Vec<Message>)>,
-    outbox: BTreeMap<u64, Vec<Message>>,
+    outbox: Outbox,
     /// The newest snapshot from which a leader told this replica to continue.
     offer: Option<Offer>,
     /// Followers that were offered a snapshot.
@@ -165,7 +167,7 @@ impl<L: Log> Consensus<L> {
             durable_with: 0,
             writing: VecDeque::new(),
             held: VecDeque::new(),
-            outbox: BTreeMap::new(),
+            outbox: Outbox::default(),
             offer: None,
             offered: Vec::new(),
             refusals: Refusals::default(),
@@ -207,7 +209,7 @@ impl<L: Log> Consensus<L> {
     /// When [`Self::tick`] has something to do next.
     pub fn poll_timeout(&self) -> Time {
         let tick = self.ticked + self.options.tick_interval;
-        self.telling.due.map_or(tick, |due| due.min(tick))
+        self.telling.due.into_iter().chain(self.outbox.poll_timeout()).fold(tick, Time::min)
     }
 
     /// Takes a frame that arrived on the authenticated link of the replica `from`.
@@ -454,24 +456,6 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// Frames to send, each with the raft id of its receiver: one per receiver, unless there is
-    /// more than fits.
-    pub fn take_frames(&mut self) -> Vec<(u64, Bytes)> {
-        let outbox = std::mem::take(&mut self.outbox);
-        if self.failure().is_some() {
-            return Vec::new();
-        }
-        let mut frames = Vec::with_capacity(outbox.len());
-        for (to, messages) in outbox {
-            let envelope = Envelope { cluster: self.cluster, from: self.raft_id, to };
-            for frame in wire::encode(envelope, &messages) {
-                let frame = if self.synced { frame } else { wire::mark_unsynced(frame) };
-                frames.push((to, frame));
-            }
-        }
-        frames
-    }
-
     /// One step of the clock; `number` counts the steps since the start of the clock.
     fn tick_once(&mut self, number: u128) {
         self.ticks += 1;
@@ -559,6 +543,7 @@ impl<L: Log> Consensus<L> {
             }
             // The crate only refuses messages of replicas whose progress it does not track.
             let _ = self.node.step(message);
+            self.note_quorum();
             self.after_call();
         }
         Ok(())
@@ -591,7 +576,7 @@ impl<L: Log> Consensus<L> {
                 let snapshot = Snapshot::from_raft(message.get_snapshot());
                 self.offered.extend(snapshot.map(|snapshot| (message.to, snapshot)));
             }
-            self.outbox.entry(message.to).or_default().push(message);
+            self.outbox.push(message);
         }
     }
 

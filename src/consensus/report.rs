@@ -73,6 +73,7 @@ impl<L: Log> Consensus<L> {
         if let Some(round) = self.round_of(&answer.context)
             && self.membership.is_voter(from)
         {
+            self.outbox.answered(from, round);
             self.lease.promised(round, report.map_or(Duration::ZERO, |report| report.promise));
         }
     }

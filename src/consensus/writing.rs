@@ -104,6 +104,7 @@ impl<L: Log> Consensus<L> {
     pub(super) fn release(&mut self) {
         let through = self.writing.front().map_or(self.newest, |(number, _)| number - 1);
         self.node.on_persist_ready(through);
+        self.note_quorum();
         while self.held.front().is_some_and(|(number, _)| *number <= through) {
             if let Some((_, messages)) = self.held.pop_front() {
                 self.post(messages);

@@ -371,6 +371,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.recall_promise(former);
     }
 
+    /// See [`Consensus::be_thrifty`].
+    pub(crate) fn be_thrifty(&mut self) {
+        self.consensus.be_thrifty();
+    }
+
     /// See [`Consensus::promised`].
     pub fn promised(&mut self, number: u64) {
         self.consensus.promised(number);

@@ -12,6 +12,7 @@ pub(super) mod snapshot;
 pub(super) mod store;
 pub(super) mod unsynced_mark;
 pub(super) mod verify;
+mod worker;
 pub(super) mod writer;
 
 pub use self::error::StoreError;

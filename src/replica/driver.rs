@@ -89,6 +89,7 @@ pub(super) async fn run<M: Machine>(
     let mut core = Core::new(setup).map_err(|error| Stopped::new(cause(&error), &error))?;
     core.set_synced(store.mode() == SyncMode::Always);
     core.recall_promise(former);
+    core.be_thrifty();
     let known = (core.status(), Time::ZERO);
     let subject = operation::frames_subject(name);
     // Each replica has only one driver, so nothing was set before.
@@ -216,16 +217,16 @@ struct Driver<M> {
 impl<M: Machine> Driver<M> {
     async fn run(&mut self) -> Result<(), Stopped> {
         self.turn().await;
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         while !self.shared.is_closed() && !self.node.is_stopped() {
             let due = earliest(self.core.poll_timeout(), self.store.poll_timeout());
             let due = earliest(due, self.scrub_due());
-            let due = due.map(|due| self.shared.clock.instant(due));
-            let timer = async {
-                match due {
-                    Some(due) => tokio::time::sleep_until(due).await,
-                    None => std::future::pending().await,
-                }
-            };
+            // Setting the timer costs a system call, which is more than an idle turn now and then.
+            if let Some(due) = due.map(|due| self.shared.clock.instant(due))
+                && (timer.is_elapsed() || due < timer.deadline())
+            {
+                timer.as_mut().reset(due);
+            }
             let job = async {
                 match &mut self.job {
                     Some(job) => job.await,
@@ -262,7 +263,7 @@ impl<M: Machine> Driver<M> {
                 }
                 written = write => (self.syncing, self.written) = (None, Some(written)),
                 () = self.shared.wake.notified() => {}
-                () = timer => {}
+                () = &mut timer, if due.is_some() => {}
             }
             self.scrub();
             self.turn().await;
@@ -322,10 +323,10 @@ impl<M: Machine> Driver<M> {
                 Next::Done => break,
                 Next::More => {}
                 Next::OnDisk(Task::Write(persist)) => {
-                    let writing = self.waiting.write(self.store.writer(), persist);
-                    match answering(&self.known.0, &self.shared, writing).await {
+                    match self.waiting.write(self.store.writer(), persist).await {
                         Begun::Done(written) => self.written(&mut work, written),
-                        Begun::Syncing(syncing) => {
+                        Begun::Syncing(mut syncing) => {
+                            answering(&self.known.0, &self.shared, syncing.readable()).await;
                             self.syncing = Some(syncing);
                             work.writing();
                         }

@@ -77,8 +77,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             Ok((first, term)) => {
                 for (index, mut operation) in (first..).zip(queued) {
                     operation.bytes = Bytes::new();
-                    if operation.acks == Acks::Leader {
-                        self.await_leader((index, term));
+                    match operation.acks {
+                        Acks::All { .. } => self.consensus.send_to_all(),
+                        Acks::Leader => self.await_leader((index, term)),
+                        Acks::None | Acks::Quorum => {}
                     }
                     self.proposed.insert((index, term), operation);
                 }

@@ -5,7 +5,6 @@
 //! takes as long as a fast disk needs for the write, so the replica polls for the result for a while before
 //! it sleeps, and lets other tasks run in between.
 
-use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::error::StoreError;
 use super::snapshot::SnapshotFiles;
+use super::worker::{Pending, Worker};
 use crate::consensus::Persist;
 use crate::consensus::membership::decode_level;
 use crate::replica::machine::FEATURE_LEVEL;
@@ -123,7 +123,7 @@ pub(crate) type Written = (Persist, Result<(), StoreError>);
 pub(crate) enum Begun {
     /// It is done.
     Done(Written),
-    /// The disk is slow. Everything can be read, but nothing else written until it is
+    /// The disk is slow. Nothing else may be written until it is
     /// [done](Waiting::finish).
     Syncing(Syncing),
 }
@@ -131,8 +131,17 @@ pub(crate) enum Begun {
 /// A write that is being synced in another thread.
 #[derive(Debug)]
 pub(crate) struct Syncing {
-    job: tokio::task::JoinHandle<Written>,
+    job: Pending<Written>,
     began: Time,
+    is_readable: tokio::sync::oneshot::Receiver<()>,
+}
+
+impl Syncing {
+    /// Waits until only the sync is left, and the log can be read.
+    pub(crate) async fn readable(&mut self) {
+        // If the sender is dropped, the write has ended.
+        drop((&mut self.is_readable).await);
+    }
 }
 
 /// Whether the log ends with these entries, which index and term identify.
@@ -145,8 +154,7 @@ fn has(wal: &Wal, entries: &[Entry]) -> bool {
 #[derive(Debug)]
 pub(crate) struct Waiting {
     clock: Clock,
-    /// Whether disk operations may block: a disk in memory needs no threads.
-    blocks: bool,
+    worker: Worker,
     /// The average duration of a write from which on the replica sleeps instead of polling.
     sleeps_from: Duration,
     average: Duration,
@@ -154,7 +162,7 @@ pub(crate) struct Waiting {
 
 impl Waiting {
     pub(crate) fn new(clock: Clock, blocks: bool, sleeps_from: Duration) -> Self {
-        Self { clock, blocks, sleeps_from, average: Duration::ZERO }
+        Self { clock, worker: Worker::new(blocks), sleeps_from, average: Duration::ZERO }
     }
 
     /// Whether recent writes took much longer than those of a sound disk.
@@ -162,11 +170,11 @@ impl Waiting {
         self.average >= SLOW_FROM
     }
 
-    /// Writes. If that takes long, this returns as soon as only the sync is left.
+    /// Writes. If that takes long, this returns before the end.
     pub(crate) async fn write(&mut self, writer: Writer, persist: Persist) -> Begun {
         let began = self.clock.now();
         let (readable, is_readable) = tokio::sync::oneshot::channel();
-        let job = aside(self.blocks, move || {
+        let mut job = self.worker.run(move || {
             let readable = || {
                 // If the runtime ends, the receiver is gone.
                 let _ = readable.send(());
@@ -176,13 +184,11 @@ impl Waiting {
         });
         self.look_for_end(&job, began).await;
         if job.is_finished() {
-            let written = joined(job).await;
+            let written = job.result().await;
             self.took(began);
             return Begun::Done(written);
         }
-        // If the sender is dropped, the write has ended.
-        drop(is_readable.await);
-        Begun::Syncing(Syncing { job, began })
+        Begun::Syncing(Syncing { job, began, is_readable })
     }
 
     /// Waits for the end of a write.
@@ -191,7 +197,7 @@ impl Waiting {
     ///
     /// May be called again.
     pub(crate) async fn finish(&mut self, syncing: &mut Syncing) -> Written {
-        let written = joined(&mut syncing.job).await;
+        let written = syncing.job.result().await;
         self.took(syncing.began);
         written
     }
@@ -202,21 +208,23 @@ impl Waiting {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let began = self.clock.now();
-        let task = aside(self.blocks, work);
+        let mut task = self.worker.run(work);
         self.look_for_end(&task, began).await;
-        let done = joined(task).await;
+        let done = task.result().await;
         self.took(began);
         done
     }
 
     /// Polls for the end of `task`, which began at `began`, for a while, and lets other tasks run in between.
-    async fn look_for_end<T>(&self, task: &tokio::task::JoinHandle<T>, began: Time) {
+    async fn look_for_end<T>(&self, task: &Pending<T>, began: Time) {
         while !task.is_finished()
             && self.average < self.sleeps_from
             && self.clock.now().saturating_since(began) < LOOKS_FOR
         {
             std::thread::yield_now();
-            tokio::task::yield_now().await;
+            if !task.is_finished() {
+                tokio::task::yield_now().await;
+            }
         }
     }
 
@@ -235,16 +243,6 @@ pub(crate) fn aside<T: Send + 'static>(
     match blocks {
         true => tokio::task::spawn_blocking(work),
         false => tokio::spawn(async { work() }),
-    }
-}
-
-/// The result of a task, as if the work had been called here.
-async fn joined<T>(task: impl Future<Output = Result<T, tokio::task::JoinError>>) -> T {
-    match task.await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(done) => done,
-        Err(Ok(panic)) => resume_unwind(panic),
-        // The runtime is ending, and this task with it.
-        Err(Err(_)) => std::future::pending().await,
     }
 }
 

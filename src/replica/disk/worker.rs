@@ -1,0 +1,126 @@
+//! Shell: Keeps a thread of the runtime's blocking pool while one write follows the other.
+//!
+//! The pool wakes its threads in turns, and while it holds a lock that they need. That costs each write two
+//! more context switches than handing it to a thread that waits for just this.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::oneshot;
+
+/// The thread goes back to the pool after this long without a job, and after so many jobs: others may wait for it.
+const IDLE_MAX: Duration = Duration::from_millis(10);
+const JOBS_MAX: usize = 256;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Runs jobs, of which the next is given when the last has ended.
+pub(super) struct Worker {
+    /// Whether jobs may block: a disk in memory needs no thread.
+    blocks: bool,
+    shared: Arc<(Mutex<State>, Condvar)>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether a thread will look for `next`.
+    has_thread: bool,
+    next: Option<Job>,
+}
+
+/// The result of a job, once it has ended.
+#[derive(Debug)]
+pub(super) struct Pending<T>(oneshot::Receiver<std::thread::Result<T>>);
+
+impl Worker {
+    pub(super) fn new(blocks: bool) -> Self {
+        Self { blocks, shared: Arc::default() }
+    }
+
+    pub(super) fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Pending<T> {
+        let (sender, result) = oneshot::channel();
+        let job = move || drop(sender.send(catch_unwind(AssertUnwindSafe(work))));
+        match self.blocks {
+            true => self.hand_over(Box::new(job)),
+            false => drop(tokio::spawn(async { job() })),
+        }
+        Pending(result)
+    }
+
+    fn hand_over(&self, job: Job) {
+        let mut state = self.shared.0.lock();
+        assert!(state.next.replace(job).is_none(), "the last job has ended");
+        let has_thread = std::mem::replace(&mut state.has_thread, true);
+        drop(state);
+        if has_thread {
+            self.shared.1.notify_one();
+        } else {
+            let shared = Arc::clone(&self.shared);
+            tokio::task::spawn_blocking(move || serve(&shared));
+        }
+    }
+}
+
+fn serve((state, wake): &(Mutex<State>, Condvar)) {
+    for left in (0..JOBS_MAX).rev() {
+        let mut state = state.lock();
+        wake.wait_while_for(&mut state, |state| state.next.is_none(), IDLE_MAX);
+        state.has_thread = state.next.is_some() && left > 0;
+        let Some(job) = state.next.take() else { return };
+        drop(state);
+        job();
+    }
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker").field("blocks", &self.blocks).finish_non_exhaustive()
+    }
+}
+
+impl<T> Pending<T> {
+    pub(super) fn is_finished(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// The result, as if the job had been called here. Cancel safe.
+    pub(super) async fn result(&mut self) -> T {
+        match (&mut self.0).await {
+            Ok(result) => result.unwrap_or_else(|panic| resume_unwind(panic)),
+            // The runtime is ending, and this task with it.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_workers_share_a_pool_of_one_thread() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.max_blocking_threads(1).build().unwrap().block_on(async {
+            let (busy, other) = (Worker::new(true), Worker::new(true));
+            busy.run(|| ()).result().await;
+            let waiting = other.run(|| ());
+            for number in 0..2 * JOBS_MAX {
+                assert_eq!(busy.run(move || number).result().await, number);
+            }
+            assert!(waiting.is_finished());
+            assert_eq!(other.run(|| 7).result().await, 7, "after its thread was idle");
+        });
+    }
+
+    #[tokio::test]
+    #[should_panic = "of the job"]
+    async fn panic_reaches_the_caller() {
+        Worker::new(true).run(|| panic!("of the job")).result().await
+    }
+}
