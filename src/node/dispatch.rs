@@ -235,7 +235,9 @@ impl Dispatcher {
                 if let Some(subject) = subject {
                     queue.continues(subject);
                 }
-                let hold = self.shared.in_hand.hold(reply_to.route, reply_to.request, is_system);
+                // A handler of the system that cares whether its caller gives up is waiting for that already.
+                let request = if is_system { RequestId::NONE } else { reply_to.request };
+                let hold = self.shared.in_hand.hold(reply_to.route, request, is_system);
                 let started = Started { future, reply_to, held: self.payloads.hold(bytes), hold };
                 tokio::spawn(run_queue(Arc::clone(&self.shared), queue, started));
             }

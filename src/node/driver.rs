@@ -58,6 +58,8 @@ pub(crate) struct Driver {
     resolved: bool,
     /// Whether the last poll ended with such a yield: requests may wait to be sent.
     callers_ran: bool,
+    /// Whether a message went to a handler, and none was sent since: another task is likely to have work.
+    delivered: bool,
     busy_poll: BusyPoll,
 }
 
@@ -85,6 +87,7 @@ impl Driver {
             yields_to_callers: shares_one_thread,
             resolved: false,
             callers_ran: false,
+            delivered: false,
             // Among several threads it is another that has the sockets, and sleeps.
             busy_poll: BusyPoll::new(if shares_one_thread { busy_poll } else { Duration::ZERO }),
         }
@@ -131,7 +134,10 @@ impl Driver {
             match output {
                 Output::Allow(list) => self.transport.allow(list),
                 Output::Answer(to, outcome) => self.dispatcher.pass_back(to, outcome),
-                Output::Deliver(delivery) => self.dispatcher.deliver(delivery),
+                Output::Deliver(delivery) => {
+                    self.delivered = true;
+                    self.dispatcher.deliver(delivery);
+                }
                 Output::Dial { link, address, routing_id } => {
                     if let Err(error) = self.transport.dial(link, &address, routing_id) {
                         let reason = error.to_string();
@@ -179,6 +185,7 @@ impl Driver {
         }
         drop(state);
         if sent > 0 {
+            self.delivered = false;
             self.shared.moved();
         }
         sent > 0
@@ -256,6 +263,10 @@ impl Future for Driver {
                 if driver.busy_poll.goes_on(now) {
                     // A message that is sent meanwhile leaves before resting tasks continue.
                     driver.shared.lock().waker = Some(cx.waker().clone());
+                    // Other processes come after the work that this one has.
+                    if !std::mem::take(&mut driver.delivered) {
+                        std::thread::yield_now();
+                    }
                     look_again(cx);
                     return Poll::Pending;
                 }
@@ -270,9 +281,8 @@ impl Future for Driver {
     }
 }
 
-/// Polls the task again when others had a turn: other processes, other tasks, and then the sockets.
+/// Polls the task again when others had a turn: other tasks, and then the sockets.
 fn look_again(cx: &mut Context<'_>) {
-    std::thread::yield_now();
     // The runtime registers this with the first poll.
     let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
 }
