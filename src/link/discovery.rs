@@ -167,9 +167,8 @@ impl Discovery {
 
     /// The seeds that neither have a link nor lead to a node that is linked by another address.
     pub fn unlinked(&self) -> Vec<Address> {
-        let linked_up = self.linked_up();
         let is_missing = |target: &Target| {
-            target.is_wanted() && !target.state.is_linked() && !target.is_reached(&linked_up)
+            target.is_wanted() && !target.state.is_linked() && !target.is_reached(&self.linked)
         };
         let targets = self.targets.iter().filter(|(_, target)| is_missing(target));
         targets.map(|(address, _)| address.clone()).collect()
@@ -376,9 +375,8 @@ impl Discovery {
         self.forget(now);
         self.dial(now);
         self.tell(now);
-        let linked_up = self.linked_up();
         let due = |target: &Target| match target.state {
-            State::Waiting { dial_at } if !target.is_reached(&linked_up) => Some(dial_at),
+            State::Waiting { dial_at } if !target.is_reached(&self.linked) => Some(dial_at),
             State::Dialed { .. } | State::Linked | State::Ourselves | State::Waiting { .. } => None,
         };
         let targets = self.targets.values();
@@ -394,10 +392,9 @@ impl Discovery {
     }
 
     fn dial(&mut self, now: Time) {
-        let linked_up = self.linked_up();
         for (address, target) in &mut self.targets {
             let State::Waiting { dial_at } = target.state else { continue };
-            if now < dial_at || target.is_reached(&linked_up) {
+            if now < dial_at || target.is_reached(&self.linked) {
                 continue;
             }
             let is_outside = self.outside.contains(address);
@@ -408,11 +405,6 @@ impl Discovery {
                 self.outputs.push_back(Output::Dial { address: address.clone() });
             }
         }
-    }
-
-    fn linked_up(&self) -> Vec<NodeId> {
-        let linked = self.linked.iter().filter(|(_, linked)| linked.up);
-        linked.map(|(node, _)| node.clone()).collect()
     }
 
     fn tell(&mut self, now: Time) {
@@ -599,9 +591,9 @@ impl Target {
         self.seed && !matches!(self.state, State::Ourselves)
     }
 
-    /// Whether its node is linked by another address; `linked_up` is in the order of the ids.
-    fn is_reached(&self, linked_up: &[NodeId]) -> bool {
-        self.node.as_ref().is_some_and(|node| linked_up.binary_search(node).is_ok())
+    /// Whether its node is linked by another address.
+    fn is_reached(&self, linked: &BTreeMap<NodeId, Linked>) -> bool {
+        self.node.as_ref().and_then(|node| linked.get(node)).is_some_and(|linked| linked.up)
     }
 
     /// When it is given up; none for a seed and for a link that is up.

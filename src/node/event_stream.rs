@@ -55,6 +55,11 @@ impl Events {
         poll_fn(|cx| self.poll_event(cx)).await
     }
 
+    /// Forgets the events that have not been taken, also that of the node's stop.
+    pub(crate) fn forget(&mut self) {
+        self.receiver = self.receiver.as_ref().map(broadcast::Receiver::resubscribe);
+    }
+
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Event>, Lagged>> {
         if self.ended {
             return Poll::Ready(Ok(None));

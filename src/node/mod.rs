@@ -561,6 +561,13 @@ impl Node {
         })
     }
 
+    /// One of the [`peers`](Self::peers).
+    pub(crate) fn peer(&self, node: &str) -> Option<PeerView> {
+        self.handle.shared.read(|core| {
+            core.peers().view(node, |route| core.queues().peek(route).map_or(0, SendQueue::queued))
+        })
+    }
+
     /// A number that changes whenever a peer joins, leaves or changes its labels.
     pub(crate) fn peers_revision(&self) -> u64 {
         self.handle.shared.read(|core| core.peers().revision())

@@ -354,6 +354,12 @@ impl Peers {
         self.peers.values().filter(|peer| peer.is_linked()).count()
     }
 
+    /// One of the [`views`](Self::views).
+    pub(crate) fn view(&self, node: &str, queued: impl Fn(Route) -> usize) -> Option<PeerView> {
+        let (node, peer) = self.peers.get_key_value(node)?;
+        peer.is_linked().then(|| peer.view(node, &queued))
+    }
+
     /// Every joined peer; `queued` returns how many messages wait on a route.
     pub(crate) fn views(&self, queued: impl Fn(Route) -> usize) -> Vec<PeerView> {
         let linked = self.peers.iter().filter(|(_, peer)| peer.is_linked());

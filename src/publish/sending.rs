@@ -143,7 +143,7 @@ impl Drop for Open<'_> {
 /// Asks a peer to publish for this node.
 async fn relay(node: &Node, via: &str, content: &Content) -> Result<usize, PublishError> {
     let no_peer = || PublishError::Via(RequestError::NoPeer { peer: via.to_owned() });
-    let is_linked = node.peers().iter().any(|peer| peer.node.as_str() == via);
+    let is_linked = node.peer(via).is_some();
     let announced = match Service::of(node).announced(node, via) {
         Some(announced) => announced,
         None if is_linked => return Err(PublishError::TakesNoPart { peer: via.to_owned() }),

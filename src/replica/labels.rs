@@ -35,7 +35,7 @@ pub(super) fn preferred_leaders(node: &Node) -> Vec<NodeId> {
 
 /// Whether a linked node announces that its directory belongs, or belonged, to a member.
 pub(super) fn was_member(node: &Node, name: &str, who: &NodeId) -> bool {
-    let peer = node.peers().into_iter().find(|peer| peer.node == *who);
+    let peer = node.peer(who.as_str());
     let names = peer.and_then(|peer| peer.labels.get(MEMBERS_LABEL).cloned());
     names.is_some_and(|names| names.split(' ').any(|one| one == name))
 }
@@ -82,7 +82,7 @@ pub(super) fn announced_by(
     who: &NodeId,
     cluster: &str,
 ) -> Option<(u64, u32)> {
-    let peer = node.peers().into_iter().find(|peer| peer.node == *who)?;
+    let peer = node.peer(who.as_str())?;
     Some((raft_id_of(&peer.labels, name, cluster)?, understood(&peer.labels)))
 }
 

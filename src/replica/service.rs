@@ -395,7 +395,7 @@ impl Passing {
     fn refuse(&self, error: &ReplicaError) -> HandlerError {
         let leader = self.shared.leadership().leader;
         let address = leader.as_ref().and_then(|leader| {
-            let peer = self.node.peers().into_iter().find(|peer| peer.node == *leader)?;
+            let peer = self.node.peer(leader.as_str())?;
             Some((leader.clone(), peer.address?.to_string()))
         });
         refusal(error, address)

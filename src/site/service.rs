@@ -43,6 +43,10 @@ const ANSWER_MAX: Duration = Duration::from_secs(30);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// Nodes that may ask for changes at the same time.
 const ASKING_MAX: usize = 8_192;
+/// A step looks at all links. With many, it waits this long for each and takes the changes of that time together;
+/// otherwise the time that nodes need to join would grow with the square of their number.
+const PAUSE_PER_LINK: Duration = Duration::from_micros(50);
+const MANY_LINKS: u32 = 100;
 
 /// See the [module](self).
 pub(super) struct Service {
@@ -142,8 +146,16 @@ impl Service {
                     None => std::future::pending().await,
                 }
             };
+            let links = u32::try_from(self.state.lock().linked.len()).unwrap_or(u32::MAX);
+            let changed = async {
+                let _any = events.next().await;
+                if links >= MANY_LINKS {
+                    tokio::time::sleep(PAUSE_PER_LINK * links).await;
+                    events.forget();
+                }
+            };
             tokio::select! {
-                _event = events.next() => {}
+                () = changed => {}
                 () = self.work.notified() => {}
                 () = sleep => {}
             }

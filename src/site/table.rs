@@ -94,6 +94,8 @@ pub(crate) struct Duplicate {
 pub(crate) struct Table {
     own: NodeId,
     neighbours: BTreeMap<NodeId, Offering>,
+    /// The neighbours that have offered something; most never do.
+    offering: BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, Known>,
     /// The last change of each node.
     changes: BTreeMap<u64, NodeId>,
@@ -134,6 +136,7 @@ impl Table {
         Self {
             own,
             neighbours: BTreeMap::new(),
+            offering: BTreeSet::new(),
             nodes: BTreeMap::new(),
             changes: BTreeMap::new(),
             gone: 0,
@@ -157,6 +160,7 @@ impl Table {
         let gone: Vec<NodeId> = gone.map(|(node, _)| node.clone()).collect();
         for node in gone {
             let Some(offering) = self.neighbours.remove(&node) else { continue };
+            self.offering.remove(&node);
             self.choose(&node);
             offering.offers.keys().for_each(|offered| self.choose(offered));
         }
@@ -194,6 +198,7 @@ impl Table {
         if offering.neighbour.life != life || offering.seen != seen {
             return 0;
         }
+        self.offering.insert(neighbour.clone());
         if page.anew {
             offering.stale = offering.offers.keys().cloned().collect();
             offering.seen.began = page.last;
@@ -230,8 +235,13 @@ impl Table {
             via: node.clone(),
             offer: Offer { life: *life, path: Vec::new(), labels: Arc::clone(labels) },
         });
-        let offered = self.neighbours.iter().filter_map(move |(via, offering)| {
-            let offer = offering.offers.get(node).filter(|offer| self.is_usable(via, offer))?;
+        let offered = self.offering.iter().filter_map(move |via| {
+            let offer = self
+                .neighbours
+                .get(via)?
+                .offers
+                .get(node)
+                .filter(|offer| self.is_usable(via, offer))?;
             Some(Way { via: via.clone(), offer: offer.clone() })
         });
         linked.into_iter().chain(offered)

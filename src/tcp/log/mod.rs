@@ -64,8 +64,7 @@ impl Service {
     /// Where the leader serves the same, if that is another node.
     fn leader_elsewhere(&self) -> Option<String> {
         let leader = self.replica.as_ref()?.leadership().borrow().leader.clone()?;
-        let mut peers = self.node.peers().into_iter();
-        peers.find(|peer| peer.node == leader)?.labels.get(LABEL).cloned()
+        self.node.peer(leader.as_str())?.labels.get(LABEL).cloned()
     }
 
     async fn read(&self, offset: u64) -> Result<Record, Problem> {

@@ -29,8 +29,9 @@ const PING: Duration = Duration::from_secs(2);
 /// How long nothing may come from a peer that was pinged: no shorter than the usual ghost timeout,
 /// or a runtime that is held up by a handler would lose its connections before its peers.
 const SILENCE: Duration = Duration::from_secs(10);
-/// Room for one read.
-const READ_BYTES: usize = 64 * 1024;
+/// Room for one read. It grows with what a read has brought, so that thousands of quiet peers take little.
+const READ_BYTES_MIN: usize = 2 * 1024;
+const READ_BYTES_MAX: usize = 64 * 1024;
 /// Room for one read while the peer is a stranger.
 const READ_BYTES_EARLY: usize = 512;
 /// Bodies up to here are copied into one piece with others.
@@ -83,6 +84,7 @@ pub(super) struct Connection {
     codec: Codec,
     waker: Waker,
     input: BytesMut,
+    read_bytes: usize,
     output: VecDeque<Bytes>,
     /// The last piece of the output, which may grow.
     tail: BytesMut,
@@ -133,6 +135,7 @@ impl Connection {
             codec,
             waker,
             input: BytesMut::new(),
+            read_bytes: READ_BYTES_MIN,
             output: VecDeque::new(),
             queued: tail.len() as u64,
             tail,
@@ -329,7 +332,9 @@ impl Connection {
             let mut cx = Context::from_waker(&self.waker);
             match self.stream.poll_read(&mut cx, &mut self.input) {
                 Poll::Ready(Ok(0)) => return Err(Loss::Closed),
-                Poll::Ready(Ok(_)) => {
+                Poll::Ready(Ok(bytes)) => {
+                    self.read_bytes =
+                        bytes.saturating_mul(8).clamp(self.read_bytes, READ_BYTES_MAX);
                     (self.heard, self.has_spoken) = (now, true);
                     // A handshake has to end, whatever trickles in.
                     self.suspect &= !self.established;
@@ -343,7 +348,7 @@ impl Connection {
 
     /// Makes room for one read: as much as is missing, but no more than has already arrived.
     fn make_room(&mut self) {
-        let least = if self.established { READ_BYTES } else { READ_BYTES_EARLY };
+        let least = if self.established { self.read_bytes } else { READ_BYTES_EARLY };
         let missing = self.codec.wanted().saturating_sub(self.input.len());
         let wanted = missing.min(self.input.len()).max(least / 4);
         if self.input.capacity() - self.input.len() < wanted {
