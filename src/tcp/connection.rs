@@ -27,7 +27,7 @@ use crate::time::histogram::Durations;
 use crate::{Clock, Effect, ErrorCode};
 
 /// Connections at once. Those beyond are told so, and closed.
-pub(super) const CONNECTIONS_MAX: usize = 4_096;
+pub(super) const CONNECTIONS_MAX: usize = 10_000;
 /// Bytes that a request or an answer may have without being counted, and that a connection keeps for the next.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
 /// Bytes of all larger requests that are under way.

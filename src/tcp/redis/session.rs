@@ -98,7 +98,14 @@ impl Transaction {
 
 impl Session<'_> {
     async fn converse(&mut self) -> Result<std::convert::Infallible, Closed> {
+        let mut unknown_since = None;
         loop {
+            let is_known = self.is_known();
+            unknown_since = (!is_known).then(|| unknown_since.unwrap_or_else(|| self.now()));
+            // Whatever it sends, a client without a password does not keep its place.
+            let left = REQUEST_WITHIN
+                .saturating_sub(unknown_since.map_or(Duration::ZERO, |since| self.now() - since));
+            require(!left.is_zero(), NO_AUTH)?;
             let next = self.socket.command();
             if let Ok(Some(words)) = next {
                 self.take(words).await?;
@@ -111,7 +118,6 @@ impl Session<'_> {
                 self.socket.flush().await?;
                 continue;
             }
-            let is_known = self.is_known();
             require(
                 is_known || self.socket.unread() < SMALL_BYTES && self.state.channels.len() == 0,
                 NO_AUTH,
@@ -122,7 +128,7 @@ impl Session<'_> {
                 messages = self.state.channels.next() => for message in messages {
                     self.write(&message?);
                 },
-                () = sleep(REQUEST_WITHIN), if !is_known => return Err(NO_AUTH.into()),
+                () = sleep(left), if !is_known => return Err(NO_AUTH.into()),
                 _ = self.stop.changed() => return Err(Closed(None)),
             }
         }
