@@ -31,6 +31,7 @@
 #![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
 
 mod etcd;
+mod floor;
 mod libzmq;
 mod nats;
 mod pipe;
@@ -88,6 +89,9 @@ struct Options {
     /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
+    /// Be a process of the floor.
+    #[arg(long, hide = true)]
+    floor_leads: Option<bool>,
 }
 
 /// What is done.
@@ -109,6 +113,8 @@ enum Peer {
     Zmesh,
     ZmeshUnsynced,
     ZmeshRedis,
+    Floor,
+    FloorUnsynced,
     Libzmq,
     Tcp,
     Etcd,
@@ -126,6 +132,7 @@ impl Peer {
             Self::Zmesh | Self::ZmeshUnsynced => "zmesh",
             Self::ZmeshRedis => "zmesh --redis",
             Self::JetstreamSynced => "jetstream synced",
+            Self::Floor | Self::FloorUnsynced => "floor",
             Self::Libzmq => "libzmq",
             Self::Tcp => "tcp",
             Self::Etcd => "etcd",
@@ -141,12 +148,13 @@ impl Peer {
 /// A name, what is done, how often at once, and with whom; the first is us.
 type Case = (&'static str, Operation, usize, &'static [Peer]);
 
-const REQUEST: [Peer; 4] = [Peer::Zmesh, Peer::Libzmq, Peer::Tcp, Peer::Nats];
-const SET: [Peer; 4] = [Peer::Zmesh, Peer::Etcd, Peer::Redis, Peer::JetstreamKv];
-const GET: [Peer; 4] = SET;
+const REQUEST: [Peer; 5] = [Peer::Zmesh, Peer::Floor, Peer::Libzmq, Peer::Tcp, Peer::Nats];
+const SET: [Peer; 5] = [Peer::Zmesh, Peer::Floor, Peer::Etcd, Peer::Redis, Peer::JetstreamKv];
+const GET: [Peer; 5] = SET;
 const APPEND: [Peer; 3] = [Peer::Zmesh, Peer::JetstreamSynced, Peer::Jetstream];
 const RESP: [Peer; 2] = [Peer::ZmeshRedis, Peer::Redis];
-const UNSYNCED: [Peer; 3] = [Peer::ZmeshUnsynced, Peer::Jetstream, Peer::RedisEverysec];
+const UNSYNCED: [Peer; 4] =
+    [Peer::ZmeshUnsynced, Peer::FloorUnsynced, Peer::Jetstream, Peer::RedisEverysec];
 
 const CASES: [Case; 18] = [
     ("request", Operation::Request, 1, &REQUEST),
@@ -173,6 +181,7 @@ const CASES: [Case; 18] = [
 #[expect(clippy::large_enum_variant, reason = "a few hundred of them")]
 enum Slot {
     Etcd(etcd::Slot),
+    Floor(floor::Slot),
     Libzmq(libzmq::Slot),
     Nats(nats::Slot),
     NatsKeys(nats::Slot),
@@ -192,6 +201,9 @@ struct Sample {
 
 fn main() {
     let mut options = Options::parse();
+    if let Some(leads) = options.floor_leads {
+        return floor::serve(leads);
+    }
     if options.test {
         (options.rounds, options.round) = (1, Duration::from_millis(50));
     }
@@ -214,7 +226,8 @@ async fn run(options: &Options) {
             continue;
         }
         let mut there = Vec::new();
-        for peer in peers.iter().filter(|peer| servers.has(**peer)) {
+        let can = |peer: Peer| at_once == 1 || !matches!(peer, Peer::Floor | Peer::FloorUnsynced);
+        for peer in peers.iter().filter(|peer| servers.has(**peer) && can(**peer)) {
             let is_alone = operation != Operation::Get
                 && matches!(peer, Peer::ZmeshRedis | Peer::Redis | Peer::RedisEverysec);
             let connections =
@@ -279,6 +292,7 @@ impl Slot {
     async fn run(&mut self, operation: Operation, key: u64) {
         match self {
             Self::Etcd(slot) => slot.run(operation, key).await,
+            Self::Floor(slot) => slot.run(operation).await,
             Self::Libzmq(slot) => slot.round_trip(),
             Self::Nats(slot) => slot.run(operation, key).await,
             Self::NatsKeys(slot) => slot.run_keys(operation, key).await,
@@ -296,7 +310,9 @@ impl Slot {
             Self::NatsKeys(slot) => Self::NatsKeys(slot.clone()),
             Self::Redis(slot) => Self::Redis(slot.clone()),
             Self::Zmesh(slot) => Self::Zmesh(slot.clone()),
-            Self::Libzmq(_) | Self::Tcp(_) => panic!("these have no case with several at once"),
+            Self::Floor(_) | Self::Libzmq(_) | Self::Tcp(_) => {
+                panic!("these have no case with several at once")
+            }
         }
     }
 }

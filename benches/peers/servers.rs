@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use zmesh::transport::Kind;
 
-use super::{Peer, Slot, etcd, libzmq, nats, redis, tcp, zmesh_peer};
+use super::{Peer, Slot, etcd, floor, libzmq, nats, redis, tcp, zmesh_peer};
 
 /// What never takes so long unless it is broken.
 const START_MAX: Duration = Duration::from_secs(30);
@@ -82,14 +82,26 @@ impl Servers {
             Peer::JetstreamSynced => self.nats_synced.as_ref(),
             Peer::Redis => self.redis.as_ref(),
             Peer::RedisEverysec => self.redis_unsynced.as_ref(),
-            Peer::Libzmq | Peer::Tcp | Peer::Zmesh | Peer::ZmeshUnsynced | Peer::ZmeshRedis => None,
+            Peer::Floor
+            | Peer::FloorUnsynced
+            | Peer::Libzmq
+            | Peer::Tcp
+            | Peer::Zmesh
+            | Peer::ZmeshUnsynced
+            | Peer::ZmeshRedis => None,
         }
     }
 
     pub(crate) fn has(&self, peer: Peer) -> bool {
         let is_ours = matches!(
             peer,
-            Peer::Libzmq | Peer::Tcp | Peer::Zmesh | Peer::ZmeshUnsynced | Peer::ZmeshRedis
+            Peer::Floor
+                | Peer::FloorUnsynced
+                | Peer::Libzmq
+                | Peer::Tcp
+                | Peer::Zmesh
+                | Peer::ZmeshUnsynced
+                | Peer::ZmeshRedis
         );
         is_ours || self.cluster(peer).is_some()
     }
@@ -122,6 +134,9 @@ impl Servers {
                 Slot::Redis(redis::Slot::connect(port, false).await.unwrap())
             }
             Peer::Tcp => Slot::Tcp(tcp::Slot::connect(self.tcp).await),
+            Peer::Floor | Peer::FloorUnsynced => {
+                Slot::Floor(floor::Slot::start(peer == Peer::Floor))
+            }
             Peer::Libzmq => Slot::Libzmq(libzmq::Slot::connect(&self.libzmq)),
             Peer::Etcd => Slot::Etcd(etcd::Slot::connect(port()).await.unwrap()),
             Peer::Nats | Peer::Jetstream | Peer::JetstreamSynced => {

@@ -11,6 +11,7 @@ use serde::Serialize;
 use zmesh::config::{Period, Preset, Size, Sync};
 use zmesh::replica::Acks;
 use zmesh::transport::Kind;
+use zmesh::transport::libzmq::check_descriptors;
 use zmesh::{Address, Node, NodeId};
 
 use super::failure::{Exit, Failure};
@@ -33,6 +34,9 @@ mod schedule;
 mod usage;
 mod work;
 
+const CLIENTS_MAX: u16 = 10_000;
+/// Open files of this process besides the connections of its clients.
+const FILES_BESIDES: u64 = 32;
 /// Time in which a cluster has started, or stopped.
 const STEP_MAX: Duration = Duration::from_secs(30);
 /// Operations that are begun in a second while the leader is killed, unless asked otherwise.
@@ -98,7 +102,7 @@ pub(super) struct Args {
     #[arg(required = true, value_enum)]
     scenarios: Vec<Scenario>,
     /// Clients, each a node of its own with its own connections.
-    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(CLIENTS_MAX)))]
     clients: u16,
     /// Operations that one client has outstanding at once. Ticks have no end to wait for: of them
     /// 1024 are on their way, whatever this is.
@@ -260,6 +264,13 @@ fn plans(args: &Args, context: &Context) -> Result<Vec<(u16, Plan)>, Failure> {
             plans.push(plan(args, *scenario, value)?);
         }
     }
+    let links = plans.iter().map(|(nodes, plan)| u64::from(*nodes) * u64::from(plan.clients));
+    let (needed, allowed) = (links.max().unwrap_or(0) + FILES_BESIDES, check_descriptors());
+    if needed > allowed {
+        let message = format!("the clients need {needed} open files, and {allowed} are allowed");
+        return Err(Failure::new(Exit::Usage, message)
+            .next("raise `ulimit -n`, or take fewer --clients or --nodes"));
+    }
     Ok(plans)
 }
 
@@ -322,7 +333,7 @@ fn plan(
     };
     let small = |most: u64| limit(most).map(|value| u16::try_from(value).unwrap_or(u16::MAX));
     match name {
-        Varied::Clients => plan.clients = small(1_024)?,
+        Varied::Clients => plan.clients = small(CLIENTS_MAX.into())?,
         Varied::Keys => plan.keys = limit(10_000_000)?,
         Varied::Nodes => nodes = small(9)?,
         Varied::Outstanding => plan.outstanding = small(4_096)?,
@@ -358,6 +369,8 @@ impl Bed {
             transport: Some(args.transport),
             sync: Some(args.sync),
             read_leases: args.read_leases,
+            // Those of the last measurement may not have left yet.
+            peers_max: Some(2 * u32::from(CLIENTS_MAX)),
         };
         let dir = dir.expect("one of both is there");
         flush_disk(dir).await;

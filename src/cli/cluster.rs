@@ -116,6 +116,7 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
                 transport: args.transport,
                 sync: None,
                 read_leases: false,
+                peers_max: None,
             };
             LocalCluster::create(dir, &plan, false)?
         }

@@ -101,6 +101,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         transport: args.transport,
         sync: None,
         read_leases: false,
+        peers_max: None,
     };
     let cluster = LocalCluster::create(&dir, &plan, true)?;
     // Whatever ends this function drops the cluster, which kills its processes, and then the

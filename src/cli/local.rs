@@ -61,6 +61,8 @@ pub(super) struct Plan {
     pub(super) sync: Option<Sync>,
     /// Whether leaders answer reads alone.
     pub(super) read_leases: bool,
+    /// The most peers of a node.
+    pub(super) peers_max: Option<u32>,
 }
 
 /// What the nodes of one of several sites have of their own.
@@ -449,6 +451,7 @@ fn configuration(
         others.map(|other| PeerAddress { node: None, address: other.address.clone() }).collect(),
     );
     settings.limits.uplinks_max = (!is_hub).then_some(0);
+    settings.limits.peers_max = plan.peers_max;
     settings.node.uplinks = (!uplinks.is_empty()).then(|| uplinks.to_vec());
     settings.node.transport = plan.transport;
     settings.heartbeat.preset = Some(plan.preset);

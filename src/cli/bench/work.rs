@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use zmesh::kv::{KeyRange, Kv, Operation, StepResult};
-use zmesh::log::{Log, Record, Start, Tail, Topic};
+use zmesh::log::{Log, Record, Start, Tail, Topic, TopicOptions};
 use zmesh::replica::Acks;
 use zmesh::transport::Kind;
 use zmesh::{Call, Clock, Node, NodeId, Time};
@@ -118,6 +118,13 @@ impl Work {
             // Somebody else's cluster is not to keep half of it.
             while let Ok(true) = clear_some(&kv, &name).await {}
             return Err(failure);
+        }
+        let usual = TopicOptions::default();
+        if plan.scenario.writes_records() && plan.payload > usual.record_bytes_max as usize {
+            let record_bytes_max = u32::try_from(plan.payload).unwrap_or(u32::MAX);
+            let topic = Log::new(&nodes[0]).with_timeout(OPERATION_MAX).topic(name.clone());
+            let created = topic.create(TopicOptions { record_bytes_max, ..usual }).await;
+            created.map_err(|error| Failure::from_error(Exit::Refused, &error))?;
         }
         let shared = Arc::new(Shared {
             plan,
@@ -243,9 +250,8 @@ impl Work {
             let log = Log::new(&self.nodes[0]).with_timeout(OPERATION_MAX);
             drop(log.topic(self.shared.name.clone()).delete().await);
         }
-        for node in self.nodes {
-            node.stop().await;
-        }
+        let stops = self.nodes.into_iter().map(|node| async move { node.stop().await });
+        stops.collect::<JoinSet<()>>().join_all().await;
     }
 }
 

@@ -33,6 +33,7 @@ pub(super) async fn demonstrate(dir: &Path, nodes: u16, context: &Context) -> Re
         transport: None,
         sync: None,
         read_leases: false,
+        peers_max: None,
     };
     let mut cloud = {
         // With more hubs the shop would find another way when the line is cut.

@@ -21,6 +21,7 @@ fn cluster(dir: &Path, attached: bool, scripts: &[&str]) -> LocalCluster {
         transport: None,
         sync: None,
         read_leases: false,
+        peers_max: None,
     };
     let mut cluster = LocalCluster::create(dir, &plan, attached).unwrap();
     cluster.program = "/bin/sh".into();
