@@ -22,6 +22,8 @@ pub(super) struct Numbers {
     session: u64,
     state: Mutex<State>,
     room: Notify,
+    /// Callers that wait have a clone of this, and only the first of them has the lock and looks for room.
+    queue: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug)]
@@ -43,7 +45,13 @@ pub(super) struct Number {
 impl Numbers {
     pub(super) fn new(cluster: Uuid, session: u64) -> Self {
         let state = State { next: 1, under_way: BTreeSet::new(), lost: BTreeSet::new() };
-        Self { cluster, session, state: Mutex::new(state), room: Notify::new() }
+        Self {
+            cluster,
+            session,
+            state: Mutex::new(state),
+            room: Notify::new(),
+            queue: Arc::default(),
+        }
     }
 
     /// The cluster that has the session.
@@ -55,14 +63,21 @@ impl Numbers {
         self.session
     }
 
-    /// The next serial, as soon as there is room for one more.
+    /// The next serial, as soon as there is room for one more. Callers get theirs in the order in which they came.
     pub(super) async fn next(self: &Arc<Self>) -> Number {
+        let number = |serial| Number { numbers: Arc::clone(self), serial, is_settled: false };
+        if Arc::strong_count(&self.queue) == 1
+            && let Some(serial) = self.state.lock().take()
+        {
+            return number(serial);
+        }
+        let _first = Arc::clone(&self.queue).lock_owned().await;
         loop {
             let room = self.room.notified();
             tokio::pin!(room);
             room.as_mut().enable();
             if let Some(serial) = self.state.lock().take() {
-                return Number { numbers: Arc::clone(self), serial, is_settled: false };
+                return number(serial);
             }
             room.await;
         }
@@ -131,7 +146,7 @@ impl Drop for Number {
 
 #[cfg(test)]
 mod tests {
-    use std::task::{Context, Poll};
+    use std::task::{Context, Poll, Waker};
 
     use super::*;
 
@@ -155,6 +170,21 @@ mod tests {
         third.settle();
         drop(third);
         assert_eq!(numbers.next().await.lowest(), 4);
+    }
+
+    /// Otherwise some of thousands of callers would wait until their deadline.
+    #[tokio::test]
+    async fn nobody_overtakes_a_caller_that_waits() {
+        let numbers = Arc::new(Numbers::new(Uuid::nil(), 7));
+        let slow = numbers.next().await;
+        for _ in 1..WINDOW {
+            numbers.next().await.settle();
+        }
+        let mut early = Box::pin(numbers.next());
+        assert!(early.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        drop(slow);
+        let (late, early) = tokio::join!(numbers.next(), early);
+        assert_eq!((early.serial, late.serial), (WINDOW + 1, WINDOW + 2));
     }
 
     /// The replicas keep as many results and no more: one slow command stops the others before
