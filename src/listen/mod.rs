@@ -23,6 +23,8 @@ pub(crate) mod tokens;
 pub(crate) mod traffic;
 pub(crate) mod write_timeout;
 
+/// Connections that may wait to be accepted. A client that finds no room tries again only after a second.
+const BACKLOG: i32 = 4_096;
 /// Connections beyond the limit, which get no more than a short answer.
 const SPARE_MAX: usize = 16;
 /// Time for answers that are under way at the end.
@@ -68,6 +70,7 @@ impl Listening {
     {
         let bound = addresses(address).and_then(|all| TcpListener::bind(&*all));
         let listener = bound.map_err(ListenError::Bind)?;
+        rustix::net::listen(&listener, BACKLOG).map_err(|error| ListenError::Bind(error.into()))?;
         listener.set_nonblocking(true).map_err(ListenError::Bind)?;
         let address = listener.local_addr().map_err(ListenError::Bind)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
