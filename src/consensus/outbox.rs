@@ -3,7 +3,7 @@
 //! A write or a read needs only a quorum. So a busy leader sends at once only to the followers that formed
 //! the last quorum. The others get what has gathered once in each [`INTERVAL`], which costs them one wake-up
 //! and one sync instead of many. If they answer first, they form the next quorum: a follower that stalls or
-//! dies delays operations by one interval. Paxos calls this "thrifty" (Moraru and others, 2013, section 6.2).
+//! dies delays operations by one interval. Paxos calls this "thrifty" (Moraru and others, 2013).
 //!
 //! To Raft it is a network that delays messages, so safety does not depend on it.
 //!
@@ -20,7 +20,7 @@ use super::{Consensus, Log, Role};
 use crate::time::Time;
 
 /// How often followers outside the quorum get messages. A leader that sends less often delays nothing.
-pub(super) const INTERVAL: Duration = Duration::from_millis(2);
+const INTERVAL: Duration = Duration::from_millis(2);
 /// So many bytes of commands are worth a sync of their own, and do not wait.
 const BYTES_MAX: usize = 128 * 1024;
 

@@ -100,7 +100,9 @@ pub(super) fn register(
             let subject = operation.subject(name) + if direct { ".direct" } else { "" };
             let replica = replica.clone();
             let service = Service { name, operation, node: node.downgrade(), replica };
-            let handler = move |call| service.clone().handle(call, direct);
+            let handler = move |call: Call| {
+                service.clone().handle(call.payload, call.peer.time_left(), direct)
+            };
             for_role(operation.needs(), &subject).request_raw(handler)?;
         }
     }
@@ -168,21 +170,26 @@ struct Service {
 }
 
 impl Service {
-    async fn handle(self, call: Call, direct: bool) -> Result<Bytes, HandlerError> {
+    async fn handle(
+        self,
+        bytes: Bytes,
+        left: Option<Duration>,
+        direct: bool,
+    ) -> Result<Bytes, HandlerError> {
         let shared = self.replica.upgrade().ok_or_else(gone)?;
         let node = self.node.upgrade().ok_or_else(gone)?;
-        let left = call.peer.time_left().unwrap_or(shared.request_timeout);
+        let left = left.unwrap_or(shared.request_timeout);
         let deadline =
             shared.clock.now() + left.saturating_sub((left / RETURN_SHARE).min(RETURN_MAX));
         let passing = Passing { name: self.name, operation: self.operation, node, shared };
-        let held = passing.shared.hold(call.payload.len());
+        let held = passing.shared.hold(bytes.len());
         let Some(_held) = held else { return Err(passing.refuse(&ReplicaError::ProposalsFull)) };
         match direct {
             true => {
-                let reply = passing.here(call.payload, deadline).await;
+                let reply = passing.here(bytes, deadline).await;
                 reply.map(|applied| encode(&applied)).map_err(|error| passing.refuse(&error))
             }
-            false => passing.anywhere(call.payload, deadline).await,
+            false => passing.anywhere(bytes, deadline).await,
         }
     }
 
@@ -324,7 +331,7 @@ impl Passing {
             }
             let wait = RETRY_WAIT.min(deadline.saturating_since(now));
             // It is worth trying again when there is a new leader, or after some time.
-            drop(tokio::time::timeout(wait, changed).await);
+            drop(Box::pin(tokio::time::timeout(wait, changed)).await);
             if self.shared.clock.now() >= deadline {
                 let not_formed = refusal.code == ErrorCode::NotFormed;
                 let late = || self.refuse(&ReplicaError::NoQuorum);

@@ -345,14 +345,20 @@ impl Shared {
     }
 
     /// Performs one operation on this replica, which has to lead.
-    pub(super) async fn operate(
+    ///
+    /// The input is queued at the call, so the future is small.
+    pub(super) fn operate(
         &self,
         input: impl FnOnce(oneshot::Sender<Reply>) -> Input,
-    ) -> Reply {
+    ) -> impl Future<Output = Reply> {
         let (reply, answer) = oneshot::channel();
-        self.push(input(reply))?;
+        let answer = self.push(input(reply)).map(|()| answer);
         // Dropped without an answer: the replica stopped while it had the operation.
-        answer.await.unwrap_or(Err(ReplicaError::Io { reason: "the replica stopped".into() }))
+        async {
+            answer?
+                .await
+                .unwrap_or_else(|_| Err(ReplicaError::Io { reason: "the replica stopped".into() }))
+        }
     }
 
     /// Proposes a command on this replica, which has to lead.
