@@ -126,3 +126,11 @@ fn figure_is_varied() {
     let many = bench(dir.path(), &["get", "--sweep", "nodes=3,100"]);
     assert_eq!((many.exit, many.stderr.contains("100 is more than 9")), (2, true), "{many:?}");
 }
+
+#[test]
+fn records_may_be_larger_than_a_topic_usually_takes() {
+    let dir = tempfile::tempdir().unwrap();
+    let lines =
+        lines(&bench(dir.path(), &["append", "--payload", "2MiB", "--nodes", "1", "--json"]));
+    assert_eq!(lines[0]["errors"], serde_json::json!({}));
+}

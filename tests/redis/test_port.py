@@ -9,10 +9,11 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import pytest
 from nodes import ZMESH, Cluster, until
-from redis import AuthenticationError, Redis, RedisError, ResponseError, WatchError
+from redis import AuthenticationError, Connection, Redis, RedisError, ResponseError, WatchError
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -181,3 +182,21 @@ def test_the_documented_numbers_of_elements_fit(tmp_path: Path) -> None:
             assert client.sadd("set", *range(first, first + 60_000)) == 60_000
         assert len(client.smembers("set")) == 240_000
         assert client.zadd("sorted", {str(it): it for it in range(40_000)}) == 40_000
+
+
+def test_what_lettuce_sends_at_connect(cluster: Cluster) -> None:
+    connection = Connection(host="127.0.0.1", port=cluster.ports["n1"], protocol=3, socket_timeout=60)
+
+    def ask(line: str) -> Any:
+        connection.send_command(*line.split())
+        return connection.read_response()
+
+    hello = ask("HELLO 3 SETNAME shop")
+    assert isinstance(hello[b"id"], int)
+    assert [hello[it] for it in (b"mode", b"role", b"version")] == [b"standalone", b"master", b"7.2.0"]
+    for line in ("READONLY", "CLIENT SETINFO lib-name Lettuce", "CLIENT SETINFO lib-ver 7.0.0.RELEASE/1a2b"):
+        assert ask(line) == b"OK"
+    with pytest.raises(ResponseError, match="unknown subcommand"):
+        ask("CLIENT MAINT_NOTIFICATIONS on moving-endpoint-type internal-ip")
+    assert ask("CLIENT GETNAME") == b"shop"
+    connection.disconnect()
