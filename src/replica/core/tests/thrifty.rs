@@ -44,6 +44,10 @@ fn followers_outside_the_quorum_have_applied_everything_a_moment_later() {
         assert_eq!(quorum.len(), others.len());
         wait(&mut cluster, leader);
         let last = cluster.at(leader).core.status().last_index;
+        assert!(cluster.nodes.iter().all(|node| node.core.status().last_index == last));
+        // As every follower, they hear of the last commit a millisecond after they have its entry.
+        cluster.now = cluster.now + Duration::from_millis(1);
+        cluster.talk();
         assert!(cluster.nodes.iter().all(|node| node.core.applied() == last));
     }
 }
