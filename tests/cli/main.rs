@@ -25,6 +25,8 @@ mod rights;
 mod store;
 #[cfg(feature = "tcp")]
 mod tcp;
+#[cfg(target_os = "linux")]
+mod terminal;
 
 /// No command of these tests takes nearly as long, whatever else the machine does.
 const END_MAX: Duration = Duration::from_secs(120);

@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::nodes::{Served, done, failed};
-use super::{Run, finish, without_settings, zmesh};
+use super::{Run, finish, zmesh};
 
 fn start() -> Served {
     Served::start(&["--data-dir", "data"])
@@ -367,44 +367,31 @@ fn command_reaches_its_cluster_by_its_environment() {
 #[cfg(target_os = "linux")]
 #[test]
 fn command_has_the_terminal_and_pauses_with_its_lock() {
+    use super::terminal::{PROMPT, Terminal};
+
     let served = start();
-    let command = "lock l --connect ipc://socket --ttl 2s";
-    let mut terminal = without_settings(Command::new("script"), served.dir());
-    terminal.args(["-qfc", "PS1='ready ' bash --norc --noprofile -i", "/dev/null"]);
-    let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut keyboard, screen) = (terminal.stdin.take().unwrap(), terminal.stdout.take().unwrap());
-    let mut screen = BufReader::new(screen);
-    let mut until = |text: &str| {
-        let mut seen = Vec::new();
-        while !seen.ends_with(text.as_bytes()) {
-            let mut byte = [0];
-            screen.read_exact(&mut byte).unwrap();
-            seen.push(byte[0]);
-        }
-    };
-    until("ready ");
+    let mut terminal = Terminal::open(served.dir());
     let script = "read x; echo \"<$x>\"; trap \"echo told; exit 7\" INT; cat";
-    let zmesh = env!("CARGO_BIN_EXE_zmesh");
-    writeln!(keyboard, "{zmesh} {command} -- sh -c '{script}'").unwrap();
-    until("cat'\r\n");
-    writeln!(keyboard, "typed").unwrap();
-    until("<typed>");
-    keyboard.write_all(b"\x1a").unwrap();
-    until("Stopped");
-    until("ready ");
+    let lock_command = "\"$BINARY\" lock l --connect ipc://socket --ttl 2s";
+    terminal.press(&format!("{lock_command} -- sh -c '{script}'\ntyped\n"));
+    terminal.wait_for("<typed>");
+    // Not before `cat` runs: dash does not stop while a child that it has begun with vfork is stopped.
+    terminal.press("once\n");
+    terminal.wait_for("once\r\nonce\r\n");
+    terminal.press("\x1a");
+    terminal.wait_for("Stopped");
+    terminal.wait_for(PROMPT);
     // For longer than the lock lasts without anybody who keeps it.
     assert_eq!(finish(&mut lock(&served, &["--wait", "4s"], "exit 0")).exit, 3);
-    writeln!(keyboard, "fg").unwrap();
-    until("cat'\r\n");
-    writeln!(keyboard, "again").unwrap();
-    until("again\r\nagain\r\n");
-    keyboard.write_all(b"\x03").unwrap();
-    until("told");
-    until("ready ");
-    writeln!(keyboard, "echo \"<$?>\"; exit").unwrap();
-    until("<7>");
-    drop(keyboard);
-    terminal.wait().unwrap();
+    terminal.press("fg\n");
+    terminal.wait_for("cat'\r\n");
+    terminal.press("again\n");
+    terminal.wait_for("again\r\nagain\r\n");
+    terminal.press("\x03");
+    terminal.wait_for("told");
+    terminal.wait_for(PROMPT);
+    terminal.press("echo \"<$?>\"\n");
+    terminal.wait_for("<7>");
 }
 
 /// A script takes keys from one command and gives them to the next, whatever bytes they have.
