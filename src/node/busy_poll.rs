@@ -10,6 +10,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::contention::Contention;
+
 /// What one thing that came in time is worth, and what one that did not costs.
 const GAIN: u8 = 1;
 const LOSS: u8 = 4;
@@ -25,11 +27,12 @@ pub(super) struct BusyPoll {
     credit: u8,
     /// Since when there has been nothing to do.
     idle_since: Option<Instant>,
+    contention: Contention,
 }
 
 impl BusyPoll {
     pub(super) fn new(limit: Duration) -> Self {
-        Self { limit, credit: 0, idle_since: None }
+        Self { limit, credit: 0, idle_since: None, contention: Contention::default() }
     }
 
     /// Notes that there was something to do.
@@ -48,7 +51,14 @@ impl BusyPoll {
         }
         let now = now();
         let since = *self.idle_since.get_or_insert(now);
-        self.credit >= ENOUGH && now.duration_since(since) < self.limit
+        self.credit >= ENOUGH
+            && now.duration_since(since) < self.limit
+            && self.contention.allows_polling(now)
+    }
+
+    /// See [`Contention::yielded`].
+    pub(super) fn yielded(&mut self, from: Instant, to: Instant) {
+        self.contention.yielded(from, to);
     }
 }
 

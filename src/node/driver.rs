@@ -265,7 +265,9 @@ impl Future for Driver {
                     driver.shared.lock().waker = Some(cx.waker().clone());
                     // Other processes come after the work that this one has.
                     if !std::mem::take(&mut driver.delivered) {
+                        let from = now();
                         std::thread::yield_now();
+                        driver.busy_poll.yielded(from, now());
                     }
                     look_again(cx);
                     return Poll::Pending;

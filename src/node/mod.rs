@@ -9,6 +9,7 @@ mod builder;
 mod burst;
 mod busy_poll;
 mod calls;
+pub(crate) mod contention;
 mod core;
 mod dispatch;
 mod drain;

@@ -15,6 +15,7 @@ use super::snapshot::SnapshotFiles;
 use super::worker::{Pending, Worker};
 use crate::consensus::Persist;
 use crate::consensus::membership::decode_level;
+use crate::node::contention::Contention;
 use crate::replica::machine::FEATURE_LEVEL;
 use crate::replica::options::SyncMode;
 use crate::time::histogram::Histogram;
@@ -158,11 +159,13 @@ pub(crate) struct Waiting {
     /// The average duration of a write from which on the replica sleeps instead of polling.
     sleeps_from: Duration,
     average: Duration,
+    contention: Contention,
 }
 
 impl Waiting {
     pub(crate) fn new(clock: Clock, blocks: bool, sleeps_from: Duration) -> Self {
-        Self { clock, worker: Worker::new(blocks), sleeps_from, average: Duration::ZERO }
+        let (worker, contention) = (Worker::new(blocks), Contention::default());
+        Self { clock, worker, sleeps_from, average: Duration::ZERO, contention }
     }
 
     /// Whether recent writes took much longer than those of a sound disk.
@@ -216,12 +219,16 @@ impl Waiting {
     }
 
     /// Polls for the end of `task`, which began at `began`, for a while, and lets other tasks run in between.
-    async fn look_for_end<T>(&self, task: &Pending<T>, began: Time) {
-        while !task.is_finished()
-            && self.average < self.sleeps_from
-            && self.clock.now().saturating_since(began) < LOOKS_FOR
-        {
+    async fn look_for_end<T>(&mut self, task: &Pending<T>, began: Time) {
+        let clock = self.clock;
+        let instant = |time| clock.instant(time).into_std();
+        while !task.is_finished() && self.average < self.sleeps_from {
+            let now = clock.now();
+            if now - began >= LOOKS_FOR || !self.contention.allows_polling(instant(now)) {
+                return;
+            }
             std::thread::yield_now();
+            self.contention.yielded(instant(now), instant(clock.now()));
             if !task.is_finished() {
                 tokio::task::yield_now().await;
             }
