@@ -6,6 +6,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::hint::black_box;
 use std::ops::{Bound, RangeBounds};
 
 use triomphe::Arc;
@@ -54,6 +55,36 @@ impl<K: Ord, V> Map<K, V> {
                 Node::Leaf(entries) => return Some(&entries[search(entries, key).ok()?].1),
             }
         }
+    }
+
+    /// The values of several keys. It descends one level for all of them at a time, so the processor waits for
+    /// their memory side by side. `touch` reads a little of a key.
+    pub(crate) fn get_many<T>(&self, keys: &[K], touch: impl Fn(&K) -> T) -> Vec<Option<&V>> {
+        let touch = |key: &K| drop(black_box(touch(key)));
+        let (mut nodes, mut values) =
+            (vec![&*self.root; keys.len()], Vec::with_capacity(keys.len()));
+        while values.len() < keys.len() {
+            for (node, key) in nodes.iter_mut().zip(keys) {
+                match node {
+                    Node::Branch(children) => *node = &children[child_for(children, key)].1,
+                    Node::Leaf(entries) => {
+                        values.push(search(entries, key).ok().map(|at| &entries[at].1))
+                    }
+                }
+            }
+            if values.is_empty() {
+                black_box(nodes.iter().map(|node| node.len()).sum::<usize>());
+                for node in &nodes {
+                    match node {
+                        Node::Branch(children) => {
+                            children.iter().step_by(2).for_each(|it| touch(&it.0))
+                        }
+                        Node::Leaf(entries) => entries.iter().for_each(|it| touch(&it.0)),
+                    }
+                }
+            }
+        }
+        values
     }
 
     pub(crate) fn iter(&self) -> Range<'_, K, V> {
@@ -314,6 +345,10 @@ mod tests {
     fn compare(map: &Map<u32, u32>, model: &BTreeMap<u32, u32>, keys: u32, rng: &mut Rng) {
         assert_eq!(map.len(), model.len());
         assert!(map.iter().copied().eq(model.clone()));
+        let some: Vec<u32> = (0..rng.usize(..70)).map(|_| rng.u32(..keys)).collect();
+        assert!(
+            map.get_many(&some, |key| *key).into_iter().eq(some.iter().map(|it| model.get(it)))
+        );
         for _ in 0..8 {
             let mut bound = || {
                 let key = rng.u32(..keys);

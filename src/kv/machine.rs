@@ -341,6 +341,20 @@ impl Machine for KvMachine {
         }
     }
 
+    fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
+        self.store.prefetch(commands.filter_map(|command| match Command::decode(&command) {
+            Ok(Command::Clear { key } | Command::Set { key, .. }) => Some(key),
+            _ => None,
+        }));
+    }
+
+    fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
+        self.store.prefetch(queries.filter_map(|query| match Query::decode(&query) {
+            Ok(Query::Entry { key, .. } | Query::Get { key }) => Some(key),
+            _ => None,
+        }));
+    }
+
     fn alarms(&self) -> Vec<Alarm> {
         self.leases.alarms()
     }

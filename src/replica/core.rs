@@ -59,6 +59,9 @@ pub use members::MemberChange;
 /// small.
 const APPLIED_MAX: u64 = 16_384;
 
+/// The commands or queries that a machine is told of in advance: what they need fits into the processor's cache.
+const PREFETCHED_MAX: usize = 64;
+
 /// For how many election timeouts a new leader assumes that the others are in sync: long enough for them to
 /// answer, and short enough not to wait long for a dead one.
 const GRACE_ELECTIONS: u32 = 2;

@@ -39,6 +39,13 @@ pub trait Machine {
         Some(self.query(query, past))
     }
 
+    /// Tells the machine which commands come next, so that it may load what they need into the processor's
+    /// cache, for all of them at once. The bytes need not be valid commands.
+    fn prefetch_commands(&self, _commands: &mut dyn Iterator<Item = Bytes>) {}
+
+    /// As [`prefetch_commands`](Self::prefetch_commands), for queries.
+    fn prefetch_queries(&self, _queries: &mut dyn Iterator<Item = Bytes>) {}
+
     /// The lowest log index that the state still refers to; none for machines that keep their whole state
     /// themselves. The log keeps entries from there on, whatever snapshots there are. It never falls while
     /// commands are applied.

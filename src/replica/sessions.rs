@@ -325,6 +325,14 @@ impl<M: Machine> Machine for Sessions<M> {
         self.inner.poll_query(query, &PastInside(past))
     }
 
+    fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
+        self.inner.prefetch_commands(&mut commands.filter_map(|it| command_inside(&it)));
+    }
+
+    fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
+        self.inner.prefetch_queries(queries);
+    }
+
     fn log_floor(&self) -> Option<u64> {
         self.inner.log_floor()
     }

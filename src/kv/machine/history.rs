@@ -10,6 +10,7 @@
 //! Pure. Invariants: changes are sorted by revision, and those of one revision by key; a key has at most one
 //! change in each revision.
 
+use std::hint::black_box;
 use std::iter::{once, successors};
 
 use super::version::Version;
@@ -17,6 +18,9 @@ use crate::cow::Queue;
 
 /// Changes of which the first of each key is marked.
 const BLOCK: u64 = 1_024;
+
+/// Old changes whose versions are loaded into the processor's cache together, before they are forgotten.
+const PREFETCHED: usize = 32;
 
 /// A change that is remembered.
 #[derive(Clone, Debug)]
@@ -113,6 +117,11 @@ impl History {
     /// Forgets the oldest change, if it is not after a revision.
     pub(super) fn forget(&mut self, revision: u64) -> Option<Event> {
         self.oldest().filter(|event| event.revision() <= revision)?;
+        if self.forgotten.is_multiple_of(PREFETCHED as u64) {
+            for event in self.events.range(0..PREFETCHED) {
+                black_box((event.revision(), event.before.as_ref().map(|before| before.version)));
+            }
+        }
         self.forgotten += 1;
         self.events.pop_front()
     }

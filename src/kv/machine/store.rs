@@ -24,6 +24,9 @@ use crate::cow::Map;
 /// hold up everything else.
 const FORGET_MAX: usize = 10_000;
 
+/// With fewer keys, the processor's cache has most of them.
+const PREFETCH_FROM: usize = 4_096;
+
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
@@ -58,6 +61,17 @@ impl Store {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Version> {
         self.live.get(&Key::new(key)).map(|latest| &latest.version)
+    }
+
+    /// Loads the present versions of these keys into the processor's cache, unless the store is small.
+    pub(super) fn prefetch(&self, keys: impl Iterator<Item = Bytes>) {
+        // For one key there is nothing to do side by side.
+        if self.live.len() < PREFETCH_FROM || keys.size_hint().1.is_some_and(|most| most < 2) {
+            return;
+        }
+        let keys: Vec<Key> = keys.map(|key| Key::new(&key)).collect();
+        let found = self.live.get_many(&keys, |key| key.bytes().first().copied());
+        found.into_iter().flatten().for_each(|latest| latest.version.prefetch());
     }
 
     /// The revision at which to answer a query, if that is possible; 0 means the present one.

@@ -2,6 +2,7 @@
 //!
 //! Pure.
 
+use std::hint::black_box;
 use std::ops::Deref;
 
 use bytes::Bytes;
@@ -51,6 +52,13 @@ impl Version {
 
     pub(super) fn value(&self) -> &[u8] {
         &self.0.slice
+    }
+
+    /// Loads its numbers and the beginning of its value into the processor's cache.
+    pub(super) fn prefetch(&self) {
+        const LINE: usize = 64;
+        let lines = self.value().iter().step_by(LINE).take(3).chain(self.value().last());
+        black_box(lines.fold(self.revision, |sum, byte| sum ^ u64::from(*byte)));
     }
 
     pub(super) fn is_clear(&self) -> bool {

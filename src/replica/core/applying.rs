@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::{APPLIED_MAX, Core};
+use super::{APPLIED_MAX, Core, PREFETCHED_MAX};
 use crate::consensus::Log;
 use crate::replica::ack::Applied;
 use crate::replica::ack::{AckLevel, Acks};
@@ -33,7 +33,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         while self.may_apply() {
             let Some((_, entries)) = self.to_apply.pop_front() else { break };
-            for entry in &entries {
+            for (place, entry) in entries.iter().enumerate() {
+                if place.is_multiple_of(PREFETCHED_MAX) {
+                    let next = entries[place..].iter().take(PREFETCHED_MAX);
+                    self.machine.prefetch_commands(&mut next.map(|it| it.data.clone()));
+                }
                 self.apply_entry(entry);
                 if (self.applied - self.applied_before).is_multiple_of(PAUSE_AFTER) {
                     pause();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Core, Operation};
+use super::{Core, Operation, PREFETCHED_MAX};
 use crate::consensus::Log;
 use crate::replica::ack::AckLevel;
 use crate::replica::ack::Applied;
@@ -99,15 +99,22 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             if *waiting.key() > self.applied {
                 break;
             }
-            for operation in waiting.remove() {
-                self.read_count -= 1;
-                let response = match operation.id {
-                    Some(id) => self.machine.inquire(id, self.is_under_way(id)),
-                    None => self.machine.query(&operation.bytes, &self.past()),
-                };
-                self.answer_query(operation.ticket, response);
+            let mut operations = waiting.remove().into_iter();
+            while !operations.as_slice().is_empty() {
+                let next = operations.as_slice().iter().take(PREFETCHED_MAX);
+                self.machine.prefetch_queries(&mut next.map(|it| it.bytes.clone()));
+                operations.by_ref().take(PREFETCHED_MAX).for_each(|it| self.answer_read(it));
             }
         }
+    }
+
+    fn answer_read(&mut self, operation: Operation<T>) {
+        self.read_count -= 1;
+        let response = match operation.id {
+            Some(id) => self.machine.inquire(id, self.is_under_way(id)),
+            None => self.machine.query(&operation.bytes, &self.past()),
+        };
+        self.answer_query(operation.ticket, response);
     }
 
     /// Checks the queries that wait for something to happen, if commands were applied.
