@@ -25,6 +25,17 @@ impl<L: Log> Consensus<L> {
         }
     }
 
+    /// Whether this replica leads, knows everything that was committed before its term, and is a majority of
+    /// the voters with these others.
+    pub(crate) fn leads_with(&self, others: &[u64]) -> bool {
+        let voters = &self.membership.conf_state().voters;
+        let is_among = |voter: &&u64| **voter == self.raft_id || others.contains(voter);
+        self.role() == Role::Leader
+            && self.node.raft.commit_to_current_term()
+            && !self.membership.is_joint()
+            && voters.iter().filter(is_among).count() > voters.len() / 2
+    }
+
     /// The present term.
     pub fn term(&self) -> u64 {
         self.node.raft.term

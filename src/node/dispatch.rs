@@ -23,6 +23,7 @@ use super::handler_queue::{HandlerQueue, Held, Limits, Payloads, Pushed, Waiting
 use super::in_hand::Hold;
 use super::registry::{Handler, Order, SHARED_QUEUE};
 use super::shared::{Shared, Ticket};
+use super::shortcut;
 use super::tick_wait::PACED_SUBJECT;
 use super::trace::Span;
 use crate::error::ErrorCode;
@@ -125,6 +126,12 @@ impl Dispatcher {
         let Some(last) = self.found.pop() else {
             return self.unhandled(reply_to, delivery.subject.as_str());
         };
+        if let Some(shortcut) = &last.shortcut
+            && !Span::is_wanted(&delivery.headers)
+            && shortcut::offer(shortcut, &self.shared, &delivery)
+        {
+            return;
+        }
         let deadline = delivery.deadline;
         let call = Call::new(self.shared.clock, verb, delivery, &self.shared.in_hand);
         let mut found = std::mem::take(&mut self.found);

@@ -32,6 +32,7 @@ mod registry;
 pub mod route;
 mod search;
 mod shared;
+pub(crate) mod shortcut;
 mod status;
 mod tick_wait;
 pub(crate) mod trace;

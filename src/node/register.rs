@@ -14,6 +14,7 @@ use super::handler::HandlerFn;
 use super::handler::{self, Call, Middleware, Outcome, Peer};
 use super::handler_queue::Keep;
 use super::registry::{Handler, Order, SHARED_QUEUE};
+use super::shortcut::Shortcut;
 use crate::keys::Role;
 pub use crate::protocol::handlers::HandlerId;
 use crate::protocol::handlers::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
@@ -158,6 +159,7 @@ pub struct On<'a> {
     backlog: Option<usize>,
     system: bool,
     needs: Role,
+    shortcut: Option<Shortcut>,
 }
 
 impl<'a> On<'a> {
@@ -177,6 +179,7 @@ impl<'a> On<'a> {
             backlog: None,
             system: false,
             needs: Role::Client,
+            shortcut: None,
         }
     }
 }
@@ -295,6 +298,12 @@ impl On<'_> {
         self.register(Verb::Tick, handler::raw(handler))
     }
 
+    /// Offers each request to this first, unless it is traced.
+    #[cfg(feature = "replica")]
+    pub(crate) fn shortcut(self, shortcut: Shortcut) -> Self {
+        Self { shortcut: Some(shortcut), ..self }
+    }
+
     fn register(self, verb: Verb, call: HandlerFn) -> Result<HandlerId, RegisterError> {
         let pattern = self.pattern?;
         if pattern.as_str().starts_with('_') && !self.system {
@@ -308,7 +317,7 @@ impl On<'_> {
             let refuses = !order.is_by_peer && order.keep == Keep::Oldest;
             order.backlog = self.backlog.unwrap_or(if refuses { 0 } else { usize::MAX });
         }
-        let handler = Handler { call, order, needs: self.needs };
+        let handler = Handler { call, shortcut: self.shortcut, order, needs: self.needs };
         let table = match self.system {
             true => &mut registry.system,
             false => &mut registry.handlers,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::handler::{HandlerFn, Middleware};
 use super::handler_queue::Keep;
+use super::shortcut::Shortcut;
 use crate::keys::Role;
 use crate::protocol::handlers::Handlers;
 
@@ -22,6 +23,7 @@ pub(crate) struct Registry {
 #[derive(Clone)]
 pub(crate) struct Handler {
     pub(crate) call: HandlerFn,
+    pub(crate) shortcut: Option<Shortcut>,
     pub(crate) order: Order,
     /// What the sender must be allowed to do at least.
     pub(crate) needs: Role,

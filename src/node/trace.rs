@@ -56,11 +56,16 @@ impl Span {
             return Self::default();
         }
         let (subject, headers) = (call.peer.subject(), call.peer.headers());
-        if subject.starts_with('_') && headers.get(TRACEPARENT).is_none() {
+        if subject.starts_with('_') && !Self::is_wanted(headers) {
             return Self::default();
         }
         let kind = if call.verb == Verb::Request { "server" } else { "consumer" };
         span!("handle", kind, "handle {subject}").told_by(|| headers.clone())
+    }
+
+    /// Whether the handler of a message of the system with these headers gets a span.
+    pub(crate) fn is_wanted(headers: &Headers) -> bool {
+        is_anybody_tracing() && headers.get(TRACEPARENT).is_some()
     }
 
     /// While a message is published.

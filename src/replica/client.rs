@@ -33,6 +33,8 @@ mod attempts;
 mod home;
 mod identity;
 mod numbers;
+mod parallel;
+mod read;
 mod write;
 
 use ask::Answer;
@@ -41,6 +43,7 @@ pub(super) use attempts::Attempts;
 use home::{Home, LabelNames, Route};
 use identity::Name;
 use numbers::Numbers;
+use parallel::Parallel;
 
 /// How many numbers a client remembers with the cluster that assigned them; the lowest are forgotten first.
 const NUMBERS_KNOWN_MAX: usize = 1_024;
@@ -113,6 +116,7 @@ struct Shared {
     session: Mutex<Option<Arc<Numbers>>>,
     /// Which cluster assigned which number: sessions, and other numbers of the service such as revisions.
     numbers: Mutex<BTreeMap<u64, Uuid>>,
+    parallel: Mutex<Parallel>,
     /// Held while a session is being opened.
     opening: tokio::sync::Mutex<()>,
 }
@@ -324,8 +328,8 @@ impl Client {
         Ok((node, Acknowledged::of(applied)))
     }
 
-    /// Asks the leader, which first confirms with a quorum that it still leads: the answer includes every
-    /// write that was acknowledged before the call.
+    /// Asks the leader, and has a quorum confirm that it still leads: the answer includes every write that was
+    /// acknowledged before the call.
     ///
     /// # Errors
     ///

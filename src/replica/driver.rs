@@ -9,32 +9,32 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::ack::AckLevel;
 use super::bootstrap;
-use super::core::{Core, Event, MemberChange, Reply};
+use super::core::{Core, Event};
 use super::disk::promise;
 use super::disk::scrub::{Pace, Scrubber, Step};
 use super::disk::snapshot::JobDone;
 use super::disk::store::Store;
 use super::disk::writer::{Begun, Syncing, Waiting, Written, aside};
-use super::error::ReplicaError;
 use super::machine::Machine;
-use super::operation::{self, Verb};
+use super::operation;
 use super::options::{Options, SyncMode};
 use super::shared::{Input, Leadership, Shared};
 use super::status::Status;
 use super::throttle::throttled;
+use super::ticket::Ticket;
 use super::turn::{Next, Task, TaskDone, Work};
 use super::{announce, labels};
 use crate::consensus::membership::Member;
-use crate::consensus::{Persist, Role, StartError, wire};
+use crate::consensus::{Persist, Role, StartError};
 use crate::id::NodeId;
 use crate::node::Node;
-use crate::replica::ack::Applied;
 use crate::replica::error::{StopCause, Stopped};
 use crate::replica::setup::Setup;
 use crate::replica::status::InSync;
 use crate::time::{Time, earliest};
+
+mod inputs;
 
 /// Bytes of a consensus message besides its command, with a margin.
 const FRAME_BYTES: usize = 8 * 1024;
@@ -94,6 +94,7 @@ pub(super) async fn run<M: Machine>(
     let subject = operation::frames_subject(name);
     // Each replica has only one driver, so nothing was set before.
     let _ = shared.bootstrap.set(store.bootstrap().encode());
+    let _ = shared.raft_id.set(core.raft_id());
     let _ = shared.timings.syncs.set(store.syncs());
     shared.run();
     let mut driver = Driver {
@@ -181,7 +182,7 @@ struct Driver<M> {
     node: Node,
     name: &'static str,
     subject: String,
-    core: Core<M, oneshot::Sender<Reply>>,
+    core: Core<M, Ticket>,
     store: Store,
     shared: Arc<Shared>,
     inputs: Vec<Input>,
@@ -212,6 +213,13 @@ struct Driver<M> {
     agreed: u32,
     /// When a leader next checks which levels the others announce.
     levels_due: Time,
+}
+
+impl<M> Drop for Driver<M> {
+    /// From here on another process may vote with the directory.
+    fn drop(&mut self) {
+        self.shared.term.store(0, Ordering::SeqCst);
+    }
 }
 
 impl<M: Machine> Driver<M> {
@@ -378,6 +386,8 @@ impl<M: Machine> Driver<M> {
         if self.core.machine().is_long_ago(self.shared.applied.load(Ordering::Relaxed)) {
             self.announce_applied();
         }
+        // Before a vote leaves: parallel reads rely on it.
+        self.shared.term.store(self.core.consensus().term(), Ordering::SeqCst);
         let frames = self.core.take_frames();
         let mut is_awaited = !frames.is_empty();
         for (to, frame) in frames {
@@ -391,8 +401,7 @@ impl<M: Machine> Driver<M> {
         }
         for answer in self.core.take_done() {
             is_awaited = true;
-            // If the caller has stopped waiting, the answer is dropped with its channel.
-            drop(answer.ticket.send(answer.result));
+            answer.ticket.answer(answer.result);
         }
         is_awaited
     }
@@ -514,127 +523,6 @@ impl<M: Machine> Driver<M> {
             self.store.files().cancel();
             drop(job.await);
         }
-    }
-
-    fn take_inputs(&mut self) {
-        let mut inputs = std::mem::take(&mut self.inputs);
-        self.shared.take(&mut inputs);
-        let now = self.shared.clock.now();
-        for input in inputs.drain(..) {
-            match input {
-                // The caller has given up: the operation must not take effect after it was told otherwise.
-                Input::Inquire { deadline, reply, .. }
-                | Input::Member { deadline, reply, .. }
-                | Input::Propose { deadline, reply, .. }
-                | Input::Read { deadline, reply, .. }
-                    if deadline <= now =>
-                {
-                    drop(reply.send(Err(ReplicaError::NoQuorum)));
-                }
-                Input::Frame { from, frame } => self.frame(&from, &frame),
-                Input::Inquire { id, deadline, reply } => self.core.inquire(id, deadline, reply),
-                Input::Member { verb, name, deadline, reply } => {
-                    match self.member_change(verb, &name) {
-                        Ok(change) => self.core.change_member(change, deadline, reply),
-                        Err(error) => drop(reply.send(Err(error))),
-                    }
-                }
-                Input::Propose { command, acks, deadline, reply } => {
-                    self.core.propose_with(command, acks, deadline, reply);
-                }
-                Input::Read { query, deadline, reply } => self.core.read(query, deadline, reply),
-                Input::ReadStale { query, reply } => {
-                    let (index, response) = self.core.read_stale(&query);
-                    let consensus = self.core.consensus();
-                    let level = AckLevel::Quorum.held(consensus.is_durable());
-                    let term = consensus.term();
-                    drop(reply.send(Ok(Applied { index, term, level, response })));
-                }
-                Input::Resign { reply } => {
-                    self.core.resign();
-                    self.resigning.push(reply);
-                }
-                Input::Status { reply } => drop(reply.send(Box::new(self.status()))),
-                Input::Wait { query, deadline, reply } => self.core.wait(query, deadline, reply),
-            }
-        }
-        self.inputs = inputs;
-    }
-
-    fn frame(&mut self, from: &NodeId, frame: &Bytes) {
-        // Zero is no replica: the frame of a node that is not a member is refused and counted.
-        let raft_id = self.sender(from, frame).unwrap_or(0);
-        if let Err(refusal) = self.core.handle_frame(raft_id, frame) {
-            tracing::debug!(%from, %refusal, "refused a frame");
-        }
-    }
-
-    /// The raft id that a frame names as its sender, if it is one of this node. A node may have two: that of
-    /// a former directory, as far as the log was applied here, and that of the directory that has replaced it
-    /// since.
-    fn sender(&mut self, node: &NodeId, frame: &Bytes) -> Option<u64> {
-        let raft_id = wire::sender(frame)?;
-        if self.names.get(&raft_id) != Some(node) {
-            self.read_members();
-        }
-        if self.names.get(&raft_id) != Some(node) {
-            self.admit(node);
-        }
-        (self.names.get(&raft_id) == Some(node)).then_some(raft_id)
-    }
-
-    /// Accepts frames from a replica that is not a member yet, as far as the log was applied here, because it
-    /// has joined or replaced its directory since. Its handshake is the proof. A replica that has a leader
-    /// needs no other replica.
-    fn admit(&mut self, node: &NodeId) {
-        let consensus = self.core.consensus();
-        let alone = consensus.leader().is_none();
-        let outside = !consensus.membership().contains(self.core.raft_id());
-        if (alone || outside)
-            && let Some((raft_id, _)) = self.announced(node)
-        {
-            self.core.admit(raft_id);
-            self.names.insert(raft_id, node.clone());
-        }
-    }
-
-    /// The raft id of a linked node's directory, if that belongs to this cluster, and the newest feature
-    /// level that the node supports.
-    fn announced(&self, node: &NodeId) -> Option<(u64, u32)> {
-        let cluster = self.core.consensus().cluster().to_string();
-        labels::announced_by(&self.node, self.name, node, &cluster)
-    }
-
-    fn member_change(&self, verb: Verb, name: &Bytes) -> Result<MemberChange, ReplicaError> {
-        let (former, name) = match (verb, name.split_first_chunk::<8>()) {
-            (Verb::Replace, Some((former, name))) => (u64::from_le_bytes(*former), name),
-            (Verb::Replace, None) => return Err(ReplicaError::MemberName),
-            (Verb::Add | Verb::Promote | Verb::Remove | Verb::Transfer, _) => (0, &name[..]),
-        };
-        let text = String::from_utf8_lossy(name);
-        let node = NodeId::new(&text).map_err(|_| ReplicaError::MemberName)?;
-        Ok(match verb {
-            Verb::Add | Verb::Replace => {
-                let known = self.core.consensus().membership();
-                let is_free = |(raft_id, _): &(u64, u32)| {
-                    known.contains(*raft_id) || !labels::was_member(&self.node, self.name, &node)
-                };
-                let Some((raft_id, level)) = self.announced(&node).filter(is_free) else {
-                    return Err(ReplicaError::MemberUnknown { node });
-                };
-                let agreed = self.core.level();
-                if level < agreed {
-                    return Err(ReplicaError::MemberOutdated { node, level, agreed });
-                }
-                match verb == Verb::Replace {
-                    true => MemberChange::Replace { node, former, raft_id },
-                    false => MemberChange::AddLearner { node, raft_id },
-                }
-            }
-            Verb::Promote => MemberChange::Promote(node),
-            Verb::Remove => MemberChange::Remove(node),
-            Verb::Transfer => MemberChange::Transfer(node),
-        })
     }
 
     fn read_members(&mut self) {

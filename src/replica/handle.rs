@@ -395,7 +395,7 @@ impl Replica {
     /// Dropping the future cancels nothing.
     pub fn resign(&self, timeout: Duration) -> impl Future<Output = ()> + use<> {
         let (reply, resigned) = oneshot::channel();
-        drop(self.handle.shared.push(Input::Resign { reply }));
+        self.handle.shared.push(Input::Resign { reply });
         // An error means that the replica has stopped, or has not begun.
         async move { drop(tokio::time::timeout(timeout, resigned).await) }
     }

@@ -66,6 +66,8 @@ mod status;
 #[cfg(feature = "replica")]
 mod throttle;
 #[cfg(feature = "replica")]
+mod ticket;
+#[cfg(feature = "replica")]
 mod turn;
 
 pub use ack::{AckLevel, Acknowledged, Acks, Applied, InvalidAcks};

@@ -20,6 +20,8 @@ pub(crate) enum Operation {
     Inquire,
     /// Changes the members.
     Member(Verb),
+    /// Asks the leader, and names the followers that the client asks for their terms.
+    ParallelQuery,
     /// Asks the leader.
     Query,
     /// Sends any replica a query that waits for something to happen.
@@ -57,7 +59,9 @@ impl Operation {
     pub(super) const fn needs(self) -> Role {
         match self {
             Self::Member(_) => Role::Admin,
-            Self::Command | Self::Inquire | Self::Query | Self::Wait => Role::Client,
+            Self::Command | Self::Inquire | Self::ParallelQuery | Self::Query | Self::Wait => {
+                Role::Client
+            }
         }
     }
 
@@ -67,6 +71,7 @@ impl Operation {
             Self::Command => ["_", name, ".command"].concat(),
             Self::Inquire => ["_", name, ".inquire"].concat(),
             Self::Member(verb) => ["_", name, ".member.", verb.name()].concat(),
+            Self::ParallelQuery => ["_", name, ".query.parallel"].concat(),
             Self::Query => ["_", name, ".query"].concat(),
             Self::Wait => ["_", name, ".query.wait"].concat(),
         }
@@ -93,6 +98,36 @@ pub(super) fn hash_subject(name: &str) -> String {
     format!("_{name}.hash")
 }
 
+/// The subject under which a replica tells its term.
+pub(super) fn term_subject(name: &str) -> String {
+    ["_", name, ".term"].concat()
+}
+
+/// `raft id u64 | term u64`, little endian.
+pub(super) fn encode_term(raft_id: u64, term: u64) -> [u8; 16] {
+    (u128::from(term) << 64 | u128::from(raft_id)).to_le_bytes()
+}
+
+/// `count u8 | raft id u64 of each follower | query`; none if they are too many.
+pub(super) fn with_followers(
+    raft_ids: impl ExactSizeIterator<Item = u64>,
+    query: &[u8],
+) -> Option<Bytes> {
+    let mut bytes = BytesMut::with_capacity(1 + 8 * raft_ids.len() + query.len());
+    bytes.put_u8(u8::try_from(raft_ids.len()).ok()?);
+    raft_ids.for_each(|raft_id| bytes.put_u64_le(raft_id));
+    bytes.put_slice(query);
+    Some(bytes.freeze())
+}
+
+/// The followers and the query of a parallel read; none if it is cut short.
+#[cfg(feature = "replica")]
+pub(super) fn split_followers(mut bytes: Bytes) -> Option<(Vec<u64>, Bytes)> {
+    let count = bytes.try_get_u8().ok()?;
+    let raft_ids = (0..count).map(|_| bytes.try_get_u64_le().ok()).collect::<Option<_>>()?;
+    Some((raft_ids, bytes))
+}
+
 /// `index u64 | term u64 | level u8 | response`, little endian.
 pub(super) fn encode(applied: &Applied) -> Bytes {
     let mut bytes = BytesMut::with_capacity(17 + applied.response.len());
@@ -116,6 +151,15 @@ pub(crate) fn decode(mut bytes: Bytes) -> Option<Applied> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parallel_reads_round_trip_and_short_ones_are_refused() {
+        let bytes = with_followers([7, 9].into_iter(), b"q").unwrap();
+        assert_eq!(split_followers(bytes.clone()), Some((vec![7, 9], "q".into())));
+        assert!((0..17).all(|length| split_followers(bytes.slice(..length)).is_none()));
+        assert_eq!(with_followers([1; 256].into_iter(), b"q"), None);
+        assert_eq!(encode_term(1, 2)[..], [1_u64.to_le_bytes(), 2_u64.to_le_bytes()].concat());
+    }
 
     /// Whatever a peer answers, it is an answer or it is not; nothing panics.
     #[test]

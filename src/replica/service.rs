@@ -11,6 +11,8 @@
 //! | `_NAME.command.direct` | a command, for the leader only: others answer `NOT_LEADER` |
 //! | the same, as ticks | a command whose client wants no answer |
 //! | `_NAME.query`, `_NAME.query.direct` | a query, likewise |
+//! | `_NAME.query.parallel`, with `.direct` | a query whose client asks followers for their terms |
+//! | `_NAME.term` | the raft id and the term of this replica |
 //! | `_NAME.inquire`, `_NAME.inquire.direct` | what became of a command, likewise |
 //! | `_NAME.query.stale` | a query, answered at once from what this replica has applied |
 //! | `_NAME.member.VERB`, `_NAME.member.VERB.direct` | a change of the members, likewise |
@@ -31,18 +33,22 @@ use super::core::Reply;
 use super::error::ReplicaError;
 use super::labels::role_label;
 use super::operation::{
-    Operation, Verb, bootstrap_subject, encode, frames_subject, hash_subject, list_subject,
-    stale_subject,
+    Operation, Verb, bootstrap_subject, encode, encode_term, frames_subject, hash_subject,
+    list_subject, split_followers, stale_subject, term_subject,
 };
 use super::roster::{HashReport, Roster};
 use super::shared::{Input, Progress, Shared};
 use super::status::Status;
+use super::ticket::Ticket;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::keys::Role;
+use crate::node::shortcut::Offer;
 use crate::node::{Call, HandlerError, Node, RegisterError, RequestError};
 use crate::replica::submission::CommandId;
 use crate::time::Time;
+
+mod leading;
 
 /// The most operations in progress at once; the core limits what they cost.
 const OPERATIONS_MAX: usize = 65_536;
@@ -77,6 +83,8 @@ pub(super) fn register(
     let weak = replica.clone();
     for_role(Role::Peer, &bootstrap_subject(name))
         .request_raw(move |_| tell_bootstrap(weak.upgrade()))?;
+    let weak = replica.clone();
+    on(&term_subject(name)).request_raw(move |_| tell_term(weak.upgrade()))?;
     let (weak, id) = (replica.clone(), node.id().clone());
     on(&list_subject(name)).request_raw(move |_| {
         let (shared, id) = (weak.upgrade(), id.clone());
@@ -94,16 +102,19 @@ pub(super) fn register(
         on(&subject).tick_raw(move |call| service.clone().take_unanswered(call, direct))?;
     }
     let members = Verb::ALL.map(Operation::Member);
-    let others = [Operation::Command, Operation::Inquire, Operation::Query];
+    let others =
+        [Operation::Command, Operation::Inquire, Operation::ParallelQuery, Operation::Query];
     for operation in others.into_iter().chain(members) {
         for direct in [false, true] {
             let subject = operation.subject(name) + if direct { ".direct" } else { "" };
             let replica = replica.clone();
             let service = Service { name, operation, node: node.downgrade(), replica };
+            let leading = Arc::new(service.clone());
+            let shortcut = Arc::new(move |offer: &mut Offer<'_>| leading.take(offer, direct));
             let handler = move |call: Call| {
                 service.clone().handle(call.payload, call.peer.time_left(), direct)
             };
-            for_role(operation.needs(), &subject).request_raw(handler)?;
+            for_role(operation.needs(), &subject).shortcut(shortcut).request_raw(handler)?;
         }
     }
     Ok(())
@@ -113,7 +124,7 @@ async fn take_frame(shared: Option<Arc<Shared>>, call: Call) -> Result<Bytes, Ha
     if let Some(shared) = shared {
         let from = call.peer.id().clone();
         // If the inbox is full, the frame is dropped and counted; the sender sends again.
-        drop(shared.push(Input::Frame { from, frame: call.payload }));
+        shared.push(Input::Frame { from, frame: call.payload });
     }
     Ok(Bytes::new())
 }
@@ -121,6 +132,12 @@ async fn take_frame(shared: Option<Arc<Shared>>, call: Call) -> Result<Bytes, Ha
 async fn tell_bootstrap(shared: Option<Arc<Shared>>) -> Result<Bytes, HandlerError> {
     let bootstrap = shared.and_then(|shared| shared.bootstrap.get().cloned());
     bootstrap.ok_or_else(|| HandlerError::new(ErrorCode::NoReplica, "the cluster has not begun"))
+}
+
+async fn tell_term(shared: Option<Arc<Shared>>) -> Result<Bytes, HandlerError> {
+    let shared = shared.ok_or_else(gone)?;
+    let raft_id = shared.raft_id.get().copied().unwrap_or(0);
+    Ok(Bytes::copy_from_slice(&encode_term(raft_id, shared.term.load(Ordering::SeqCst))))
 }
 
 /// Answers in JSON from the present status.
@@ -149,11 +166,38 @@ async fn query_stale(shared: Weak<Shared>, call: Call) -> Result<Bytes, HandlerE
 
 async fn query_wait(shared: Weak<Shared>, call: Call) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
-    let left = call.peer.time_left().unwrap_or(shared.request_timeout);
-    let deadline = shared.clock.now() + left.saturating_sub((left / RETURN_SHARE).min(RETURN_MAX));
+    let deadline = shared.clock.now() + time_to_work(&shared, call.peer.time_left());
     let query = call.payload;
     let reply = shared.operate(|reply| Input::Wait { query, deadline, reply }).await;
     reply.map(|applied| encode(&applied)).map_err(|error| refusal(&error, None))
+}
+
+/// What remains of a caller's time when the answer's way back is taken off.
+fn time_to_work(shared: &Shared, left: Option<Duration>) -> Duration {
+    let left = left.unwrap_or(shared.request_timeout);
+    left.saturating_sub((left / RETURN_SHARE).min(RETURN_MAX))
+}
+
+/// Hands an operation to the driver, or refuses it.
+fn submit(shared: &Shared, operation: Operation, bytes: Bytes, deadline: Time, reply: Ticket) {
+    let malformed = |reply: Ticket| reply.answer(Err(ReplicaError::CommandEmpty));
+    shared.push(match operation {
+        Operation::Command => match Acks::split(bytes) {
+            Some((acks, command)) => Input::Propose { command, acks, deadline, reply },
+            None => return malformed(reply),
+        },
+        Operation::Inquire => match decode_id(bytes) {
+            Some(id) => Input::Inquire { id, deadline, reply },
+            None => return malformed(reply),
+        },
+        Operation::Member(verb) => Input::Member { verb, name: bytes, deadline, reply },
+        Operation::ParallelQuery => match split_followers(bytes) {
+            Some((followers, query)) => Input::ReadInParallel { followers, query, deadline, reply },
+            None => return malformed(reply),
+        },
+        Operation::Query => Input::Read { query: bytes, deadline, reply },
+        Operation::Wait => Input::Wait { query: bytes, deadline, reply },
+    });
 }
 
 fn gone() -> HandlerError {
@@ -178,9 +222,7 @@ impl Service {
     ) -> Result<Bytes, HandlerError> {
         let shared = self.replica.upgrade().ok_or_else(gone)?;
         let node = self.node.upgrade().ok_or_else(gone)?;
-        let left = left.unwrap_or(shared.request_timeout);
-        let deadline =
-            shared.clock.now() + left.saturating_sub((left / RETURN_SHARE).min(RETURN_MAX));
+        let deadline = shared.clock.now() + time_to_work(&shared, left);
         let passing = Passing { name: self.name, operation: self.operation, node, shared };
         let held = passing.shared.hold(bytes.len());
         let Some(_held) = held else { return Err(passing.refuse(&ReplicaError::ProposalsFull)) };
@@ -252,25 +294,11 @@ struct Passing {
 
 impl Passing {
     async fn here(&self, bytes: Bytes, deadline: Time) -> Reply {
-        let shared = &self.shared;
-        match self.operation {
-            Operation::Command => {
-                let (acks, command) = Acks::split(bytes).ok_or(ReplicaError::CommandEmpty)?;
-                shared.propose(command, acks, deadline).await
-            }
-            Operation::Inquire => {
-                let id = decode_id(bytes).ok_or(ReplicaError::CommandEmpty)?;
-                shared.operate(|reply| Input::Inquire { id, deadline, reply }).await
-            }
-            Operation::Member(verb) => {
-                shared.operate(|reply| Input::Member { verb, name: bytes, deadline, reply }).await
-            }
-            Operation::Query => {
-                shared.operate(|reply| Input::Read { query: bytes, deadline, reply }).await
-            }
-            Operation::Wait => {
-                shared.operate(|reply| Input::Wait { query: bytes, deadline, reply }).await
-            }
+        let (ticket, answer) = Ticket::awaited();
+        submit(&self.shared, self.operation, bytes, deadline, ticket);
+        match self.operation == Operation::Command {
+            true => self.shared.committing(answer).await,
+            false => answer.await,
         }
     }
 
@@ -318,10 +346,7 @@ impl Passing {
                 }
                 Some(_) | None => match self.here(bytes.clone(), deadline).await {
                     Ok(applied) => return Ok(encode(&applied)),
-                    // This replica will never know a leader again, but others may.
-                    Err(error @ (ReplicaError::Stopped | ReplicaError::Superseded { .. })) => {
-                        return Err(self.refuse(&error));
-                    }
+                    Err(error) if is_gone(&error) => return Err(self.refuse(&error)),
                     Err(error) => self.refuse(&error),
                 },
             };
@@ -374,13 +399,15 @@ impl Passing {
         let reply = match self.operation {
             Operation::Command | Operation::Member(_) => request.await,
             // A paused or isolated leader would keep the query until its deadline.
-            Operation::Inquire | Operation::Query | Operation::Wait => tokio::select! {
-                biased;
-                reply = async { request.await } => reply,
-                () = self.leader_changed() => {
-                    return Err(self.refuse(&ReplicaError::NoQuorum));
+            Operation::Inquire | Operation::ParallelQuery | Operation::Query | Operation::Wait => {
+                tokio::select! {
+                    biased;
+                    reply = async { request.await } => reply,
+                    () = self.leader_changed() => {
+                        return Err(self.refuse(&ReplicaError::NoQuorum));
+                    }
                 }
-            },
+            }
         };
         reply.map_err(|error| failed(self.operation, error))
     }
@@ -423,6 +450,11 @@ fn failed(operation: Operation, error: RequestError) -> HandlerError {
         }
         (other, _) => HandlerError::new(ErrorCode::NoQuorum, other.to_string()),
     }
+}
+
+/// Whether this replica will never know a leader again. Others may.
+fn is_gone(error: &ReplicaError) -> bool {
+    matches!(error, ReplicaError::Stopped | ReplicaError::Superseded { .. })
 }
 
 /// Whether an operation may be tried again: only if it had no effect. A query never has one.

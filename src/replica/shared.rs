@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot, watch};
 use uuid::Uuid;
@@ -17,6 +17,7 @@ use super::error::{ReplicaError, StopCause, Stopped};
 use super::labels;
 use super::operation::Verb;
 use super::status::{InSync, Status};
+use super::ticket::Ticket;
 use crate::consensus::Role;
 use crate::id::NodeId;
 use crate::node::Announced;
@@ -69,14 +70,31 @@ pub enum Progress {
 /// An input for the driver.
 pub(super) enum Input {
     Frame { from: NodeId, frame: Bytes },
-    Inquire { id: CommandId, deadline: Time, reply: oneshot::Sender<Reply> },
-    Member { verb: Verb, name: Bytes, deadline: Time, reply: oneshot::Sender<Reply> },
-    Propose { command: Bytes, acks: Acks, deadline: Time, reply: oneshot::Sender<Reply> },
-    Read { query: Bytes, deadline: Time, reply: oneshot::Sender<Reply> },
-    ReadStale { query: Bytes, reply: oneshot::Sender<Reply> },
+    Inquire { id: CommandId, deadline: Time, reply: Ticket },
+    Member { verb: Verb, name: Bytes, deadline: Time, reply: Ticket },
+    Propose { command: Bytes, acks: Acks, deadline: Time, reply: Ticket },
+    Read { query: Bytes, deadline: Time, reply: Ticket },
+    ReadInParallel { followers: Vec<u64>, query: Bytes, deadline: Time, reply: Ticket },
+    ReadStale { query: Bytes, reply: Ticket },
     Resign { reply: oneshot::Sender<()> },
     Status { reply: oneshot::Sender<Box<Status>> },
-    Wait { query: Bytes, deadline: Time, reply: oneshot::Sender<Reply> },
+    Wait { query: Bytes, deadline: Time, reply: Ticket },
+}
+
+impl Input {
+    /// Answers an operation that has had no effect.
+    pub(super) fn refuse(self, error: ReplicaError) {
+        match self {
+            Self::Inquire { reply, .. }
+            | Self::Member { reply, .. }
+            | Self::Propose { reply, .. }
+            | Self::Read { reply, .. }
+            | Self::ReadInParallel { reply, .. }
+            | Self::ReadStale { reply, .. }
+            | Self::Wait { reply, .. } => reply.answer(Err(error)),
+            Self::Frame { .. } | Self::Resign { .. } | Self::Status { .. } => {}
+        }
+    }
 }
 
 /// The state that the handle, the handlers and the driver share.
@@ -85,7 +103,7 @@ pub(super) struct Shared {
     inbox: Mutex<Inbox>,
     pub(super) wake: Notify,
     /// Bytes of the operations that are held for clients and not answered yet.
-    held_bytes: AtomicUsize,
+    held_bytes: Arc<AtomicUsize>,
     pub(super) leadership: watch::Sender<Leadership>,
     leadership_changed: Notify,
     pub(super) in_sync: watch::Sender<InSync>,
@@ -96,6 +114,10 @@ pub(super) struct Shared {
     pub(super) agreed: AtomicU32,
     /// The log index that was announced last as applied.
     pub(super) applied: AtomicU64,
+    /// The raft id, once the driver runs.
+    pub(super) raft_id: OnceLock<u64>,
+    /// No vote in a later term has left this replica; zero while no driver has the directory.
+    pub(super) term: AtomicU64,
     /// The first members, once the cluster has begun.
     pub(super) bootstrap: OnceLock<Bytes>,
     /// The cluster that the directory belongs to, once it does.
@@ -122,13 +144,13 @@ pub(super) struct Timings {
 
 /// An operation that is held for a client, until this is dropped. See [`Shared::hold`].
 pub(super) struct Held {
-    shared: Arc<Shared>,
+    total: Arc<AtomicUsize>,
     bytes: usize,
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.shared.held_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -164,7 +186,7 @@ impl Shared {
             clock,
             inbox: Mutex::default(),
             wake: Notify::new(),
-            held_bytes: AtomicUsize::new(0),
+            held_bytes: Arc::default(),
             leadership: watch::Sender::new(nobody),
             leadership_changed: Notify::new(),
             in_sync: watch::Sender::new(InSync::default()),
@@ -172,6 +194,8 @@ impl Shared {
             progress: Mutex::new(Phase::Forming(missing)),
             agreed: AtomicU32::new(0),
             applied: AtomicU64::new(0),
+            raft_id: OnceLock::new(),
+            term: AtomicU64::new(0),
             bootstrap: OnceLock::new(),
             cluster: OnceLock::new(),
             successor: OnceLock::new(),
@@ -183,6 +207,11 @@ impl Shared {
     /// Who leads, as far as this replica knows.
     pub(super) fn leadership(&self) -> Leadership {
         self.leadership.borrow().clone()
+    }
+
+    /// Whether this replica leads, as far as it knows.
+    pub(super) fn leads(&self) -> bool {
+        self.leadership.borrow().role == Some(Role::Leader)
     }
 
     /// Sets the present leader.
@@ -206,8 +235,17 @@ impl Shared {
         self.leadership_changed.notified()
     }
 
-    /// Puts an input into the inbox. If this fails, the operation had no effect.
-    pub(super) fn push(&self, input: Input) -> Result<(), ReplicaError> {
+    /// Puts an input into the inbox, or refuses it.
+    pub(super) fn push(&self, input: Input) {
+        match self.inbox_for(&input) {
+            Ok(mut inbox) => inbox.inputs.push(input),
+            Err(error) => return input.refuse(error),
+        }
+        self.wake.notify_one();
+    }
+
+    /// The inbox, if it takes this input.
+    fn inbox_for(&self, input: &Input) -> Result<MutexGuard<'_, Inbox>, ReplicaError> {
         let mut inbox = self.inbox.lock();
         match inbox.gate {
             Gate::NotYet => {
@@ -217,7 +255,7 @@ impl Shared {
             Gate::Open => {}
             Gate::Closed => return Err(self.why_stopped()),
         }
-        match &input {
+        match input {
             Input::Frame { frame, .. } => {
                 let frame_bytes = inbox.frame_bytes.saturating_add(frame.len());
                 if inbox.frames >= FRAMES_MAX || frame_bytes > FRAME_BYTES_MAX {
@@ -231,6 +269,7 @@ impl Shared {
             | Input::Member { .. }
             | Input::Propose { .. }
             | Input::Read { .. }
+            | Input::ReadInParallel { .. }
             | Input::ReadStale { .. }
             | Input::Wait { .. } => {
                 if inbox.inputs.len() >= INBOX_MAX {
@@ -238,10 +277,7 @@ impl Shared {
                 }
             }
         }
-        inbox.inputs.push(input);
-        drop(inbox);
-        self.wake.notify_one();
-        Ok(())
+        Ok(inbox)
     }
 
     pub(super) fn why_stopped(&self) -> ReplicaError {
@@ -266,10 +302,10 @@ impl Shared {
     }
 
     /// Holds an operation of `bytes` for a client, unless too much is held already.
-    pub(super) fn hold(self: &Arc<Self>, bytes: usize) -> Option<Held> {
+    pub(super) fn hold(&self, bytes: usize) -> Option<Held> {
         let before = self.held_bytes.fetch_add(bytes, Ordering::Relaxed);
         // If it is refused, it is dropped here, which subtracts the bytes again.
-        let held = Held { shared: Arc::clone(self), bytes };
+        let held = Held { total: Arc::clone(&self.held_bytes), bytes };
         (before == 0 || before + bytes <= HELD_BYTES_MAX).then_some(held)
     }
 
@@ -292,6 +328,7 @@ impl Shared {
                 | Input::Member { .. }
                 | Input::Propose { .. }
                 | Input::Read { .. }
+                | Input::ReadInParallel { .. }
                 | Input::ReadStale { .. }
                 | Input::Resign { .. }
                 | Input::Wait { .. }) => others.push(other),
@@ -331,17 +368,7 @@ impl Shared {
         let nobody = Leadership { role: None, term: 0, leader: None };
         self.set_leadership(nobody);
         self.in_sync.send_replace(InSync::default());
-        for input in inputs {
-            match input {
-                Input::Inquire { reply, .. }
-                | Input::Member { reply, .. }
-                | Input::Propose { reply, .. }
-                | Input::Read { reply, .. }
-                | Input::ReadStale { reply, .. }
-                | Input::Wait { reply, .. } => drop(reply.send(Err(self.why_stopped()))),
-                Input::Frame { .. } | Input::Resign { .. } | Input::Status { .. } => {}
-            }
-        }
+        inputs.into_iter().for_each(|input| input.refuse(self.why_stopped()));
     }
 
     /// Performs one operation on this replica, which has to lead.
@@ -349,27 +376,32 @@ impl Shared {
     /// The input is queued at the call, so the future is small.
     pub(super) fn operate(
         &self,
-        input: impl FnOnce(oneshot::Sender<Reply>) -> Input,
+        input: impl FnOnce(Ticket) -> Input,
     ) -> impl Future<Output = Reply> {
-        let (reply, answer) = oneshot::channel();
-        let answer = self.push(input(reply)).map(|()| answer);
-        // Dropped without an answer: the replica stopped while it had the operation.
-        async {
-            answer?
-                .await
-                .unwrap_or_else(|_| Err(ReplicaError::Io { reason: "the replica stopped".into() }))
-        }
+        let (ticket, answer) = Ticket::awaited();
+        self.push(input(ticket));
+        answer
     }
 
     /// Proposes a command on this replica, which has to lead.
     pub(super) async fn propose(&self, command: Bytes, acks: Acks, deadline: Time) -> Reply {
-        let began = self.clock.now();
         let input = |reply| Input::Propose { command, acks, deadline, reply };
-        let reply = Span::commit().run(self.operate(input)).await;
+        self.committing(self.operate(input)).await
+    }
+
+    /// Waits for the answer to a command that was just queued.
+    pub(super) async fn committing(&self, answer: impl Future<Output = Reply>) -> Reply {
+        let began = self.clock.now();
+        let reply = Span::commit().run(answer).await;
+        self.note_commit(began, &reply);
+        reply
+    }
+
+    /// Counts how long a command took, if it was committed.
+    pub(super) fn note_commit(&self, began: Time, reply: &Reply) {
         if reply.as_ref().is_ok_and(|applied| applied.level.reaches(Acks::Quorum)) {
             self.timings.commits.record(self.clock.now() - began);
         }
-        reply
     }
 
     /// How far the replica has come.
@@ -381,7 +413,7 @@ impl Shared {
             Phase::Running => {}
         }
         let (reply, answer) = oneshot::channel();
-        drop(self.push(Input::Status { reply }));
+        self.push(Input::Status { reply });
         match answer.await {
             Ok(status) => Progress::Running(status),
             Err(_) => Progress::Stopped(Stopped::new(StopCause::Asked, &"the replica is stopping")),

@@ -67,12 +67,25 @@ impl Client {
         let deadline = self.clock.now() + limit;
         let route = self.route(deadline).await?;
         ClientError::check(belongs_to, route.cluster)?;
+        let (node, applied) = match operation == Operation::Query {
+            true => self.read(&route, bytes, deadline).await?,
+            false => self.ask(&route, operation, bytes, deadline).await?,
+        };
+        Ok(Answer { node, cluster: route.cluster, applied })
+    }
+
+    /// Asks the leader, or any replica while none leads.
+    pub(super) async fn ask(
+        &self,
+        route: &Route,
+        operation: Operation,
+        bytes: Bytes,
+        deadline: Time,
+    ) -> Result<(NodeId, Applied), ClientError> {
         let replica = route.choose().ok_or(ClientError::NoReplica)?;
         let request = self.node.system_request(replica, &operation.subject(self.name), bytes);
         let left = deadline.saturating_since(self.clock.now());
-        let answer = request.provided(route.announced.clone()).timeout(left).await?;
-        let (node, applied) = answered(replica.clone(), answer)?;
-        Ok(Answer { node, cluster: route.cluster, applied })
+        answered(replica.clone(), request.provided(route.announced.clone()).timeout(left).await?)
     }
 
     /// The replicas to ask. Waits a moment while it is not known which cluster they should belong to.

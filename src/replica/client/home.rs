@@ -44,6 +44,7 @@ pub(super) struct LabelNames {
 #[derive(Clone, Debug)]
 pub(super) struct Sighting {
     node: NodeId,
+    raft_id: u64,
     /// None as long as its cluster has not begun.
     cluster: Option<Uuid>,
     /// The clusters that its own has replaced.
@@ -90,6 +91,8 @@ pub(super) struct Route {
     pub(super) applied: u64,
     pub(super) replicas: Vec<NodeId>,
     leaders: Vec<NodeId>,
+    /// The others, with their raft ids.
+    followers: Vec<(NodeId, u64)>,
     turn: AtomicUsize,
 }
 
@@ -124,8 +127,8 @@ impl LabelNames {
 
     /// What a peer announces about its replica, if it runs one.
     pub(super) fn read(&self, node: &NodeId, labels: &Labels) -> Option<Sighting> {
-        labels.get(&self.raft_id)?;
         Some(Sighting {
+            raft_id: u64::from_str_radix(labels.get(&self.raft_id)?, 16).unwrap_or(0),
             node: node.clone(),
             cluster: self.cluster(labels),
             former: labels
@@ -175,6 +178,8 @@ impl Home {
         let applied = seen.iter().filter(is_of).map(|it| it.applied).max().unwrap_or(0);
         let leaders = seen.iter().filter(is_of).filter(|it| it.leads);
         let leaders = leaders.map(|it| it.node.clone()).collect();
+        let followers = seen.iter().filter(is_of).filter(|it| !it.leads);
+        let followers = followers.map(|it| (it.node.clone(), it.raft_id)).collect();
         if let (Some(present), Some(_)) = (&mut self.present, cluster) {
             present.nodes.extend(replicas.iter().cloned());
         }
@@ -183,8 +188,17 @@ impl Home {
         }
         let announced = cluster.map(|cluster| names.announced(cluster));
         let turn = AtomicUsize::default();
-        let route =
-            Route { cluster, announced, level, understood, applied, replicas, leaders, turn };
+        let route = Route {
+            cluster,
+            announced,
+            level,
+            understood,
+            applied,
+            replicas,
+            leaders,
+            followers,
+            turn,
+        };
         let route = Arc::new(route);
         self.route = Some((revision, Arc::clone(&route)));
         Ok(route)
@@ -240,6 +254,12 @@ impl Home {
 }
 
 impl Route {
+    /// The one replica that announces that it leads, and the others with their raft ids, if there are any.
+    pub(super) fn leader_and_followers(&self) -> Option<(&NodeId, &[(NodeId, u64)])> {
+        let [leader] = &self.leaders[..] else { return None };
+        (!self.followers.is_empty()).then_some((leader, &self.followers))
+    }
+
     /// The next replica to ask: one that announces that it leads, else each in turn.
     pub(super) fn choose(&self) -> Option<&NodeId> {
         let nodes = if self.leaders.is_empty() { &self.replicas } else { &self.leaders };

@@ -23,6 +23,29 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.read_as(None, query, deadline, ticket);
     }
 
+    /// As [`read`](Self::read), for a client that asks these followers for their terms. If they are a majority
+    /// with this leader, the answer comes at once, with the level `leader`: it holds if they are in its term.
+    /// Otherwise it is an ordinary read.
+    pub(crate) fn read_in_parallel(
+        &mut self,
+        followers: &[u64],
+        query: Bytes,
+        deadline: Time,
+        ticket: T,
+    ) {
+        // Not by waiting for entries to be applied: the term of the answer has to be that of this moment.
+        let is_current = self.failure.is_none() && self.applied == self.consensus.commit();
+        // A lease needs no messages at all, and reads that share rounds need fewer.
+        let is_cheaper =
+            self.options.read_leases || !self.rounds.is_empty() || !self.reads.is_empty();
+        if is_cheaper || !is_current || !self.consensus.leads_with(followers) {
+            return self.read(query, deadline, ticket);
+        }
+        let (index, response) = self.read_stale(&query);
+        let level = AckLevel::Leader.held(self.consensus.is_durable());
+        self.answer(ticket, Ok(Applied { index, term: self.consensus.term(), level, response }));
+    }
+
     pub(super) fn read_as(
         &mut self,
         id: Option<CommandId>,

@@ -75,6 +75,8 @@ mod journal;
 mod leases;
 #[path = "tests/levels.rs"]
 mod levels;
+#[path = "tests/parallel.rs"]
+mod parallel;
 #[path = "tests/thrifty.rs"]
 mod thrifty;
 #[path = "tests/unsynced.rs"]

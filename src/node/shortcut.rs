@@ -1,0 +1,67 @@
+//! Shell: Requests of the system that are answered by a task which exists already.
+//!
+//! A handler that has to wait costs a task and a channel for each request. To save them, it may have a shortcut,
+//! which is offered each request first.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::core::{Delivery, ReplyTo};
+use super::error::HandlerError;
+use super::shared::Shared;
+use crate::protocol::envelope::Format;
+use crate::time::Time;
+
+/// Takes a request, or leaves it to the handler. It runs in the node's driver: it must neither block nor panic,
+/// and has to limit what it takes.
+pub(crate) type Shortcut = Arc<dyn Fn(&mut Offer<'_>) + Send + Sync>;
+
+/// A request that has just arrived.
+pub(crate) struct Offer<'a> {
+    shared: &'a Arc<Shared>,
+    delivery: &'a Delivery,
+    is_taken: bool,
+}
+
+/// Answers one request.
+pub(crate) struct Responder {
+    shared: Arc<Shared>,
+    to: ReplyTo,
+}
+
+/// Offers a request to a shortcut, and returns whether it was taken.
+pub(super) fn offer(shortcut: &Shortcut, shared: &Arc<Shared>, delivery: &Delivery) -> bool {
+    let mut offer = Offer { shared, delivery, is_taken: false };
+    shortcut(&mut offer);
+    offer.is_taken
+}
+
+#[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas have shortcuts"))]
+impl Offer<'_> {
+    pub(crate) fn payload(&self) -> &Bytes {
+        &self.delivery.payload
+    }
+
+    /// When its caller stops waiting.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.delivery.deadline
+    }
+
+    /// From here on the handler does not get it.
+    pub(crate) fn take(&mut self) -> Responder {
+        self.is_taken = true;
+        Responder { shared: Arc::clone(self.shared), to: self.delivery.reply_to() }
+    }
+}
+
+#[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas have shortcuts"))]
+impl Responder {
+    pub(crate) fn send(self, result: Result<Bytes, HandlerError>) {
+        let Self { shared, to } = self;
+        shared.with(|core, now| match &result {
+            Ok(payload) => core.reply(now, to, Format::Raw, payload),
+            Err(error) => core.reply_error(now, to.route, to.request, error.code, &error.message),
+        });
+    }
+}

@@ -1,0 +1,103 @@
+//! Shell: Sends a linearizable read to the leader, and [in parallel](super::parallel) to followers if that pays.
+//!
+//! Invariant: an answer that only the leader vouches for is returned only if each follower that was named to it
+//! has, since the read began, been in the term of that answer.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::home::Route;
+use super::parallel::Parallel;
+use super::{Client, answered};
+use crate::error::ErrorCode;
+use crate::id::NodeId;
+use crate::replica::ack::{AckLevel, Acks, Applied};
+use crate::replica::error::ClientError;
+use crate::replica::operation::{self, Operation};
+use crate::time::Time;
+
+/// A read that is under way.
+struct Counted<'a>(&'a Mutex<Parallel>);
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.lock().end();
+    }
+}
+
+impl Client {
+    pub(super) async fn read(
+        &self,
+        route: &Route,
+        query: Bytes,
+        deadline: Time,
+    ) -> Result<(NodeId, Applied), ClientError> {
+        let is_alone = self.shared.parallel.lock().begin();
+        let _counted = Counted(&self.shared.parallel);
+        // Boxed, so that the many reads of a busy client stay small.
+        if is_alone
+            && let Some(answer) = Box::pin(self.read_in_parallel(route, &query, deadline)).await?
+        {
+            return Ok(answer);
+        }
+        self.ask(route, Operation::Query, query, deadline).await
+    }
+
+    /// None if the read has to go the usual way.
+    async fn read_in_parallel(
+        &self,
+        route: &Route,
+        query: &Bytes,
+        deadline: Time,
+    ) -> Result<Option<(NodeId, Applied)>, ClientError> {
+        let began = self.clock.now();
+        let plan = self.shared.parallel.lock().plan(began);
+        let (Some(plan), Some((leader, followers))) = (plan, route.leader_and_followers()) else {
+            return Ok(None);
+        };
+        let followers = plan.choose(followers);
+        let raft_ids = followers.clone().map(|(_, raft_id)| *raft_id);
+        let Some(query) = operation::with_followers(raft_ids, query) else { return Ok(None) };
+        let send = |to: &NodeId, subject: &str, bytes, timeout| {
+            let request = self.node.system_request(to, subject, bytes);
+            request.provided(route.announced.clone()).timeout(timeout).into_future()
+        };
+        let left = deadline.saturating_since(began);
+        let (subject, patience) = (operation::term_subject(self.name), plan.patience.min(left / 4));
+        let terms = followers.map(|(node, id)| (*id, send(node, &subject, Bytes::new(), patience)));
+        let terms: Vec<_> = terms.collect();
+        let answer = send(leader, &Operation::ParallelQuery.subject(self.name), query, left).await;
+        let took = self.clock.now() - began;
+        let note = |is_confirmed| {
+            self.shared.parallel.lock().note(self.clock.now(), took, is_confirmed);
+        };
+        let answer = answer.map_err(ClientError::from).and_then(|it| answered(leader.clone(), it));
+        let (node, applied) = match answer {
+            Ok((node, applied)) if !applied.level.reaches(Acks::Quorum) => (node, applied),
+            // An earlier release, or a query that has no room for the names of followers.
+            Err(error)
+                if matches!(error.code(), ErrorCode::NoHandler | ErrorCode::PayloadTooLarge) =>
+            {
+                note(false);
+                return Ok(None);
+            }
+            // The leader has seen to a quorum itself, or has failed.
+            other => {
+                note(false);
+                return other.map(Some);
+            }
+        };
+        for (raft_id, term) in terms {
+            if term.await.ok().as_deref() != Some(&operation::encode_term(raft_id, applied.term)) {
+                note(false);
+                return Ok(None);
+            }
+        }
+        note(true);
+        let level = AckLevel::Quorum.held(applied.level == AckLevel::Leader);
+        Ok(Some((node, Applied { level, ..applied })))
+    }
+}
+
+#[cfg(test)]
+mod tests;

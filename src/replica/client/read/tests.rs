@@ -1,0 +1,102 @@
+//! Parallel reads over real links, with replicas that say what the test wants.
+
+use std::time::Duration;
+
+use super::*;
+use crate::keys::Role;
+use crate::node::Node;
+use crate::node::route::Filter;
+use crate::replica::labels;
+use crate::testing::TestCluster;
+
+const TERM: u64 = 5;
+const LONG: Duration = Duration::from_secs(60);
+
+fn replica(name: &str, raft_id: u64) -> Node {
+    let node = Node::builder(name).bind("tcp://127.0.0.1:0").start().unwrap();
+    node.set_system_label(&labels::raft_id_label("s"), Some(format!("{raft_id:016x}")));
+    node.set_system_label(&labels::cluster_label("s"), Some(uuid::Uuid::max().to_string()));
+    node
+}
+
+/// Answers with these bytes, or never.
+fn answer(node: &Node, subject: &str, bytes: Option<Bytes>) {
+    let handler = move |_| {
+        let bytes = bytes.clone();
+        async move { Ok(if let Some(bytes) = bytes { bytes } else { std::future::pending().await }) }
+    };
+    node.on_system(subject, Role::Client).concurrent(8).request_raw(handler).unwrap();
+}
+
+/// What a client reads if the leader answers a parallel read at this level, and its follower with this raft id
+/// and term.
+async fn read(level: Option<AckLevel>, follower_says: Option<(u64, u64)>) -> (Bytes, AckLevel) {
+    let (leader, follower) = (replica("leader", 1), replica("follower", 2));
+    leader.set_system_label(&labels::role_label("s"), Some("leader".to_owned()));
+    let applied = |level, response: &'static str| {
+        Some(operation::encode(&Applied { index: 9, term: TERM, level, response: response.into() }))
+    };
+    answer(&leader, "_s.query", applied(AckLevel::Quorum, "usual"));
+    if let Some(level) = level {
+        answer(&leader, "_s.query.parallel", applied(level, "parallel"));
+    }
+    let term = follower_says.map(|(id, term)| operation::encode_term(id, term).to_vec().into());
+    answer(&follower, "_s.term", term);
+    let node = Node::builder("client").connect(leader.address().unwrap());
+    let node = node.connect(follower.address().unwrap()).start().unwrap();
+    node.wait_for_peers(&Filter::any(), 2, LONG).await.unwrap();
+    let client = Client::new(&node, "s").with_timeout(LONG);
+    if follower_says.is_some() {
+        // Patience for a busy machine.
+        client.shared.parallel.lock().note(Time::ZERO, LONG, true);
+    }
+    let (_, applied) = client.query("q".into()).await.unwrap();
+    (applied.response, applied.level)
+}
+
+#[tokio::test]
+async fn answer_counts_if_the_follower_is_in_its_term() {
+    let same = Some((2, TERM));
+    assert_eq!(read(Some(AckLevel::Leader), same).await, ("parallel".into(), AckLevel::Quorum));
+    let unsynced = read(Some(AckLevel::LeaderUnsynced), same).await;
+    assert_eq!(unsynced, ("parallel".into(), AckLevel::QuorumUnsynced));
+}
+
+/// There may be a newer leader, who has acknowledged writes.
+#[tokio::test]
+async fn answer_does_not_count_if_the_follower_has_gone_on_is_another_or_is_silent() {
+    for says in [Some((2, TERM + 1)), Some((2, 0)), Some((3, TERM)), None] {
+        assert_eq!(read(Some(AckLevel::Leader), says).await.0, "usual", "{says:?}");
+    }
+}
+
+#[tokio::test]
+async fn leader_that_has_asked_a_quorum_needs_no_follower() {
+    assert_eq!(read(Some(AckLevel::Quorum), None).await.0, "parallel");
+}
+
+#[tokio::test]
+async fn leader_of_an_earlier_release_is_asked_as_usual() {
+    assert_eq!(read(None, Some((2, TERM))).await.0, "usual");
+}
+
+/// Otherwise reads would silently take two round trips.
+#[tokio::test]
+async fn real_replicas_confirm_a_parallel_read() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let kv = cluster.kv().with_timeout(LONG);
+    kv.set("k", "v").await.unwrap();
+    let (client, query) = (kv.client(), crate::kv::Query::State.encode().unwrap());
+    let deadline = client.clock.now() + LONG;
+    loop {
+        let route = client.route(deadline).await.unwrap();
+        let read = client.read_in_parallel(&route, &query, deadline).await;
+        // Only a confirmed read is followed by no pause.
+        let goes_on = client.shared.parallel.lock().plan(client.clock.now()).is_some();
+        if matches!(read, Ok(Some(_))) && goes_on {
+            return;
+        }
+        assert!(client.clock.now() < deadline, "{read:?}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}

@@ -1,0 +1,146 @@
+//! Shell: Hands what has arrived to the core: operations of clients, and frames of those who may send any.
+
+use bytes::Bytes;
+
+use super::Driver;
+use crate::consensus::wire;
+use crate::id::NodeId;
+use crate::replica::ack::{AckLevel, Applied};
+use crate::replica::core::MemberChange;
+use crate::replica::error::ReplicaError;
+use crate::replica::labels;
+use crate::replica::machine::Machine;
+use crate::replica::operation::Verb;
+use crate::replica::shared::Input;
+
+/// With this many inputs in a turn, one round for all reads costs less than clients that ask followers.
+const BUSY_FROM: usize = 4;
+
+impl<M: Machine> Driver<M> {
+    pub(super) fn take_inputs(&mut self) {
+        let mut inputs = std::mem::take(&mut self.inputs);
+        self.shared.take(&mut inputs);
+        let now = self.shared.clock.now();
+        let is_busy = inputs.len() >= BUSY_FROM;
+        for input in inputs.drain(..) {
+            match input {
+                // The caller has given up: the operation must not take effect after it was told otherwise.
+                Input::Inquire { deadline, reply, .. }
+                | Input::Member { deadline, reply, .. }
+                | Input::Propose { deadline, reply, .. }
+                | Input::Read { deadline, reply, .. }
+                | Input::ReadInParallel { deadline, reply, .. }
+                    if deadline <= now =>
+                {
+                    reply.answer(Err(ReplicaError::NoQuorum));
+                }
+                Input::Frame { from, frame } => self.frame(&from, &frame),
+                Input::Inquire { id, deadline, reply } => self.core.inquire(id, deadline, reply),
+                Input::Member { verb, name, deadline, reply } => {
+                    match self.member_change(verb, &name) {
+                        Ok(change) => self.core.change_member(change, deadline, reply),
+                        Err(error) => reply.answer(Err(error)),
+                    }
+                }
+                Input::Propose { command, acks, deadline, reply } => {
+                    self.core.propose_with(command, acks, deadline, reply);
+                }
+                Input::Read { query, deadline, reply } => self.core.read(query, deadline, reply),
+                Input::ReadInParallel { followers, query, deadline, reply } => {
+                    let followers = if is_busy { &[] } else { &followers[..] };
+                    self.core.read_in_parallel(followers, query, deadline, reply);
+                }
+                Input::ReadStale { query, reply } => {
+                    let (index, response) = self.core.read_stale(&query);
+                    let consensus = self.core.consensus();
+                    let level = AckLevel::Quorum.held(consensus.is_durable());
+                    let term = consensus.term();
+                    reply.answer(Ok(Applied { index, term, level, response }));
+                }
+                Input::Resign { reply } => {
+                    self.core.resign();
+                    self.resigning.push(reply);
+                }
+                Input::Status { reply } => drop(reply.send(Box::new(self.status()))),
+                Input::Wait { query, deadline, reply } => self.core.wait(query, deadline, reply),
+            }
+        }
+        self.inputs = inputs;
+    }
+
+    fn frame(&mut self, from: &NodeId, frame: &Bytes) {
+        // Zero is no replica: the frame of a node that is not a member is refused and counted.
+        let raft_id = self.sender(from, frame).unwrap_or(0);
+        if let Err(refusal) = self.core.handle_frame(raft_id, frame) {
+            tracing::debug!(%from, %refusal, "refused a frame");
+        }
+    }
+
+    /// The raft id that a frame names as its sender, if it is one of this node. A node may have two: that of
+    /// a former directory, as far as the log was applied here, and that of the directory that has replaced it
+    /// since.
+    fn sender(&mut self, node: &NodeId, frame: &Bytes) -> Option<u64> {
+        let raft_id = wire::sender(frame)?;
+        if self.names.get(&raft_id) != Some(node) {
+            self.read_members();
+        }
+        if self.names.get(&raft_id) != Some(node) {
+            self.admit(node);
+        }
+        (self.names.get(&raft_id) == Some(node)).then_some(raft_id)
+    }
+
+    /// Accepts frames from a replica that is not a member yet, as far as the log was applied here, because it
+    /// has joined or replaced its directory since. Its handshake is the proof. A replica that has a leader
+    /// needs no other replica.
+    fn admit(&mut self, node: &NodeId) {
+        let consensus = self.core.consensus();
+        let alone = consensus.leader().is_none();
+        let outside = !consensus.membership().contains(self.core.raft_id());
+        if (alone || outside)
+            && let Some((raft_id, _)) = self.announced(node)
+        {
+            self.core.admit(raft_id);
+            self.names.insert(raft_id, node.clone());
+        }
+    }
+
+    /// The raft id of a linked node's directory, if that belongs to this cluster, and the newest feature
+    /// level that the node supports.
+    fn announced(&self, node: &NodeId) -> Option<(u64, u32)> {
+        let cluster = self.core.consensus().cluster().to_string();
+        labels::announced_by(&self.node, self.name, node, &cluster)
+    }
+
+    fn member_change(&self, verb: Verb, name: &Bytes) -> Result<MemberChange, ReplicaError> {
+        let (former, name) = match (verb, name.split_first_chunk::<8>()) {
+            (Verb::Replace, Some((former, name))) => (u64::from_le_bytes(*former), name),
+            (Verb::Replace, None) => return Err(ReplicaError::MemberName),
+            (Verb::Add | Verb::Promote | Verb::Remove | Verb::Transfer, _) => (0, &name[..]),
+        };
+        let text = String::from_utf8_lossy(name);
+        let node = NodeId::new(&text).map_err(|_| ReplicaError::MemberName)?;
+        Ok(match verb {
+            Verb::Add | Verb::Replace => {
+                let known = self.core.consensus().membership();
+                let is_free = |(raft_id, _): &(u64, u32)| {
+                    known.contains(*raft_id) || !labels::was_member(&self.node, self.name, &node)
+                };
+                let Some((raft_id, level)) = self.announced(&node).filter(is_free) else {
+                    return Err(ReplicaError::MemberUnknown { node });
+                };
+                let agreed = self.core.level();
+                if level < agreed {
+                    return Err(ReplicaError::MemberOutdated { node, level, agreed });
+                }
+                match verb == Verb::Replace {
+                    true => MemberChange::Replace { node, former, raft_id },
+                    false => MemberChange::AddLearner { node, raft_id },
+                }
+            }
+            Verb::Promote => MemberChange::Promote(node),
+            Verb::Remove => MemberChange::Remove(node),
+            Verb::Transfer => MemberChange::Transfer(node),
+        })
+    }
+}
