@@ -1,7 +1,7 @@
 //! The least that a quorum has to do on this machine: bytes go to a leader and one follower, and back.
 //!
 //! Two processes without a protocol, a state or a third member. For a write both overwrite a file at the same time.
-//! Like zmesh, everybody polls for a moment before it sleeps.
+//! For a read the client asks two processes at once. Like zmesh, everybody polls for a moment before it sleeps.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,14 +15,15 @@ const POLL_FOR: Duration = Duration::from_micros(200);
 const FILE_BYTES: u64 = 1 << 20;
 /// The first byte of a message says what is done. Each includes those before it.
 const ECHO: u8 = 0;
-const ASK_FOLLOWER: u8 = 1;
-const WRITE: u8 = 2;
-const SYNC: u8 = 3;
+const WRITE: u8 = 1;
+const SYNC: u8 = 2;
 
 type Message = [u8; VALUE.len()];
 
 pub(crate) struct Slot {
     leader: Member,
+    /// Whom a read asks besides.
+    other: Member,
     is_synced: bool,
 }
 
@@ -34,20 +35,23 @@ struct Member {
 
 impl Slot {
     pub(crate) fn start(is_synced: bool) -> Self {
-        Self { leader: Member::start(true), is_synced }
+        Self { leader: Member::start(true), other: Member::start(false), is_synced }
     }
 
     pub(crate) async fn run(&mut self, operation: Operation) {
         let mut message = VALUE;
         message[0] =
             match operation {
-                Operation::Request => ECHO,
-                Operation::Get => ASK_FOLLOWER,
+                Operation::Get | Operation::Request => ECHO,
                 Operation::Append | Operation::Pipeline { .. } | Operation::Set => {
                     if self.is_synced { SYNC } else { WRITE }
                 }
             };
         self.leader.stream.write_all(&message).unwrap();
+        if operation == Operation::Get {
+            self.other.stream.write_all(&message).unwrap();
+            receive(&mut self.other.stream).unwrap();
+        }
         receive(&mut self.leader.stream).unwrap();
         // The clients of the others have heartbeats to send.
         tokio::task::consume_budget().await;
@@ -77,7 +81,7 @@ pub(crate) fn serve(leads: bool) {
     let mut client = prepared(listener.accept().unwrap().0);
     for offset in (0..FILE_BYTES).step_by(VALUE.len()).cycle() {
         let Some(message) = receive(&mut client) else { return };
-        let mut asked = follower.as_mut().filter(|_| message[0] >= ASK_FOLLOWER);
+        let mut asked = follower.as_mut().filter(|_| message[0] >= WRITE);
         if let Some(follower) = &mut asked {
             follower.stream.write_all(&message).unwrap();
         }

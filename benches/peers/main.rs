@@ -113,6 +113,8 @@ enum Peer {
     Zmesh,
     ZmeshUnsynced,
     ZmeshRedis,
+    ZmeshManyKeys,
+    ZmeshFewKeys,
     Floor,
     FloorUnsynced,
     Libzmq,
@@ -131,6 +133,8 @@ impl Peer {
         match self {
             Self::Zmesh | Self::ZmeshUnsynced => "zmesh",
             Self::ZmeshRedis => "zmesh --redis",
+            Self::ZmeshManyKeys => "zmesh",
+            Self::ZmeshFewKeys => "zmesh, 1,000 keys",
             Self::JetstreamSynced => "jetstream synced",
             Self::Floor | Self::FloorUnsynced => "floor",
             Self::Libzmq => "libzmq",
@@ -153,10 +157,11 @@ const SET: [Peer; 5] = [Peer::Zmesh, Peer::Floor, Peer::Etcd, Peer::Redis, Peer:
 const GET: [Peer; 5] = SET;
 const APPEND: [Peer; 3] = [Peer::Zmesh, Peer::JetstreamSynced, Peer::Jetstream];
 const RESP: [Peer; 2] = [Peer::ZmeshRedis, Peer::Redis];
+const SIZES: [Peer; 2] = [Peer::ZmeshManyKeys, Peer::ZmeshFewKeys];
 const UNSYNCED: [Peer; 4] =
     [Peer::ZmeshUnsynced, Peer::FloorUnsynced, Peer::Jetstream, Peer::RedisEverysec];
 
-const CASES: [Case; 18] = [
+const CASES: [Case; 20] = [
     ("request", Operation::Request, 1, &REQUEST),
     ("request, 128 at once", Operation::Request, 128, &[Peer::Zmesh, Peer::Nats]),
     ("set", Operation::Set, 1, &SET),
@@ -164,6 +169,8 @@ const CASES: [Case; 18] = [
     ("set, 256 at once", Operation::Set, 256, &SET),
     ("get", Operation::Get, 1, &GET),
     ("get, 64 at once", Operation::Get, 64, &GET),
+    ("get, 64 at once, million keys", Operation::Get, 64, &SIZES),
+    ("set, 64 at once, million keys", Operation::Set, 64, &SIZES),
     ("append", Operation::Append, 1, &APPEND),
     ("append, 256 at once", Operation::Append, 256, &APPEND),
     ("set not synced", Operation::Set, 1, &UNSYNCED),
@@ -219,7 +226,7 @@ async fn run(options: &Options) {
     let is_needed = |peer: Peer| {
         CASES.iter().any(|(name, _, _, peers)| is_wanted(name) && peers.contains(&peer))
     };
-    let servers = Servers::start(options.transport, is_needed).await;
+    let servers = Servers::start(options, is_needed).await;
     let mut rows = Vec::new();
     for (name, operation, at_once, peers) in CASES {
         if !is_wanted(name) {
@@ -261,13 +268,13 @@ async fn run(options: &Options) {
 async fn measure(slots: &mut Vec<Slot>, operation: Operation, period: Duration) -> Sample {
     let began = Instant::now();
     let end = began + period;
-    let work = std::mem::take(slots).into_iter().enumerate().map(|(number, mut slot)| {
+    let work = std::mem::take(slots).into_iter().map(|mut slot| {
         tokio::spawn(async move {
             let mut latencies = Histogram::<u64>::new(3).unwrap();
-            let mut rng = fastrand::Rng::with_seed(number as u64);
+            let mut rng = fastrand::Rng::new();
             while Instant::now() < end {
                 let began = Instant::now();
-                let done = slot.run(operation, rng.u64(0..KEYS));
+                let done = slot.run(operation, rng.u64(0..slot.keys()));
                 let done = tokio::time::timeout(OPERATION_MAX, done).await;
                 done.unwrap_or_else(|_| panic!("{operation:?} took more than {OPERATION_MAX:?}"));
                 latencies.record(u64::try_from(began.elapsed().as_nanos()).unwrap()).unwrap();
@@ -289,6 +296,11 @@ async fn measure(slots: &mut Vec<Slot>, operation: Operation, period: Duration) 
 }
 
 impl Slot {
+    /// How many keys it uses.
+    fn keys(&self) -> u64 {
+        if let Self::Zmesh(slot) = self { slot.keys } else { KEYS }
+    }
+
     async fn run(&mut self, operation: Operation, key: u64) {
         match self {
             Self::Etcd(slot) => slot.run(operation, key).await,

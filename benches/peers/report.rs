@@ -43,7 +43,10 @@ impl Row {
     }
 
     fn is_ours(&self) -> bool {
-        matches!(self.peer, Peer::Zmesh | Peer::ZmeshUnsynced | Peer::ZmeshRedis)
+        matches!(
+            self.peer,
+            Peer::Zmesh | Peer::ZmeshManyKeys | Peer::ZmeshUnsynced | Peer::ZmeshRedis
+        )
     }
 }
 

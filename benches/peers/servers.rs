@@ -5,9 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use zmesh::transport::Kind;
-
-use super::{Peer, Slot, etcd, floor, libzmq, nats, redis, tcp, zmesh_peer};
+use super::{Options, Peer, Slot, etcd, floor, libzmq, nats, redis, tcp, zmesh_peer};
 
 /// What never takes so long unless it is broken.
 const START_MAX: Duration = Duration::from_secs(30);
@@ -16,6 +14,8 @@ const START_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Servers {
     zmesh: Option<zmesh_peer::Cluster>,
     zmesh_unsynced: Option<zmesh_peer::Cluster>,
+    zmesh_many_keys: Option<zmesh_peer::Cluster>,
+    zmesh_few_keys: Option<zmesh_peer::Cluster>,
     tcp: SocketAddr,
     libzmq: String,
     etcd: Option<Cluster>,
@@ -47,17 +47,23 @@ impl Drop for Cluster {
 
 impl Servers {
     /// Starts those that `is_needed`.
-    pub(crate) async fn start(kind: Kind, is_needed: impl Fn(Peer) -> bool) -> Self {
+    pub(crate) async fn start(options: &Options, is_needed: impl Fn(Peer) -> bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();
         let zmesh = async |is_needed: bool, flags: &[&str]| match is_needed {
-            true => Some(zmesh_peer::Cluster::start(kind, flags, ports()).await),
+            true => Some(zmesh_peer::Cluster::start(options.transport, flags, ports()).await),
             false => None,
         };
+        let filled = async |peer: Peer, keys: u64| {
+            Some(zmesh(is_needed(peer), &[]).await?.filled(keys).await)
+        };
+        let many = if options.test { 5_000 } else { 1_000_000 };
         let nats = [Peer::Nats, Peer::Jetstream, Peer::JetstreamKv].into_iter().any(&is_needed);
         Self {
             zmesh: zmesh(is_needed(Peer::Zmesh) || is_needed(Peer::ZmeshRedis), &[]).await,
             zmesh_unsynced: zmesh(is_needed(Peer::ZmeshUnsynced), &["--sync", "interval"]).await,
+            zmesh_many_keys: filled(Peer::ZmeshManyKeys, many).await,
+            zmesh_few_keys: filled(Peer::ZmeshFewKeys, 1_000).await,
             tcp: tcp::serve(),
             libzmq: libzmq::serve(),
             etcd: if is_needed(Peer::Etcd) { start_etcd(path).await } else { None },
@@ -88,6 +94,8 @@ impl Servers {
             | Peer::Tcp
             | Peer::Zmesh
             | Peer::ZmeshUnsynced
+            | Peer::ZmeshManyKeys
+            | Peer::ZmeshFewKeys
             | Peer::ZmeshRedis => None,
         }
     }
@@ -101,6 +109,8 @@ impl Servers {
                 | Peer::Tcp
                 | Peer::Zmesh
                 | Peer::ZmeshUnsynced
+                | Peer::ZmeshManyKeys
+                | Peer::ZmeshFewKeys
                 | Peer::ZmeshRedis
         );
         is_ours || self.cluster(peer).is_some()
@@ -129,6 +139,8 @@ impl Servers {
         match peer {
             Peer::Zmesh => Slot::Zmesh(self.zmesh.as_ref().unwrap().slot()),
             Peer::ZmeshUnsynced => Slot::Zmesh(self.zmesh_unsynced.as_ref().unwrap().slot()),
+            Peer::ZmeshManyKeys => Slot::Zmesh(self.zmesh_many_keys.as_ref().unwrap().slot()),
+            Peer::ZmeshFewKeys => Slot::Zmesh(self.zmesh_few_keys.as_ref().unwrap().slot()),
             Peer::ZmeshRedis => {
                 let port = self.zmesh.as_ref().unwrap().redis_port;
                 Slot::Redis(redis::Slot::connect(port, false).await.unwrap())

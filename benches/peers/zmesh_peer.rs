@@ -7,7 +7,7 @@ use zmesh::log::{Log, Record, Topic};
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
 
-use super::{Operation, VALUE};
+use super::{KEYS, Operation, VALUE};
 
 #[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
 #[path = "../../tests/cluster/processes.rs"]
@@ -32,6 +32,8 @@ pub(crate) struct Slot {
     kv: Kv,
     topic: Topic,
     leader: String,
+    /// How many keys it uses.
+    pub(crate) keys: u64,
 }
 
 impl Cluster {
@@ -52,7 +54,25 @@ impl Cluster {
         let (redis_port, leader) = (redis_ports[leader], processes.id(leader).to_owned());
         let kv = Kv::new(&node).with_timeout(DEADLINE);
         let topic = Log::new(&node).with_timeout(DEADLINE).topic("peers");
-        Self { slot: Slot { node, kv, topic, leader }, redis_port, _processes: processes }
+        Self {
+            slot: Slot { node, kv, topic, leader, keys: KEYS },
+            redis_port,
+            _processes: processes,
+        }
+    }
+
+    /// Writes so many keys, which its slots then use.
+    pub(crate) async fn filled(mut self, keys: u64) -> Self {
+        const AT_ONCE: usize = 256;
+        self.slot.keys = keys;
+        let fill = |(first, slot): (u64, Slot)| async move {
+            for key in (first..keys).step_by(AT_ONCE) {
+                slot.run(Operation::Set, key).await;
+            }
+        };
+        let slots = (0..).zip(std::iter::repeat_n(self.slot(), AT_ONCE));
+        slots.map(fill).collect::<tokio::task::JoinSet<()>>().join_all().await;
+        self
     }
 
     pub(crate) fn slot(&self) -> Slot {
