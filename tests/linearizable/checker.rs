@@ -122,16 +122,41 @@ impl<'a> Search<'a> {
 
     /// Takes the next operation, from this one on, that fits and leads somewhere new.
     fn advance(&mut self, from: usize) -> bool {
-        // Nothing may come before what was over when it began.
-        let bound = self.undone(0).filter_map(|at| self.operations[at].end).min();
-        let bound = bound.unwrap_or(u64::MAX);
-        let candidates: Vec<usize> =
-            self.undone(from).take_while(|at| self.operations[*at].start <= bound).collect();
-        candidates.into_iter().any(|at| self.take(at))
+        let candidates = self.candidates();
+        candidates.into_iter().filter(|at| *at >= from).any(|at| self.take(at))
     }
 
-    fn undone(&self, from: usize) -> impl Iterator<Item = usize> {
-        (from..self.operations.len()).filter(|at| self.done[at / 64] >> (at % 64) & 1 == 0)
+    /// What may come next. If there is an order at all, one goes on with one of these.
+    fn candidates(&self) -> Vec<usize> {
+        // Nothing may come before what was over when it began. Operations are sorted by their starts.
+        let mut bound = u64::MAX;
+        let open = self.undone().map(|at| (at, self.operations[at])).take_while(|(_, it)| {
+            let is_open = it.start <= bound;
+            bound = bound.min(it.end.unwrap_or(u64::MAX));
+            is_open
+        });
+        let open: Vec<(usize, Operation)> = open.collect();
+        let reader = |value| open.iter().find(|(_, it)| it.seen() == Some(value));
+        // A read that fits changes nothing for the others.
+        if let Some((at, _)) = reader(self.value) {
+            return vec![*at];
+        }
+        // A write that was never answered is only needed right before a read of it, and of several equal ones
+        // the first will do.
+        let mut unanswered = HashSet::new();
+        let is_needed = |(_, it): &&(usize, Operation)| {
+            let is_read = |value| reader(value).is_some() && unanswered.insert(value);
+            it.end.is_some() || it.written().is_some_and(is_read)
+        };
+        open.iter().filter(is_needed).map(|(at, _)| *at).collect()
+    }
+
+    fn undone(&self) -> impl Iterator<Item = usize> {
+        let words = self.done.iter().enumerate().filter(|(_, word)| **word != u64::MAX);
+        let undone = words.flat_map(|(place, word)| {
+            (0..64).filter(move |bit| word >> bit & 1 == 0).map(move |bit| place * 64 + bit)
+        });
+        undone.take_while(|at| *at < self.operations.len())
     }
 
     fn take(&mut self, at: usize) -> bool {
@@ -256,6 +281,52 @@ mod tests {
         let mut history: Vec<_> = (0..30).map(write).collect();
         history.push(operation(2_000, 2_001, Read(Some(99))));
         assert_eq!(Search::new(&history).run(1 << 20), Verdict::Unknown);
+    }
+
+    /// Each of them may have come at any time, or never. A search that tried all of that would take minutes.
+    #[test]
+    fn clears_that_were_never_answered_cost_little() {
+        let mut history = vec![operation(0, None, Write(None)); 30];
+        for value in 1..=1_000 {
+            let at = value * 10;
+            history.push(operation(at, at + 1, Write(Some(value))));
+            history.push(operation(at + 2, at + 3, Read(Some(value).filter(|it| *it <= 970))));
+        }
+        assert_eq!(check(&history), Linearizable);
+        history.remove(0);
+        assert_eq!(check(&history), NotLinearizable, "one clear too few");
+    }
+
+    /// Whether the operations have an order, by trying all.
+    fn has_order(value: Option<u64>, left: &[Operation]) -> bool {
+        let may_be_next = |it: &Operation| {
+            it.seen().is_none_or(|seen| seen == value)
+                && left.iter().all(|other| other.end.is_none_or(|end| it.start <= end))
+        };
+        left.iter().all(|it| it.end.is_none())
+            || left.iter().enumerate().filter(|(_, it)| may_be_next(it)).any(|(at, it)| {
+                has_order(it.written().unwrap_or(value), &[&left[..at], &left[at + 1..]].concat())
+            })
+    }
+
+    /// What the search leaves out changes no verdict.
+    #[test]
+    fn short_histories_are_judged_as_by_trying_all_orders() {
+        let (mut rng, mut good) = (fastrand::Rng::with_seed(1), 0);
+        for _ in 0..20_000 {
+            let draw = |number| {
+                let (start, any) = (rng.u64(..20), rng.u64(..7));
+                let actions = [Read(None), Read(Some(any)), Write(None), Write(Some(number))];
+                let action = actions[rng.usize(..4)];
+                let is_answered = matches!(action, Read(_)) || rng.bool();
+                operation(start, is_answered.then_some(start + rng.u64(..6)), action)
+            };
+            let history: Vec<_> = (0..7).map(draw).collect();
+            let expected = if has_order(None, &history) { Linearizable } else { NotLinearizable };
+            assert_eq!(check(&history), expected, "{history:?}");
+            good += usize::from(expected == Linearizable);
+        }
+        assert!((2_000..18_000).contains(&good), "{good}");
     }
 
     /// What a register really did is always found, however clients overlap; one read of what was
