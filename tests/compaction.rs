@@ -169,6 +169,8 @@ async fn group_passes_over_what_is_gone() {
         seen.push(delivery.offset);
         delivery.ack().await.unwrap();
     }
+    // Compaction may have gone on meanwhile.
+    let left = read_all(&topic).await;
     assert!(left.iter().all(|stored| seen.contains(&stored.offset)), "{seen:?}");
     let status = until("all is done", async || {
         let status = group.status().await.unwrap();
