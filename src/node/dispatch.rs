@@ -23,7 +23,7 @@ use super::handler_queue::{HandlerQueue, Held, Limits, Payloads, Pushed, Waiting
 use super::in_hand::Hold;
 use super::registry::{Handler, Order, SHARED_QUEUE};
 use super::shared::{Shared, Ticket};
-use super::shortcut;
+use super::shortcut::{self, Finish};
 use super::tick_wait::PACED_SUBJECT;
 use super::trace::Span;
 use crate::error::ErrorCode;
@@ -70,6 +70,7 @@ type QueueId = (u64, Option<NodeId>);
 /// See the [module](self).
 pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
+    finish: Finish,
     queues: BTreeMap<QueueId, Arc<HandlerQueue<Queued>>>,
     payloads: Payloads,
     drops: Arc<Drops>,
@@ -83,8 +84,10 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     pub(crate) fn new(shared: Arc<Shared>, limits: QueueLimits) -> Self {
+        let of_node = Arc::clone(&shared);
         Self {
             shared,
+            finish: Arc::new(move |to, outcome| finish(&of_node, to, outcome)),
             queues: BTreeMap::new(),
             payloads: Payloads::new(limits),
             drops: Arc::default(),
@@ -128,7 +131,7 @@ impl Dispatcher {
         };
         if let Some(shortcut) = &last.shortcut
             && !Span::is_wanted(&delivery.headers)
-            && shortcut::offer(shortcut, &self.shared, &delivery)
+            && shortcut::offer(shortcut, &self.finish, &delivery)
         {
             return;
         }

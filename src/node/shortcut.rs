@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::core::{Delivery, ReplyTo};
 use super::error::HandlerError;
-use super::shared::Shared;
+use super::handler::Outcome;
 use crate::protocol::envelope::Format;
 use crate::time::Time;
 
@@ -17,22 +17,25 @@ use crate::time::Time;
 /// and has to limit what it takes.
 pub(crate) type Shortcut = Arc<dyn Fn(&mut Offer<'_>) + Send + Sync>;
 
+/// Sends the outcome of a request.
+pub(super) type Finish = Arc<dyn Fn(ReplyTo, Outcome) + Send + Sync>;
+
 /// A request that has just arrived.
 pub(crate) struct Offer<'a> {
-    shared: &'a Arc<Shared>,
+    finish: &'a Finish,
     delivery: &'a Delivery,
     is_taken: bool,
 }
 
 /// Answers one request.
 pub(crate) struct Responder {
-    shared: Arc<Shared>,
+    finish: Finish,
     to: ReplyTo,
 }
 
 /// Offers a request to a shortcut, and returns whether it was taken.
-pub(super) fn offer(shortcut: &Shortcut, shared: &Arc<Shared>, delivery: &Delivery) -> bool {
-    let mut offer = Offer { shared, delivery, is_taken: false };
+pub(super) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Delivery) -> bool {
+    let mut offer = Offer { finish, delivery, is_taken: false };
     shortcut(&mut offer);
     offer.is_taken
 }
@@ -51,17 +54,13 @@ impl Offer<'_> {
     /// From here on the handler does not get it.
     pub(crate) fn take(&mut self) -> Responder {
         self.is_taken = true;
-        Responder { shared: Arc::clone(self.shared), to: self.delivery.reply_to() }
+        Responder { finish: Arc::clone(self.finish), to: self.delivery.reply_to() }
     }
 }
 
 #[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas have shortcuts"))]
 impl Responder {
     pub(crate) fn send(self, result: Result<Bytes, HandlerError>) {
-        let Self { shared, to } = self;
-        shared.with(|core, now| match &result {
-            Ok(payload) => core.reply(now, to, Format::Raw, payload),
-            Err(error) => core.reply_error(now, to.route, to.request, error.code, &error.message),
-        });
+        (self.finish)(self.to, result.map(|payload| (Format::Raw, payload)));
     }
 }
