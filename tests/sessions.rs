@@ -308,3 +308,19 @@ async fn command_after_the_end_of_its_session_is_done_in_another() {
     let (_, last) = client.command(increment()).await.unwrap();
     assert_eq!(number(&last.response), 11);
 }
+
+/// The replicas keep the responses behind a command whose outcome is still wanted, up to a number of bytes.
+#[tokio::test]
+async fn lost_write_does_not_stop_writes_with_large_responses() {
+    let cluster = cluster().await;
+    let kv = cluster.kv().with_timeout(DEADLINE);
+    // The ninth write opens the session.
+    for _ in 0..10 {
+        kv.set("large", vec![0_u8; 100_000]).await.unwrap();
+    }
+    let given_up = futures_util::FutureExt::now_or_never(kv.set("lost", "").into_future());
+    assert!(given_up.is_none());
+    for _ in 0..10 {
+        kv.txn().then(zmesh::kv::Operation::get("large")).await.unwrap();
+    }
+}

@@ -448,7 +448,7 @@ impl Client {
     /// What became of a command whose outcome was [unknown](ClientError::Unknown).
     ///
     /// Known as long as the session is open and this client remembers the command: it forgets the oldest ones
-    /// when a thousand later ones need the room.
+    /// when a thousand later ones, or 256 KiB of their responses, need the room.
     ///
     /// # Errors
     ///

@@ -24,6 +24,11 @@ pub(super) struct Name {
 }
 
 impl Identity {
+    /// See [`Number::make_room`].
+    pub(super) fn make_room(&self) -> bool {
+        matches!(self, Self::Serial(number) if number.make_room())
+    }
+
     pub(super) fn id(&self) -> CommandId {
         match self {
             Self::Name(name) => name.id,

@@ -126,6 +126,14 @@ impl Number {
         self.numbers.state.lock().lowest()
     }
 
+    /// Gives up the outcome of a lost command, if that is what keeps the replicas from forgetting later ones.
+    /// Returns whether it did.
+    pub(super) fn make_room(&self) -> bool {
+        let mut state = self.numbers.state.lock();
+        let lowest = state.lowest();
+        state.lost.remove(&lowest)
+    }
+
     /// The outcome is known, and is not wanted any more.
     pub(super) fn settle(&mut self) {
         self.is_settled = true;
@@ -170,6 +178,19 @@ mod tests {
         third.settle();
         drop(third);
         assert_eq!(numbers.next().await.lowest(), 4);
+    }
+
+    /// Large responses fill a session long before its window is full.
+    #[tokio::test]
+    async fn lost_commands_make_room_and_those_under_way_do_not() {
+        let numbers = Arc::new(Numbers::new(Uuid::nil(), 7));
+        drop(numbers.next().await);
+        let slow = numbers.next().await;
+        drop(numbers.next().await);
+        let refused = numbers.next().await;
+        assert!(refused.make_room());
+        assert!(!refused.make_room());
+        assert_eq!(refused.lowest(), slow.serial);
     }
 
     /// Otherwise some of thousands of callers would wait until their deadline.

@@ -169,7 +169,9 @@ impl Client {
                         return None;
                     }
                     Some(Outcome::Refused(SessionError::Full)) if self.has_time(deadline) => {
-                        self.pause(&mut attempts, deadline).await;
+                        if !identity.make_room() {
+                            self.pause(&mut attempts, deadline).await;
+                        }
                         continue;
                     }
                     Some(Outcome::Refused(error)) => match attempts.is_uncertain() {
