@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use rustix::process::Signal;
+use uuid::Uuid;
 use zmesh::config::Period;
 use zmesh::kv::{Error, Guard, Kv};
 use zmesh::{Address, Clock, ErrorCode};
@@ -259,7 +260,9 @@ async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job,
     };
     let mut command = Command::new(program);
     command.args(arguments);
+    let mark = Uuid::new_v4().to_string();
     for command in [&mut watchdog, &mut command] {
+        command.env(members::MARK, &mark);
         lead_to_cluster(command, &args.connect);
         let fence = guard.fence();
         command.env(FENCE, format!("{}@{}", String::from_utf8_lossy(&fence.key), fence.token));
@@ -271,6 +274,8 @@ async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job,
     }
     let watchdog = Watchdog::start(watchdog, guard.lease(), graces).await;
     let watchdog = watchdog.map_err(|error| cannot("start a process", &error))?;
+    // Before the command runs: this process may be killed at any moment.
+    watchdog.tell_held(guard.time_left());
     Job::start(&mut command, watchdog).map_err(|error| {
         let program = program.to_string_lossy();
         let is_missing = error.kind() == std::io::ErrorKind::NotFound;

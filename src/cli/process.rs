@@ -115,6 +115,13 @@ pub(super) fn all() -> Vec<Listed> {
     String::from_utf8_lossy(&output.stdout).lines().filter_map(listed).collect()
 }
 
+/// Whether a process was started with this variable. Only Linux tells, and only of processes of the same user.
+pub(super) fn has_variable(pid: Pid, name: &str, value: &str) -> bool {
+    let all = std::fs::read(format!("/proc/{}/environ", pid.as_raw_pid())).unwrap_or_default();
+    let wanted = format!("{name}={value}");
+    all.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes())
+}
+
 /// When the process with this number started: clock ticks since boot, and which boot.
 /// A process that has ended and was not waited for counts as ended.
 #[cfg(target_os = "linux")]

@@ -217,7 +217,12 @@ fn command_runs_under_a_lock_and_its_writes_are_fenced() {
 
 /// Starts a command under the lock, and returns when it has said that it holds it.
 fn hold(served: &Served, flags: &[&str], script: &str) -> (Child, BufReader<ChildStdout>) {
-    let mut command = lock(served, flags, &format!("echo held; {script}"));
+    hold_from(served, flags, &format!("echo held; {script}"))
+}
+
+/// The same for a script that says so itself, when it is ready for what the test does next.
+fn hold_from(served: &Served, flags: &[&str], script: &str) -> (Child, BufReader<ChildStdout>) {
+    let mut command = lock(served, flags, script);
     let mut holder = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stdout = BufReader::new(holder.stdout.take().unwrap());
     let mut said = String::new();
@@ -276,11 +281,11 @@ fn command_gets_the_signal_once_and_keeps_the_lock_until_it_has_ended() {
     for signal in [Signal::TERM, Signal::INT, Signal::QUIT].into_iter().chain(hangup) {
         let number = signal.as_raw();
         let script = format!(
-            "trap 'echo told' {number}; sleep 30 & wait; for _ in 1 2 3 4; do sleep 0.1; done; \
-             {} lock l --try -- true || echo tidy; exit 7",
+            "trap 'echo told' {number}; (echo held; exec sleep 30) & wait; \
+             for _ in 1 2 3 4; do sleep 0.1; done; {} lock l --try -- true || echo tidy; exit 7",
             env!("CARGO_BIN_EXE_zmesh")
         );
-        let (mut holder, stdout) = hold(&served, &[], &script);
+        let (mut holder, stdout) = hold_from(&served, &[], &script);
         // As `systemctl stop` does, which tells every process of a service.
         let child = Pid::from_child(&holder);
         kill_process(child, signal).unwrap();
@@ -290,7 +295,7 @@ fn command_gets_the_signal_once_and_keeps_the_lock_until_it_has_ended() {
     }
     // Who does not end is killed, with all the others.
     let (mut holder, stdout) =
-        hold(&served, &["--grace", "100ms"], &format!("trap '' TERM; {FAMILY}"));
+        hold_from(&served, &["--grace", "100ms"], &format!("trap '' TERM; echo held; {FAMILY}"));
     kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
     assert_eq!((rest(stdout).as_str(), holder.wait().unwrap().code()), ("", Some(128 + 9)));
 }
@@ -304,8 +309,18 @@ fn command_is_ended_when_zmesh_lock_is_killed_or_hangs() {
     holder.wait().unwrap();
     assert_eq!(rest(stdout), "");
 
-    let script = "trap 'echo told' TERM; sleep 30 & wait; exit 0";
-    let (mut holder, mut stdout) = hold(&served, &["--ttl", "2s"], script);
+    // Jobs with a process group of their own, whose shell has ended or ends first.
+    let job = "(trap \"\" TERM HUP; echo held; sleep 30; echo job) &";
+    for shell in [format!("bash -c 'set -m; {job}'"), format!("bash -c 'set -m; {job} wait'")] {
+        let (mut holder, stdout) =
+            hold_from(&served, &["--ttl", "2s"], &format!("{shell}; sleep 30"));
+        holder.kill().unwrap();
+        holder.wait().unwrap();
+        assert_eq!(rest(stdout), "", "{shell}");
+    }
+
+    let script = "trap 'echo told' TERM; echo held; sleep 30 & wait; exit 0";
+    let (mut holder, mut stdout) = hold_from(&served, &["--ttl", "2s"], script);
     kill_process(Pid::from_child(&holder), Signal::STOP).unwrap();
     let mut said = String::new();
     stdout.read_line(&mut said).unwrap();

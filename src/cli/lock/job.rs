@@ -92,6 +92,7 @@ impl Job {
             group: self.watchdog.pid(),
             session: session(),
             ancestors: vec![getpid()],
+            mark: None,
             keepers: vec![getpid(), self.watchdog.pid()],
         }
     }

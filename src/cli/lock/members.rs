@@ -4,12 +4,18 @@
 //! What has begun a session of its own (`setsid`, a daemon) has said that it belongs to nobody, and
 //! is left alone: a deployment that loses its lock must not take down the server that it has
 //! restarted.
+//!
+//! A process whose parent has ended is nobody's descendant any more. While `zmesh lock` runs, it adopts
+//! such processes. Afterwards they are known by a variable that they have inherited from the command.
 
 use std::collections::BTreeSet;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::cli::process::{self, Listed};
+
+/// The variable that marks the command and what it starts. Its value is another one for each run.
+pub(super) const MARK: &str = "ZMESH_LOCK_JOB";
 
 /// Which processes belong to the command.
 #[derive(Clone, Debug)]
@@ -19,6 +25,8 @@ pub(super) struct Members {
     pub(super) session: Option<Pid>,
     /// Whose descendants belong to it as well.
     pub(super) ancestors: Vec<Pid>,
+    /// The value of [`MARK`], if not all of its processes are descendants of the ancestors.
+    pub(super) mark: Option<String>,
     /// Who is in the group or among the ancestors and looks after the others.
     pub(super) keepers: Vec<Pid>,
 }
@@ -26,11 +34,18 @@ pub(super) struct Members {
 impl Members {
     /// Those that run.
     pub(super) fn running(&self) -> Vec<Listed> {
-        self.among(&process::all())
+        let mark = self.mark.as_deref();
+        let is_marked = |pid| mark.is_some_and(|mark| process::has_variable(pid, MARK, mark));
+        self.among(&process::all(), is_marked)
     }
 
-    fn among(&self, all: &[Listed]) -> Vec<Listed> {
-        let mut family: BTreeSet<_> = self.ancestors.iter().map(|pid| pid.as_raw_pid()).collect();
+    fn among(&self, all: &[Listed], is_marked: impl Fn(Pid) -> bool) -> Vec<Listed> {
+        let is_known = |it: &&Listed| {
+            it.group == Some(self.group) || (it.session == self.session && is_marked(it.pid))
+        };
+        let known = all.iter().filter(is_known).map(|it| it.pid);
+        let mut family: BTreeSet<_> =
+            known.chain(self.ancestors.iter().copied()).map(Pid::as_raw_pid).collect();
         loop {
             let is_new = |it: &&Listed| {
                 let is_child = it.parent.is_some_and(|it| family.contains(&it.as_raw_pid()));
@@ -45,13 +60,12 @@ impl Members {
         }
         let belongs = |it: &&Listed| {
             let is_related = it.session == self.session && family.contains(&it.pid.as_raw_pid());
-            (it.group == Some(self.group) || is_related) && !self.keepers.contains(&it.pid)
+            is_related && !self.keepers.contains(&it.pid)
         };
         all.iter().filter(belongs).copied().collect()
     }
 
-    /// Stops all of them, so that nobody starts others unseen: a child whose parent has ended is not found any
-    /// more, unless a process that runs has adopted it.
+    /// Stops all of them, so that nobody starts others that miss the next signal.
     pub(super) fn stop(&self) {
         let mut stopped = BTreeSet::new();
         loop {
@@ -105,6 +119,7 @@ mod tests {
             group: pid(20),
             session: Some(pid(5)),
             ancestors: vec![pid(10)],
+            mark: None,
             keepers: vec![pid(10), pid(20)],
         };
         let all = [
@@ -118,10 +133,16 @@ mod tests {
             listed(31, 30, 30, 5),
             // In the group, though its parent has gone.
             listed(22, 1, 20, 5),
+            // A job of that one.
+            listed(23, 22, 23, 5),
             // A daemon.
             listed(40, 10, 40, 40),
+            // A marked job whose shell has gone, and its child without the mark.
+            listed(50, 1, 50, 5),
+            listed(51, 50, 50, 5),
         ];
-        let found: Vec<_> = members.among(&all).iter().map(|it| it.pid.as_raw_pid()).collect();
-        assert_eq!(found, [21, 30, 31, 22]);
+        let found = members.among(&all, |it| [pid(40), pid(50)].contains(&it));
+        let found: Vec<_> = found.iter().map(|it| it.pid.as_raw_pid()).collect();
+        assert_eq!(found, [21, 30, 31, 22, 23, 50, 51]);
     }
 }

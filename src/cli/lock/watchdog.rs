@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use uuid::Uuid;
 use zmesh::config::Period;
 
-use super::members::Members;
+use super::members::{MARK, Members};
 use super::terminal::Terminal;
 use crate::cli::Connect;
 use crate::cli::failure::{Exit, Failure};
@@ -328,6 +328,7 @@ async fn end(lock: Option<Pid>, command: Option<&Process>, grace: Duration) {
         group: own,
         session: process::find(own).and_then(|own| own.session),
         ancestors: lock.into_iter().chain(command).collect(),
+        mark: std::env::var(MARK).ok(),
         keepers: lock.into_iter().chain([own]).collect(),
     };
     members.stop();
