@@ -11,7 +11,7 @@ use bytes::Bytes;
 use zmesh::consensus::Role;
 use zmesh::kv::{Error, KEY_BYTES_MAX, Kv, KvMachine, Response, SERVICE, VALUE_BYTES_MAX};
 use zmesh::replica::session::{self, SessionError};
-use zmesh::replica::{Progress, Replica, ReplicaError, ReplicaSettings, Status};
+use zmesh::replica::{Progress, Replica, ReplicaError, ReplicaSettings, Status, SyncMode};
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{Call, Effect, ErrorCode, HandlerError, Next, Node, NodeId, Outcome};
@@ -190,22 +190,35 @@ async fn single_member_is_its_own_quorum() {
 /// A disk that stands still, however quick it was before, stops its replica and nothing else.
 #[tokio::test]
 async fn frozen_disk_stops_its_replica_and_nothing_else() {
+    freeze_and_thaw(SyncMode::Always).await;
+}
+
+/// Here the thread that stands still is the one that has run the tasks.
+#[test]
+fn frozen_disk_stops_nothing_else_while_writes_are_done_inline() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let task = async { tokio::spawn(freeze_and_thaw(SyncMode::Never)).await.unwrap() };
+    zmesh::replica::block_on(runtime, task);
+}
+
+async fn freeze_and_thaw(sync: SyncMode) {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FrozenDisk::default());
     let node = Node::builder("a").start().unwrap();
-    let settings = ReplicaSettings::new(dir.path(), vec!["a".parse().unwrap()]);
+    let mut settings = ReplicaSettings::new(dir.path(), vec!["a".parse().unwrap()]);
+    settings.sync = sync;
     let shared = std::sync::Arc::new(disk.clone());
     let replica = Replica::start_on(shared, &node, SERVICE, settings, KvMachine::new());
     let kv = Kv::local(&node, &replica).with_timeout(DEADLINE);
-    for number in 0..20 {
-        kv.set("key", number.to_string()).await.unwrap();
-    }
-    disk.freeze(true);
     // If it held up this thread too, nobody else could end the test.
     let (thaws, began) = (disk.clone(), Instant::now());
     std::thread::spawn(move || {
         std::thread::sleep(DEADLINE / 2);
         thaws.freeze(false);
     });
+    for number in 0..50 {
+        kv.set("key", number.to_string()).await.unwrap();
+    }
+    disk.freeze(true);
     let mut write = std::pin::pin!(kv.set("key", "thawed").into_future());
     assert!(tokio::time::timeout(Duration::from_millis(100), &mut write).await.is_err());
     assert!(status(&replica).await.failure.is_none(), "it says how it is");

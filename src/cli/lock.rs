@@ -2,7 +2,8 @@
 //!
 //! The command finds in `ZMESH_FENCE` what proves to the store that the lock is held, and in
 //! `ZMESH_FENCE_CLUSTER` the cluster that gave it out; `zmesh kv` shows both with every write. So a
-//! write of a command that has not noticed in time is refused. Other variables lead it to the cluster.
+//! write of a command that has not noticed in time is refused. Other variables lead it to the cluster,
+//! and one marks its [`members`].
 //!
 //! The command is a [`job`] of its own, so that everything it has started can be ended with it. A
 //! [`watchdog`] does that if this process is killed.

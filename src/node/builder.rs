@@ -197,7 +197,8 @@ impl Builder {
     /// [native](transport::Kind::Native) transport, else zero, which means that it never polls].
     ///
     /// It polls only on a current-thread runtime, where no other thread waits for its sockets, and only while
-    /// most messages come that soon; other tasks run in between. Larger: slower answers still arrive without
+    /// most messages come that soon; other tasks run in between. The time in which a replica of the node waits for a
+    /// quick disk does not count. Larger: slower answers still arrive without
     /// a wake-up, but a node that waits for them keeps a processor busy.
     pub fn busy_poll(mut self, limit: Duration) -> Self {
         self.busy_poll = Some(limit);

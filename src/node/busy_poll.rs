@@ -4,7 +4,7 @@
 //! keeps polling, and lets others run in between, notices a quick answer within a few µs; if the answer is
 //! late, the processor has worked up to the limit for nothing. So it polls only while most of the recent
 //! messages came within the limit, whether it polled or slept then: a node that is asked a thousand times a
-//! second, or pinged, sleeps.
+//! second, or pinged, sleeps. The time in which a replica waits for a quick disk does not count.
 //!
 //! Pure: time enters as `now`.
 
@@ -27,18 +27,26 @@ pub(super) struct BusyPoll {
     credit: u8,
     /// Since when there has been nothing to do.
     idle_since: Option<Instant>,
+    /// The end of the last pause that was expected.
+    pause_ends: Option<Instant>,
     contention: Contention,
 }
 
 impl BusyPoll {
     pub(super) fn new(limit: Duration) -> Self {
-        Self { limit, credit: 0, idle_since: None, contention: Contention::default() }
+        Self {
+            limit,
+            credit: 0,
+            idle_since: None,
+            pause_ends: None,
+            contention: Contention::default(),
+        }
     }
 
     /// Notes that there was something to do.
     pub(super) fn found(&mut self, now: impl FnOnce() -> Instant) {
         let Some(since) = self.idle_since.take() else { return };
-        self.credit = match now().duration_since(since) < self.limit {
+        self.credit = match self.is_soon(since, now()) {
             true => (self.credit + GAIN).min(MOST),
             false => self.credit.saturating_sub(LOSS),
         };
@@ -51,9 +59,19 @@ impl BusyPoll {
         }
         let now = now();
         let since = *self.idle_since.get_or_insert(now);
-        self.credit >= ENOUGH
-            && now.duration_since(since) < self.limit
-            && self.contention.allows_polling(now)
+        self.credit >= ENOUGH && self.is_soon(since, now) && self.contention.allows_polling(now)
+    }
+
+    /// Notes that nothing is to be expected for so long, in place of what was noted before.
+    pub(super) fn expect_pause(&mut self, length: Duration, now: impl FnOnce() -> Instant) {
+        if !self.limit.is_zero() {
+            self.pause_ends = Some(now() + length);
+        }
+    }
+
+    fn is_soon(&self, idle_since: Instant, now: Instant) -> bool {
+        now.saturating_duration_since(idle_since.max(self.pause_ends.unwrap_or(idle_since)))
+            < self.limit
     }
 
     /// See [`Contention::yielded`].
@@ -106,6 +124,30 @@ mod tests {
     fn pairs_are_not_worth_it() {
         let mut poll = BusyPoll::new(LIMIT);
         assert_eq!(wasted(&mut poll, [50, 1_000].repeat(1_000)), Duration::ZERO);
+    }
+
+    /// A follower gets an entry, syncs it and answers. Returns whether it polled in the last of many such rounds.
+    fn polls_through_syncs(between: Duration) -> bool {
+        let (mut poll, mut now, sync) = (BusyPoll::new(LIMIT), instant(), LIMIT * 2);
+        let mut round = || {
+            poll.expect_pause(sync * 2, || now);
+            let in_sync = poll.goes_on(|| now) & poll.goes_on(|| now + sync);
+            now += sync;
+            poll.expect_pause(Duration::ZERO, || now);
+            poll.found(|| now);
+            let afterwards = poll.goes_on(|| now);
+            assert!(!poll.goes_on(|| now + LIMIT), "the pause is over");
+            now += between;
+            poll.found(|| now);
+            in_sync || afterwards
+        };
+        (0..20).fold(false, |_, _| round())
+    }
+
+    #[test]
+    fn syncs_are_polled_through_only_if_one_follows_the_other() {
+        assert!(polls_through_syncs(LIMIT / 2));
+        assert!(!polls_through_syncs(LIMIT * 5));
     }
 
     /// What is lost is never more than what comes in time is worth.

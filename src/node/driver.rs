@@ -125,6 +125,9 @@ impl Driver {
             state.core.handle_timeout(now);
         }
         state.core.swap_outputs(&mut self.outputs);
+        if let Some(pause) = state.pause.take() {
+            self.busy_poll.expect_pause(pause, self::now);
+        }
     }
 
     fn perform(&mut self) {

@@ -412,6 +412,13 @@ impl Node {
         self.handle.shared.with(|core, now| core.choose_all(now, filter, with_self))
     }
 
+    /// Says that messages wait for something else in this process, which ends within `at_most`; zero when it has
+    /// ended. [Busy polling](Builder::busy_poll) does not count that time as idle.
+    #[cfg(feature = "replica")]
+    pub(crate) fn expect_pause(&self, at_most: Duration) {
+        self.handle.shared.lock().pause = Some(at_most);
+    }
+
     /// A tick to a system subject.
     pub(crate) fn system_tick(
         &self,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Waker;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -67,6 +68,8 @@ pub(super) struct State {
     pub(super) waker: Option<Waker>,
     /// When the driver wakes up by itself.
     pub(super) wakes_at: Option<Time>,
+    /// What [`Node::expect_pause`](super::Node::expect_pause) has said, until the driver's next turn.
+    pub(super) pause: Option<Duration>,
 }
 
 impl State {
@@ -85,7 +88,13 @@ impl Shared {
     pub(crate) fn new(clock: Clock, core: Core<Ticket>, events_max: usize) -> Self {
         Self {
             clock,
-            state: Mutex::new(State { core, burst: None, waker: None, wakes_at: None }),
+            state: Mutex::new(State {
+                core,
+                burst: None,
+                waker: None,
+                wakes_at: None,
+                pause: None,
+            }),
             registry: RwLock::default(),
             events: broadcast::Sender::new(events_max),
             transport: Mutex::default(),

@@ -331,6 +331,7 @@ impl<M: Machine> Driver<M> {
                 Next::Done => break,
                 Next::More => {}
                 Next::OnDisk(Task::Write(persist)) => {
+                    self.node.expect_pause(self.waiting.worth_polling());
                     match self.waiting.write(self.store.writer(), persist).await {
                         Begun::Done(written) => self.written(&mut work, written),
                         Begun::Syncing(mut syncing) => {
@@ -369,6 +370,7 @@ impl<M: Machine> Driver<M> {
     }
 
     fn written(&mut self, work: &mut Work, (persist, result): Written) {
+        self.node.expect_pause(Duration::ZERO);
         let done = TaskDone::Written(persist, result);
         work.done(&mut self.core, &self.store, &mut self.unwritten, done);
     }

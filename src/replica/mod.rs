@@ -100,6 +100,8 @@ pub use core::transfer::FileWork;
 #[cfg(feature = "replica")]
 pub use disk::StoreError;
 #[cfg(feature = "replica")]
+pub use disk::inline::block_on;
+#[cfg(feature = "replica")]
 pub use disk::recover::{RecoverError, Recovered, recover};
 #[cfg(feature = "replica")]
 pub use disk::repair::{Action, RepairError, apply_repair, name_aside, plan_repair};

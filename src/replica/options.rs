@@ -60,7 +60,8 @@ pub struct Options {
     /// it asks for every read. Without leases every read asks a quorum, and no clock is trusted.
     pub read_leases: bool,
     /// The average duration of a write from which on the replica sleeps while its disk writes [default: 1 ms;
-    /// zero for always]. Below it, the replica first polls for 0.2 ms. Larger: a slow disk costs more
+    /// zero for always]. Below it, the replica first polls for 0.2 ms, and a node that polls goes on with
+    /// that during a write. Larger: a slow disk costs more
     /// processor time. Smaller: a single write takes up to 0.1 ms longer.
     pub write_aside_from: Duration,
     /// How often a leader measures how far the others lag [default: 2 s]. This is for the status only;
