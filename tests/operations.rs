@@ -143,8 +143,16 @@ async fn member_restored_from_a_copy_takes_its_place_again_without_its_past() {
 
     let sound = type_in(&format!("zmesh repair {name} --rejoin --apply"), dir);
     assert!(String::from_utf8_lossy(&sound.stdout).contains("sound; nothing to do"), "{sound:?}");
-    let done = type_in(&format!("zmesh repair {name} --rejoin --even-if-sound --apply"), dir);
-    assert!(done.status.success(), "{done:?}");
+    // The second time it finds a member that has not come back yet.
+    for _ in 0..2 {
+        let done = type_in(&format!("zmesh repair {name} --rejoin --even-if-sound --apply"), dir);
+        assert!(done.status.success(), "{done:?}");
+    }
+    let checked = type_in(&format!("zmesh check {name}"), dir);
+    assert!(checked.status.success(), "{checked:?}");
+    let refused = type_in(&format!("zmesh recover --force --yes {name} --to recovered"), dir);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("not got its data"), "{refused:?}");
+    assert!(!dir.join("recovered").exists());
     processes.spawn(2).await;
     votes_again(&mut processes, 2, &before, &kv).await;
     assert_eq!(kv.get("money").await.unwrap().expect("it was acknowledged").value, "paid");

@@ -143,6 +143,12 @@ fn choose(candidates: Vec<Candidate>) -> Result<Candidate, Failure> {
         return Err(Failure::new(Exit::Refused, message)
             .next("compare them with `zmesh check`, and name the one to begin with"));
     };
+    if let Some(empty) = candidates[best].replicas.values().find(|it| it.cluster.is_none()) {
+        let message = format!("{} has not got its data from the others yet", empty.dir.display());
+        return Err(Failure::new(Exit::Refused, message).next(
+            "name the directory of another member, or the one that `zmesh repair` put aside",
+        ));
+    }
     let mut candidates = candidates;
     Ok(candidates.swap_remove(best))
 }

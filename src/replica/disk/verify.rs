@@ -109,7 +109,9 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Report, VerifyError> {
     report.files.extend(log.files.iter().cloned());
     report.bootstrap(&log);
     let newest = report.others(disk, &log).map_err(io)?;
-    if !has_log && report.files.is_empty() {
+    // A replica that rejoins may have no more than the note of it.
+    let rejoins = disk.list(dir).map_err(io)?.contains(&dir.join("rejoin"));
+    if !has_log && !rejoins && report.files.is_empty() {
         return Err(VerifyError::NothingThere { dir: dir.to_path_buf() });
     }
     report.relations(&log, newest.as_ref());
