@@ -67,11 +67,27 @@ fn segments(data_dir: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// The first file of the store's log, its content, and where a value is in it.
+fn find_value(data_dir: &Path, value: &[u8]) -> Option<(PathBuf, Vec<u8>, usize)> {
+    let file = segments(data_dir).into_iter().next()?;
+    let bytes = std::fs::read(&file).unwrap();
+    let at = bytes.windows(value.len()).position(|window| window == value)?;
+    Some((file, bytes, at))
+}
+
+/// Waits until a member has a value: the majority that has confirmed it may be one without this member.
+#[expect(clippy::disallowed_methods, reason = "nothing tells when a file has changed")]
+fn wait_until_stored(data_dir: &Path, value: &[u8]) {
+    let began = std::time::Instant::now();
+    while find_value(data_dir, value).is_none() {
+        assert!(began.elapsed() < DEADLINE, "{} does not get it", data_dir.display());
+        std::thread::sleep(LOOK_AGAIN);
+    }
+}
+
 /// Turns a bit in what was written first.
 fn damage(data_dir: &Path) {
-    let file = segments(data_dir).remove(0);
-    let mut bytes = std::fs::read(&file).unwrap();
-    let at = bytes.windows(5).position(|window| window == b"green").unwrap();
+    let (file, mut bytes, at) = find_value(data_dir, b"green").unwrap();
     bytes[at] ^= 1;
     std::fs::write(file, bytes).unwrap();
 }
@@ -107,9 +123,10 @@ async fn damaged_member_comes_back_by_what_its_error_advises() {
     let kv = Kv::new(&processes.client("operator", 0).await).with_timeout(DEADLINE);
     kv.set("colour", "green").await.unwrap();
     let before = directory(&kv, processes.id(2)).await.unwrap();
+    let data_dir = processes.data_dir(2);
+    wait_until_stored(&data_dir, b"green");
     processes.kill(2).await;
     kv.set("money", "paid").await.unwrap();
-    let data_dir = processes.data_dir(2);
     damage(&data_dir);
 
     let (code, log) = processes.spawn_in_vain(2).await;
@@ -225,6 +242,7 @@ fn backups_and_repairs_go_as_the_readme_says() {
     let mut cluster = Local::start();
     cluster.run("zmesh kv set colour green");
     cluster.run("zmesh log append jobs one two three");
+    wait_until_stored(&cluster.data_dir("n3"), b"green");
     for command in commands_under("Backups and repairs") {
         match command.as_str() {
             restore if restore.starts_with("zmesh restore") => {
@@ -251,6 +269,7 @@ fn backups_and_repairs_go_as_the_readme_says() {
             }
             recover if recover.starts_with("zmesh recover") => {
                 cluster.run("zmesh kv set money paid");
+                wait_until_stored(&cluster.data_dir("n1"), b"paid");
                 cluster.run("zmesh cluster stop");
                 cluster.beside.drain(..).for_each(|mut node| drop((node.kill(), node.wait())));
                 cluster.run(recover);
