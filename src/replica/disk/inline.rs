@@ -60,7 +60,7 @@ enum Runs {
 /// [sync](crate::replica::SyncMode) each one. `zmesh serve` runs like this.
 ///
 /// While such writes follow each other closely, spawned tasks run on a second thread, which also does the writes.
-/// If a write hangs, the calling thread takes the tasks back within 4 ms. `future` stays on the calling thread.
+/// If a write hangs, the calling thread takes the tasks back; it checks every 2 ms. `future` stays on the calling thread.
 ///
 /// # Panics
 ///

@@ -192,7 +192,8 @@ impl Waiting {
 
     /// For how long the node may poll during the next write; zero if the disk is not quick.
     pub(crate) fn worth_polling(&self) -> Duration {
-        if self.average < self.sleeps_from { self.sleeps_from } else { Duration::ZERO }
+        let longest = self.sleeps_from.min(SLOW_FROM);
+        if self.average < longest { longest } else { Duration::ZERO }
     }
 
     /// Writes. If that takes long, this returns before the end.
@@ -289,6 +290,12 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+
+    /// The node adds it to an instant, and polls that long if the disk hangs.
+    #[tokio::test]
+    async fn polling_during_a_write_is_short_whatever_the_option_says() {
+        assert_eq!(Waiting::new(Clock::start(), true, Duration::MAX).worth_polling(), SLOW_FROM);
+    }
 
     /// However quick it was before, a disk that stands still holds up nobody else on the thread.
     #[tokio::test]
