@@ -295,7 +295,7 @@ async fn handing_over_under_writes_loses_nothing_that_was_told() {
         if handovers == 6 {
             break;
         }
-        assert!(round < 300, "{handovers} leaders have handed over");
+        assert!(round < 1_000, "{handovers} leaders have handed over");
         let leader = cluster.leader().await.unwrap();
         let next = cluster.id(followers(leader).0).clone();
         let handing_over = cluster.replica(leader).transfer(&next, DEADLINE);
@@ -312,7 +312,7 @@ async fn handing_over_under_writes_loses_nothing_that_was_told() {
         match handed_over {
             Ok(_) => handovers += 1,
             // On a busy machine the next leader may not take over within an election timeout. Then it
-            // is not asked again for a while.
+            // is not asked again for 40 s, which are 400 rounds at most.
             Err(error) => {
                 assert_eq!(error.code(), ErrorCode::MemberLags, "{error}");
                 tokio::time::sleep(Duration::from_millis(100)).await;

@@ -362,7 +362,7 @@ async fn changes_that_would_do_harm_are_refused_with_their_reason() {
     asked.add_learner(&id(new), timeout).await.expect("it is so already");
     assert_eq!(code(asked.transfer(&id(new), timeout).await), ErrorCode::NotVoter);
 
-    asked.transfer(&id(follower), timeout).await.unwrap();
+    change("made leader", async || asked.transfer(&id(follower), timeout).await.map(drop)).await;
     let leads = async || {
         let status = status(cluster.replica(follower)).await?;
         (status.role == Role::Leader).then_some(())

@@ -477,7 +477,18 @@ impl<L: Log> Consensus<L> {
         self.node.tick();
         self.after_call();
         self.repeat_commit();
+        self.repeat_transfer();
         self.leave_joint();
+    }
+
+    /// The crate tells a successor once to take over. That may be lost, and a successor ignores it until it
+    /// has applied all changes of members and of the feature level.
+    fn repeat_transfer(&mut self) {
+        let Some(to) = self.transferee() else { return };
+        let matched = self.node.raft.prs().get(to).map(|progress| progress.matched);
+        if matched == Some(self.last_index()) {
+            self.node.raft.send_timeout_now(to);
+        }
     }
 
     /// Sends followers the next portion of the entries that they lack. Their answers request the rest of it.
@@ -516,7 +527,7 @@ impl<L: Log> Consensus<L> {
             self.heard.insert(from, self.ticks);
             validate::check(&self.node.raft, &message)?;
             if self.is_behind() && message.get_msg_type() == MessageType::MsgTimeoutNow {
-                // A takeover can wait: a replica only campaigns when its log is on disk.
+                // A replica only campaigns when its log is on disk. The leader repeats the request.
                 continue;
             }
             if message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= self.term() {

@@ -155,26 +155,27 @@ impl Group {
 
     /// Delivers until nobody has anything to say.
     fn talk(&mut self) {
-        loop {
-            let mut frames = Vec::new();
-            for replica in &mut self.replicas {
-                replica.drain();
-                let from = replica.consensus.raft_id();
-                frames.extend(replica.consensus.take_frames().into_iter().map(|f| (from, f)));
-            }
-            frames.retain(|(from, (to, _))| ![Some(*from), Some(*to)].contains(&self.cut_off));
-            if frames.is_empty() {
-                return;
-            }
-            for (from, (receiver, frame)) in frames {
-                let to = self.at(receiver);
-                (1..=5).for_each(|raft_id| to.consensus.admit(raft_id));
-                to.consensus.handle_frame(from, &frame).unwrap();
-                if self.lose_offers {
-                    self.at(receiver).consensus.take_offer();
-                }
+        while self.exchange() {}
+    }
+
+    /// Delivers what all have to say now; returns whether there was anything.
+    fn exchange(&mut self) -> bool {
+        let mut frames = Vec::new();
+        for replica in &mut self.replicas {
+            replica.drain();
+            let from = replica.consensus.raft_id();
+            frames.extend(replica.consensus.take_frames().into_iter().map(|f| (from, f)));
+        }
+        frames.retain(|(from, (to, _))| ![Some(*from), Some(*to)].contains(&self.cut_off));
+        for (from, (receiver, frame)) in &frames {
+            let to = self.at(*receiver);
+            (1..=5).for_each(|raft_id| to.consensus.admit(raft_id));
+            to.consensus.handle_frame(*from, frame).unwrap();
+            if self.lose_offers {
+                self.at(*receiver).consensus.take_offer();
             }
         }
+        !frames.is_empty()
     }
 
     fn active(&mut self, leader: u64) -> Vec<u64> {
@@ -261,6 +262,42 @@ fn leader_that_is_removed_steps_down_at_once() {
     group.at(next).consensus.propose(vec![Bytes::from_static(b"x")]).unwrap();
     group.talk();
     assert_eq!(group.at(next).applied.last().unwrap().data.as_ref(), b"x");
+}
+
+/// A leader and another voter, which has all entries.
+fn leader_and_successor(group: &mut Group) -> (u64, u64) {
+    let leader = group.elect();
+    (leader, (1..=3).find(|raft_id| *raft_id != leader).unwrap())
+}
+
+#[test]
+fn transfer_outlasts_the_loss_of_the_request_to_take_over() {
+    let mut group = Group::new(3, 3);
+    let (leader, successor) = leader_and_successor(&mut group);
+    group.cut_off = Some(successor);
+    group.at(leader).consensus.transfer(successor);
+    group.talk();
+    assert_eq!(group.leader(), leader);
+    group.cut_off = None;
+    group.pass(Options::default().tick_interval);
+    assert_eq!(group.leader(), successor);
+}
+
+/// The crate ignores the request to take over while a change of members waits to be applied.
+#[test]
+fn transfer_waits_for_a_successor_that_has_a_change_of_members_to_apply() {
+    let mut group = Group::new(4, 3);
+    let (leader, successor) = leader_and_successor(&mut group);
+    group.at(leader).consensus.propose_changes(&[Change::Add(member(4, false))]).unwrap();
+    while group.at(leader).consensus.commit() < group.at(leader).consensus.last_index() {
+        assert!(group.exchange());
+    }
+    // The successor learns in one frame that the change is committed, and that it should take over.
+    group.at(leader).consensus.transfer(successor);
+    group.talk();
+    assert_eq!(group.leader(), leader);
+    group.pass(Options::default().tick_interval);
+    assert_eq!(group.leader(), successor);
 }
 
 /// The crate forgets at every check of the quorum who was active. Somebody who looks right then
