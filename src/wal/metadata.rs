@@ -73,6 +73,19 @@ pub(super) struct Facts {
 }
 
 impl Facts {
+    /// Those of a log that has no segment yet.
+    pub(super) fn new(identity: Identity) -> Self {
+        Self {
+            version: FORMAT_VERSION_MIN,
+            identity,
+            hard_state: HardState::default(),
+            compaction: Point::default(),
+            first_sequence: 1,
+            tail: Tail::default(),
+            bootstrap: Bytes::new(),
+        }
+    }
+
     /// Whether the log has had a segment; before, its creation was not finished.
     pub(super) const fn is_finished(&self) -> bool {
         self.tail.sequence > 0
@@ -183,15 +196,7 @@ impl Metadata {
             true => WalError::NoSpace { bytes },
             false => WalError::io("allocate", &path)(error),
         })?;
-        let facts = Facts {
-            version: FORMAT_VERSION_MIN,
-            identity,
-            hard_state: HardState::default(),
-            compaction: Point::default(),
-            first_sequence: 1,
-            tail: Tail::default(),
-            bootstrap: Bytes::new(),
-        };
+        let facts = Facts::new(identity);
         let mut metadata = Self { file, path, generation: 0, facts: facts.clone() };
         metadata.store(facts)?;
         disk.sync_dir(dir).map_err(WalError::io("sync", dir))?;

@@ -361,6 +361,13 @@ impl Wal {
         self.store(|facts| facts.bootstrap = blob)
     }
 
+    /// Gives up a log to which nothing was ever appended, durably: [`Self::open`] then creates a new one in
+    /// its place, with any identity.
+    pub(crate) fn discard(mut self) -> Result<(), WalError> {
+        self.check_alive()?;
+        self.store(|facts| *facts = Facts::new(facts.identity.clone()))
+    }
+
     /// Has builds that do not know this format refuse the directory from here on, durably: to be
     /// called before anything is written that they would misunderstand.
     ///

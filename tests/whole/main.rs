@@ -137,11 +137,12 @@ fn everything_happens(reports: &[Report]) -> String {
 
 /// Worlds in which something was wrong once. What it was has a test of its own, see docs/TESTING.md:
 /// a seed means another world whenever the code changes.
-const FOUND: [(u64, &str); 7] = [
+const FOUND: [(u64, &str); 8] = [
     (396, "a record was handed out whose time was up"),
     (1_050, "a lost update of labels was never missed"),
     (1_360, "a snapshot that could not be opened was called damaged"),
     (1_698, "entries were taken for committed that others had replaced"),
+    (2_154, "a directory that was half created for another cluster was refused for good"),
     (4_614, "the first operation on a topic took longer than its client said"),
     (5_166, "a replica that had lost what it had confirmed stayed behind for ever"),
     (7_263, "a replica forgot on its way back who it had been"),

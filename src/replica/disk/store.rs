@@ -67,6 +67,16 @@ impl Store {
         raft_id: u64,
         bootstrap: &Bootstrap,
     ) -> Result<Self, StoreError> {
+        // An interrupted attempt may have been for another cluster: the id depends on all initial members,
+        // and one of them may have lost its directory since.
+        if let Some(begun) = Wal::identity(disk.as_ref(), dir)?
+            && (&begun.node, begun.raft_id) == (&node, raft_id)
+            && begun.cluster != bootstrap.cluster_id()
+            && Wal::bootstrap_in(disk.as_ref(), dir)?.is_empty()
+        {
+            let (wal, _) = Wal::open(Arc::clone(&disk), dir, options, begun)?;
+            wal.discard()?;
+        }
         // The log continues after the bootstrap as if that had come with a snapshot.
         let point = Point { index: Bootstrap::INDEX, term: Bootstrap::TERM };
         let nothing = |_: &mut Wal| Ok(point);

@@ -66,6 +66,46 @@ fn lone_store(disk: &MemoryDisk) -> Store {
     Store::create(shared, Path::new("/data"), options(), node, 7, &bootstrap).unwrap()
 }
 
+/// The members of a cluster in which `b` has this raft id.
+fn pair(raft_id: u64) -> Bootstrap {
+    let member = |raft_id, node: &str| Member { raft_id, node: node.parse().unwrap(), voter: true };
+    Bootstrap::new(vec![member(7, "a"), member(raft_id, "b")]).unwrap()
+}
+
+/// While a cluster forms, `a` fails to create its directory, and `b` comes back with an empty one. Both
+/// happen twice. Only a directory that was completed stays with its cluster.
+#[test]
+fn interrupted_creation_is_done_again_for_another_cluster() {
+    let dir = Path::new("/data");
+    let operations = [Operation::Write, Operation::Sync, Operation::Remove, Operation::SyncDir];
+    let faults = || operations.into_iter().flat_map(|it| (0..16).map(move |before| (it, before)));
+    let mut incomplete = 0;
+    for (seed, (first, second)) in (0..).zip(faults().flat_map(|a| faults().map(move |b| (a, b)))) {
+        let (disk, mut rng) = (MemoryDisk::new(), fastrand::Rng::with_seed(seed));
+        let create = |bootstrap: &Bootstrap| {
+            let node = "a".parse().unwrap();
+            Store::create(Arc::new(disk.clone()), dir, options(), node, 7, bootstrap)
+        };
+        for (raft_id, (operation, before)) in [(8, first), (9, second)] {
+            disk.fail(operation, before, Fault::Broken);
+            drop(create(&pair(raft_id)));
+            disk.heal();
+            disk.crash(&mut rng, Keep::Torn);
+        }
+        let found = Store::open(Arc::new(disk.clone()), dir, options()).map(|it| it.is_some());
+        let created = create(&pair(10)).map(|store| store.identity().cluster);
+        match found {
+            Ok(true) => assert!(matches!(created, Err(StoreError::Wal(WalError::Foreign { .. })))),
+            Ok(false) | Err(StoreError::Incomplete { .. }) => {
+                incomplete += usize::from(found.is_err());
+                assert_eq!(created.unwrap(), pair(10).cluster_id(), "{first:?}, {second:?}");
+            }
+            Err(error) => panic!("{first:?}, {second:?}: {error}"),
+        }
+    }
+    assert!(incomplete > 0, "no creation was interrupted after the log was there");
+}
+
 /// Whatever part of a write finds no room, the same write is done again, and then it is as if there had
 /// always been some.
 #[test]
