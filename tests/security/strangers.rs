@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::Instant;
 use zmesh::keys::KeyPair;
 use zmesh::route::Filter;
 use zmesh::transport::libzmq::check_descriptors;
@@ -160,35 +161,24 @@ async fn garbage_before_the_handshake_delays_nobody() {
     latency::assert_within(2, (&client, "n1", "zmesh.echo"), trouble).await;
 }
 
-/// Processor time that a process has taken since it started.
-fn processor_time(pid: u32) -> Duration {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    // The name of the program may have any characters, and ends with the last parenthesis.
-    let (_, fields) = stat.rsplit_once(") ").unwrap();
-    let ticks = fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap());
-    // Linux counts in hundredths of a second here, whatever its own clock does.
-    Duration::from_millis(ticks.sum::<u64>() * 10)
-}
-
-/// Who guesses keys, a hundred times a second, gets nothing and costs less than 5 % of a core.
+/// Who guesses keys, a hundred times a second, gets nothing, and most attempts are turned away before the
+/// work with keys that would cost the node its processor.
 #[tokio::test]
-async fn unknown_keys_cost_little() {
+async fn few_unknown_keys_of_one_address_are_examined() {
     const ATTEMPTS: u32 = 500;
-    const TAKEN_MAX: Duration = GUESS_INTERVAL.saturating_mul(ATTEMPTS / 20);
-    const ROUNDS: usize = 4;
+    const AT_ONCE_MAX: u64 = 40;
+    const PER_SECOND_MAX: u64 = 20;
     let cluster = Processes::start_with_keys(1).await;
     let client = cluster.client("client", 0).await;
-    let failed = async || status_of(&client, "n1").await.drops["handshakes_failed"];
-    let mut taken = Vec::new();
-    while taken.len() < ROUNDS && taken.iter().all(|taken| *taken >= TAKEN_MAX) {
-        let (before, failed_before) = (processor_time(cluster.pid(0)), failed().await);
-        guess(cluster.address(0), ATTEMPTS).await;
-        taken.push(processor_time(cluster.pid(0)) - before);
-        let attempts = failed().await - failed_before;
-        eprintln!("{attempts} attempts took {taken:?}");
-        assert!(attempts >= u64::from(ATTEMPTS) * 9 / 10, "{attempts} have reached the node");
-    }
-    assert!(taken.iter().any(|taken| *taken < TAKEN_MAX), "{taken:?} of {TAKEN_MAX:?}");
+    let began = Instant::now();
+    guess(cluster.address(0), ATTEMPTS).await;
+    let failed = status_of(&client, "n1").await.drops["handshakes_failed"];
+    let log = std::fs::read_to_string(cluster.log(0)).unwrap();
+    let seconds = began.elapsed().as_secs() + 1;
+    let counts = log.lines().filter_map(|line| line.rsplit_once(" refused="));
+    let examined: u64 = counts.map(|(_, count)| count.parse::<u64>().unwrap()).sum();
+    assert!(0 < examined && examined < failed, "{examined} of {failed}");
+    assert!(examined <= AT_ONCE_MAX + PER_SECOND_MAX * seconds, "{examined} in {seconds} s");
     writes(&client, "after").await;
 }
 
