@@ -145,9 +145,9 @@ fn choose(candidates: Vec<Candidate>) -> Result<Candidate, Failure> {
     };
     if let Some(empty) = candidates[best].replicas.values().find(|it| it.cluster.is_none()) {
         let message = format!("{} has not got its data from the others yet", empty.dir.display());
-        return Err(Failure::new(Exit::Refused, message).next(
-            "name the directory of another member, or the one that `zmesh repair` put aside",
-        ));
+        return Err(
+            Failure::new(Exit::Refused, message).next("name the directory of another member")
+        );
     }
     let mut candidates = candidates;
     Ok(candidates.swap_remove(best))
