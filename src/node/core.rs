@@ -342,14 +342,17 @@ impl<T> Core<T> {
         waiting: Waiting<T>,
     ) -> Result<RequestId, (Caller<T>, RequestError)> {
         let timeout = waiting.timeout;
-        let peer = waiting.peer.clone();
+        self.peers.request_started(&waiting.peer);
         match self.requests.insert(now + timeout, route, waiting) {
             Ok(request) => {
-                self.peers.request_started(&peer);
                 self.enqueue(now, route, Kind::Request, request, Some(timeout), message);
                 Ok(request)
             }
-            Err(full) => Err((full.ticket.caller, RequestError::Full { peer })),
+            Err(full) => {
+                let Waiting { caller, peer, .. } = full.ticket;
+                self.peers.request_ended(&peer);
+                Err((caller, RequestError::Full { peer }))
+            }
         }
     }
 

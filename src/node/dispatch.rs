@@ -67,11 +67,16 @@ struct Started {
 /// The queues of a handler by its number and, if each peer has one, by peer.
 type QueueId = (u64, Option<NodeId>);
 
+/// A queue with its id.
+type Queue = (QueueId, Arc<HandlerQueue<Queued>>);
+
 /// See the [module](self).
 pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
     finish: Finish,
     queues: BTreeMap<QueueId, Arc<HandlerQueue<Queued>>>,
+    /// The queue that was used last. The next message is likely to be for the same, and saves the search.
+    recent: Option<Queue>,
     payloads: Payloads,
     drops: Arc<Drops>,
     /// Outcomes of handlers that finished at once, not yet handed to the core.
@@ -89,6 +94,7 @@ impl Dispatcher {
             shared,
             finish: Arc::new(move |to, outcome| finish(&of_node, to, outcome)),
             queues: BTreeMap::new(),
+            recent: None,
             payloads: Payloads::new(limits),
             drops: Arc::default(),
             outcomes: Vec::new(),
@@ -218,16 +224,17 @@ impl Dispatcher {
         if !self.payloads.has_room(bytes) {
             return self.busy(job);
         }
-        let queue = self.queue(order, &job.call.peer.node);
-        if !queue.enter() {
-            return self.wait(order, &queue, job);
+        let (id, queue) = self.queue(order, &job.call.peer.node);
+        match queue.enter() {
+            true => self.start(order, &queue, job),
+            false => self.wait(order, &queue, job),
         }
-        self.start(order, queue, job);
+        self.recent = Some((id, queue));
     }
 
     /// Starts the handler of a message that has a place in its queue.
     #[inline(always)]
-    fn start(&mut self, order: Order, queue: Arc<HandlerQueue<Queued>>, job: Job) {
+    fn start(&mut self, order: Order, queue: &Arc<HandlerQueue<Queued>>, job: Job) {
         let bytes = job.held_bytes();
         let (reply_to, is_system) = (job.reply_to, job.is_system());
         let subject = (order.queue == SHARED_QUEUE).then(|| job.call.peer.subject.clone());
@@ -249,7 +256,7 @@ impl Dispatcher {
                 let request = if is_system { RequestId::NONE } else { reply_to.request };
                 let hold = self.shared.in_hand.hold(reply_to.route, request, is_system);
                 let started = Started { future, reply_to, held: self.payloads.hold(bytes), hold };
-                tokio::spawn(run_queue(Arc::clone(&self.shared), queue, started));
+                tokio::spawn(run_queue(Arc::clone(&self.shared), Arc::clone(queue), started));
             }
         }
     }
@@ -270,7 +277,7 @@ impl Dispatcher {
         match queue.push(&peer, waiting) {
             Pushed::Entered(Queued { job, held, hold: _known }) => {
                 drop(held);
-                self.start(order, Arc::clone(queue), job);
+                self.start(order, queue, job);
             }
             Pushed::Kept => {
                 if order.queue == SHARED_QUEUE && !is_system && queue.wants_watch(&subject) {
@@ -285,10 +292,15 @@ impl Dispatcher {
         }
     }
 
-    fn queue(&mut self, order: Order, peer: &NodeId) -> Arc<HandlerQueue<Queued>> {
-        let id = (order.queue, order.is_by_peer.then(|| peer.clone()));
+    fn queue(&mut self, order: Order, peer: &NodeId) -> Queue {
+        let peer = order.is_by_peer.then_some(peer);
+        let is_wanted = |((number, of), _): &Queue| (*number, of.as_ref()) == (order.queue, peer);
+        if let Some(recent) = self.recent.take().filter(is_wanted) {
+            return recent;
+        }
+        let id = (order.queue, peer.cloned());
         if let Some(queue) = self.queues.get(&id) {
-            return Arc::clone(queue);
+            return (id, Arc::clone(queue));
         }
         // Peers and handlers come and go: queues that have nothing to do are swept when their number doubles.
         if self.queues.len() >= 64 && self.queues.len().is_power_of_two() {
@@ -301,8 +313,8 @@ impl Dispatcher {
             bytes_max: limits.bytes_max,
             keep: order.keep,
         }));
-        self.queues.insert(id, Arc::clone(&queue));
-        queue
+        self.queues.insert(id.clone(), Arc::clone(&queue));
+        (id, queue)
     }
 
     /// There is no room for a message.

@@ -324,7 +324,8 @@ impl<T> Core<T> {
             return self.counters.reject("not_joined");
         }
         let Some(waiting) = self.requests.complete(envelope.request, route) else { return };
-        let peer = waiting.peer.clone();
+        self.request_ended(&waiting);
+        let Waiting { caller, peer, .. } = waiting;
         let result = match envelope.kind == Kind::Error {
             true => {
                 let code = ErrorCode::from_number(envelope.code);
@@ -338,7 +339,7 @@ impl<T> Core<T> {
             }
             false => Ok(Reply { peer, format: envelope.format, payload: envelope.payload }),
         };
-        self.resolve(waiting, result);
+        self.tell_caller(caller, result);
     }
 
     /// Any valid envelope of a joined peer is a sign of life.
@@ -365,7 +366,11 @@ impl<T> Core<T> {
 
     pub(super) fn resolve(&mut self, waiting: Waiting<T>, result: Result<Reply, RequestError>) {
         self.request_ended(&waiting);
-        let output = match waiting.caller {
+        self.tell_caller(waiting.caller, result);
+    }
+
+    fn tell_caller(&mut self, caller: Caller<T>, result: Result<Reply, RequestError>) {
+        let output = match caller {
             Caller::Here(ticket) => Output::Resolve(ticket, result),
             Caller::There(to) => {
                 self.forwarded.ended(to);
