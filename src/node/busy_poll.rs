@@ -19,6 +19,11 @@ const LOSS: u8 = 4;
 const ENOUGH: u8 = 4;
 const MOST: u8 = 8;
 
+/// A yield that is over this soon has found nobody else who wants the processor.
+const YIELD_IN_VAIN: Duration = Duration::from_micros(2);
+/// Polls without a yield after such a one. A yield takes as long as a poll, and a message may wait for it.
+const POLLS_WITHOUT_YIELD: u8 = 12;
+
 /// See the [module](self).
 #[derive(Debug)]
 pub(super) struct BusyPoll {
@@ -30,6 +35,8 @@ pub(super) struct BusyPoll {
     /// The end of the last pause that was expected.
     pause_ends: Option<Instant>,
     contention: Contention,
+    /// Polls that are left before the next yield.
+    until_yield: u8,
 }
 
 impl BusyPoll {
@@ -40,6 +47,7 @@ impl BusyPoll {
             idle_since: None,
             pause_ends: None,
             contention: Contention::default(),
+            until_yield: 0,
         }
     }
 
@@ -74,8 +82,18 @@ impl BusyPoll {
             < self.limit
     }
 
-    /// See [`Contention::yielded`].
+    /// Whether to let other processes run before the next poll.
+    pub(super) fn yields(&mut self) -> bool {
+        let is_due = self.until_yield == 0;
+        self.until_yield = self.until_yield.saturating_sub(1);
+        is_due
+    }
+
+    /// Notes from when to when others could have the processor.
     pub(super) fn yielded(&mut self, from: Instant, to: Instant) {
+        if to.duration_since(from) < YIELD_IN_VAIN {
+            self.until_yield = POLLS_WITHOUT_YIELD;
+        }
         self.contention.yielded(from, to);
     }
 }
@@ -164,6 +182,18 @@ mod tests {
             let limit = LIMIT * u32::try_from(soon / usize::from(LOSS) + 2).unwrap();
             assert!(wasted(&mut poll, gaps) <= limit, "{share} of ten come late");
         }
+    }
+
+    #[test]
+    fn yields_less_often_only_while_nobody_else_runs() {
+        let (mut poll, now) = (BusyPoll::new(LIMIT), instant());
+        let mut yields = |each_takes: Duration| {
+            let yields =
+                |_: &u8| poll.yields().then(|| poll.yielded(now, now + each_takes)).is_some();
+            (0..130).filter(yields).count()
+        };
+        assert_eq!(yields(YIELD_IN_VAIN / 2), 10);
+        assert_eq!(yields(YIELD_IN_VAIN * 2), 130);
     }
 
     #[test]

@@ -267,7 +267,7 @@ impl Future for Driver {
                     // A message that is sent meanwhile leaves before resting tasks continue.
                     driver.shared.lock().waker = Some(cx.waker().clone());
                     // Other processes come after the work that this one has.
-                    if !std::mem::take(&mut driver.delivered) {
+                    if !std::mem::take(&mut driver.delivered) && driver.busy_poll.yields() {
                         let from = now();
                         std::thread::yield_now();
                         driver.busy_poll.yielded(from, now());
