@@ -59,7 +59,7 @@ impl Log {
     }
 
     fn compacted(&self, index: u64) -> Self {
-        let gone = usize::try_from(index - self.base.index).unwrap();
+        let gone = usize::try_from(index.saturating_sub(self.base.index)).unwrap();
         let Some(at) = gone.checked_sub(1).map(|at| &self.entries[at]) else {
             return self.clone();
         };
@@ -78,6 +78,8 @@ pub(super) struct History {
     /// What else may be found because the operation that leads there failed.
     also_logs: Vec<Log>,
     also_hard_states: Vec<HardState>,
+    /// Compactions that found no room. The log goes on without them, but they may be on the disk.
+    also_compactions: Vec<u64>,
     term: u64,
 }
 
@@ -92,6 +94,7 @@ impl History {
             hard_state: HardState::default(),
             also_logs: Vec::new(),
             also_hard_states: Vec::new(),
+            also_compactions: Vec::new(),
             term: 1,
         }
     }
@@ -107,6 +110,10 @@ impl History {
         for entry in &self.unsynced {
             log.put(entry);
             possible.push(log.clone());
+        }
+        for index in &self.also_compactions {
+            let compacted: Vec<Log> = possible.iter().map(|log| log.compacted(*index)).collect();
+            possible.extend(compacted);
         }
         possible.extend(self.also_logs.iter().cloned());
         possible
@@ -140,10 +147,16 @@ impl History {
         self.synced = log;
         self.hard_state = found.hard_state;
         self.unsynced.clear();
-        self.also_logs.clear();
-        self.also_hard_states.clear();
+        self.forget_failures();
         self.wal = Some(wal);
         Ok(())
+    }
+
+    /// The metadata was written, so no operation that failed before can have an effect any more.
+    fn forget_failures(&mut self) {
+        self.also_logs.clear();
+        self.also_hard_states.clear();
+        self.also_compactions.clear();
     }
 
     /// Takes one step; on an error the model has taken note of what may have happened.
@@ -185,7 +198,8 @@ impl History {
 
     fn append(&mut self, back: u64, count: u64) -> Result<(), WalError> {
         let written = self.written();
-        let floor = self.hard_state.commit.max(written.base.index);
+        let commits = self.also_hard_states.iter().map(|state| state.commit);
+        let floor = commits.fold(self.hard_state.commit.max(written.base.index), u64::max);
         let first = (written.last().index + 1).saturating_sub(back).max(floor + 1);
         self.term += u64::from(back > 0);
         let batch = entries(first..=first + count - 1, self.term);
@@ -205,8 +219,10 @@ impl History {
         let stored = HardState { commit: commit.min(synced).max(stored), ..asked };
         self.also_hard_states.push(stored);
         self.wal().store_hard_state(asked)?;
-        self.also_hard_states.clear();
-        self.hard_state = stored;
+        // A hard state that is unchanged is not written.
+        if std::mem::replace(&mut self.hard_state, stored) != stored {
+            self.forget_failures();
+        }
         Ok(())
     }
 
@@ -214,12 +230,17 @@ impl History {
         self.wal().sync()?;
         self.settle();
         let index = self.synced.last().index.saturating_sub(below).max(self.synced.base.index);
-        let log = self.synced.compacted(index);
-        let mut hard_state = self.hard_state;
-        if index > self.synced.base.index {
-            hard_state.commit = hard_state.commit.max(index);
+        if index == self.synced.base.index {
+            return self.wal().compact(index);
         }
-        self.replaced(log, hard_state, |wal| wal.compact(index))
+        let log = self.synced.compacted(index);
+        let hard_state = HardState { commit: self.hard_state.commit.max(index), ..self.hard_state };
+        let result = self.replaced(log, hard_state, |wal| wal.compact(index));
+        if let Err(WalError::NoSpace { .. }) = result {
+            self.also_compactions.push(index);
+            self.also_hard_states.push(hard_state);
+        }
+        result
     }
 
     fn reset(&mut self, above: u64) -> Result<(), WalError> {
@@ -246,12 +267,14 @@ impl History {
                 self.synced = log;
                 self.unsynced.clear();
                 self.hard_state = hard_state;
+                self.forget_failures();
             }
-            Err(WalError::NoSpace { .. }) => {}
-            Err(_) => return result,
+            Err(WalError::NoSpace { .. }) => {
+                self.also_logs.pop();
+                self.also_hard_states.pop();
+            }
+            Err(_) => {}
         }
-        self.also_logs.clear();
-        self.also_hard_states.clear();
         result
     }
 
