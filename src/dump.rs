@@ -1,6 +1,6 @@
 //! The open format in which everything that a cluster stores can be exported and imported.
 //!
-//! A dump is text, with one JSON object per line; [docs/DUMP.md](../docs/DUMP.md) describes it. The last line
+//! A dump is text, with one JSON object per line; [docs/reference/dump.md](../docs/reference/dump.md) describes it. The last line
 //! has counts and a checksum, so a dump that was cut or changed is noticed before any of it is used.
 //! [`Export`] writes a dump of a cluster, and [`Import`] restores one into another cluster.
 //!

@@ -574,7 +574,7 @@ async fn openapi_describes_what_there_is() {
     }
 }
 
-/// Runs every example of docs/HTTP.md, and compares what comes; `…` there stands for anything.
+/// Runs every example of docs/reference/http.md, and compares what comes; `…` there stands for anything.
 #[tokio::test]
 async fn examples_in_the_documentation_hold() {
     if ["curl", "jq"].iter().any(|tool| Command::new(tool).arg("--version").output().is_err()) {
@@ -582,7 +582,7 @@ async fn examples_in_the_documentation_hold() {
         return;
     }
     let served = serve(None).await;
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/HTTP.md");
+    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/http.md");
     let document = fs::read_to_string(document).unwrap();
     let blocks = document.split("```console\n").skip(1).map(|it| it.split("```").next().unwrap());
     let mut run = 0;

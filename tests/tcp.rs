@@ -96,7 +96,7 @@ fn record(value: &str) -> Vec<u8> {
 #[tokio::test]
 async fn clients_of_the_document_work() {
     let cluster = cluster(1).await;
-    let document = include_str!("../docs/TCP.md");
+    let document = include_str!("../docs/reference/tcp.md");
     let block = |kind: &str, name: &str| {
         let (_, block) = document.split_once(&format!("\n```{kind} {name}\n")).unwrap();
         block.split_once("```").unwrap().0.to_owned()

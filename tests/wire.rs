@@ -1,4 +1,4 @@
-//! The bytes of the protocol: `docs/WIRE.md` and `docs/WIRE_STORE.md` are read here, table by table and
+//! The bytes of the protocol: `docs/internals/wire.md` and `docs/internals/wire-store.md` are read here, table by table and
 //! vector by vector, so that the documents and the code cannot drift apart; and what a stranger may
 //! send is refused.
 
@@ -28,8 +28,10 @@ mod store;
 #[path = "wire/tcp.rs"]
 mod tcp;
 
-const DOCUMENT: &str =
-    concat!(include_str!("../docs/WIRE.md"), include_str!("../docs/WIRE_STORE.md"));
+const DOCUMENT: &str = concat!(
+    include_str!("../docs/internals/wire.md"),
+    include_str!("../docs/internals/wire-store.md")
+);
 const ALPHA: Incarnation = Incarnation(0x1111_1111_1111_1111);
 const BETA: Incarnation = Incarnation(0x2222_2222_2222_2222);
 const REQUEST: RequestId = RequestId(0x0000_0001_0000_0000);

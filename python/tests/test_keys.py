@@ -58,7 +58,7 @@ def test_listener_lets_in_the_keys_that_it_allows(tmp_path: Path) -> None:
 
 
 def test_member_with_keys_is_reached_with_an_allowed_one(tmp_path: Path) -> None:
-    """As SECURITY.md sets it up."""
+    """As docs/operating/secure.md sets it up."""
     server, client = zmesh.Keys.new(), zmesh.Keys.new()
     server.save(tmp_path / "node.key")
     (tmp_path / "node.allow").write_text(f"app client {client.public.hex()}\n")

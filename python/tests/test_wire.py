@@ -1,4 +1,4 @@
-"""docs/WIRE.md is read here, table by table, so that it and the client cannot drift apart."""
+"""docs/internals/wire.md is read here, table by table, so that it and the client cannot drift apart."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from zmesh._store import Store
 from zmesh._wire import Fields
 from zmesh.errors import CODES
 
-DOCS = Path(__file__).parents[2] / "docs"
-TEXT = "\n".join(path.read_text("utf-8") for path in sorted(DOCS.glob("WIRE*.md")))
+DOCS = Path(__file__).parents[2] / "docs" / "internals"
+TEXT = "\n".join(path.read_text("utf-8") for path in sorted(DOCS.glob("wire*.md")))
 ALPHA, BETA = 0x1111111111111111, 0x2222222222222222
 
 

@@ -450,7 +450,7 @@ settings! {
         without_tls: bool = false;
     }
 
-    /// What programs with neither zmesh nor HTTP reach: docs/REDIS.md and docs/TCP.md have the protocols.
+    /// What programs with neither zmesh nor HTTP reach: docs/reference/redis.md and docs/reference/tcp.md have the protocols.
     #[command(next_help_heading = "Plain TCP")]
     tcp: TcpSettings {
         /// Address for clients of Redis, such as 127.0.0.1:6379 [default: none; without a port, 6379].

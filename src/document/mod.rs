@@ -8,7 +8,7 @@
 //! Who was second sees what came in between. If that concerns other parts of the document, the change is made
 //! on top of it. Otherwise it is refused, and [`Conflict`] says what it lost to.
 //!
-//! docs/DOCUMENTS.md has the rules, the limits, and what lies in the store, for clients in other languages.
+//! docs/guide/documents.md has the rules, the limits, and what lies in the store, for clients in other languages.
 //!
 //! # Examples
 //!

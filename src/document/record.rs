@@ -5,7 +5,7 @@
 //! _document.changes/NAME/VERSION     the change that made this version; 16 hexadecimal digits
 //! ```
 //!
-//! A change is JSON: who made it, the patch, and now and then the whole document after it. docs/DOCUMENTS.md
+//! A change is JSON: who made it, the patch, and now and then the whole document after it. docs/guide/documents.md
 //! has the details. Both keys are written in one transaction, under the condition that the last change is the
 //! one on which the new one was made.
 //!

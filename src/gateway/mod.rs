@@ -1,7 +1,7 @@
 //! Shell: A node over HTTP: metrics, probes, and an API for programs that have no zmesh.
 //!
 //! [`Gateway::start`] serves a node at an address. What clients may do is what a client of the mesh may do, under the
-//! name of the node; docs/HTTP.md describes it. The gateway has a thread of its own: however large an answer is, it
+//! name of the node; docs/reference/http.md describes it. The gateway has a thread of its own: however large an answer is, it
 //! holds up no heartbeat of the node.
 
 use std::fmt;

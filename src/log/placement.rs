@@ -42,7 +42,7 @@ pub fn group_of(topic: &str, groups: u16) -> u16 {
 mod tests {
     use super::*;
 
-    /// Clients in other languages have to find the same group: these stand in WIRE.md.
+    /// Clients in other languages have to find the same group: these stand in the wire documentation.
     #[test]
     fn group_of_a_topic_never_changes() {
         let found = ["orders", "payments", "a", "events.eu-west_1"]

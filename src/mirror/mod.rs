@@ -2,7 +2,7 @@
 //!
 //! A [`Mirror`] copies from one cluster into another, as fast as both can, and goes on where it was after any
 //! interruption. Records keep their offsets and timestamps. In the other cluster nobody else can write there, until
-//! [`end`] makes an ordinary topic, or ordinary keys, of it. docs/MIRRORS.md says what is kept, and what is not.
+//! [`end`] makes an ordinary topic, or ordinary keys, of it. docs/operating/mirrors.md says what is kept, and what is not.
 //!
 //! Invariant: how far it has come is written in the same step as what it has copied, so nothing is lost or repeated,
 //! whoever stops when.

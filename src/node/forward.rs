@@ -1,7 +1,7 @@
 //! Messages to nodes that are not linked, as they travel through nodes that are.
 //!
 //! Each goes by one subject of the system. In front of its payload stands who sent it, whom it is for, and which
-//! subject it has there. `docs/SITES.md` has the layout.
+//! subject it has there. `docs/internals/sites.md` has the layout.
 //!
 //! Pure.
 
@@ -163,14 +163,14 @@ mod tests {
         }
     }
 
-    /// `docs/SITES.md` shows these bytes: clients in other languages are tested with them.
+    /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with them.
     #[test]
     fn bytes_are_those_of_the_document() {
         let whole = forward().header().encode(&forward().payload);
         let hex: String = whole.iter().map(|byte| format!("{byte:02x}")).collect();
         let row = format!("| `forward` | `{hex}` |");
-        let document = include_str!("../../docs/SITES.md");
-        assert!(document.contains(&row), "docs/SITES.md lacks {row}");
+        let document = include_str!("../../docs/internals/sites.md");
+        assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         assert_eq!(Forward::decode(whole.clone()), Ok(forward()));
         // The payload is all that remains, so only its header can end too early.
         for end in 0..whole.len() - forward().payload.len() {
@@ -191,8 +191,8 @@ mod tests {
         let whole = spread.encode();
         let hex: String = whole.iter().map(|byte| format!("{byte:02x}")).collect();
         let row = format!("| `spread` | `{hex}` |");
-        let document = include_str!("../../docs/SITES.md");
-        assert!(document.contains(&row), "docs/SITES.md lacks {row}");
+        let document = include_str!("../../docs/internals/sites.md");
+        assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         assert_eq!(Spread::decode(whole.clone()), Ok(spread.clone()));
         for end in 0..whole.len() - spread.tail.len() {
             assert_eq!(Spread::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");

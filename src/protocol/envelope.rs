@@ -2,7 +2,7 @@
 //!
 //! Every message between two nodes is one envelope. The header is parsed by hand, because it is the first
 //! part of a stranger's bytes that is read: every field is checked before it is used, and invalid input
-//! causes an [`EnvelopeError`], never a panic or an allocation. `docs/WIRE.md` has the same layout for other
+//! causes an [`EnvelopeError`], never a panic or an allocation. `docs/internals/wire.md` has the same layout for other
 //! implementations.
 //!
 //! ```text

@@ -1,6 +1,6 @@
 //! What nodes send each other: frames, envelopes, payloads; requests in flight, and handlers by subject.
 //!
-//! Pure throughout. `docs/WIRE.md` describes the bytes for other languages.
+//! Pure throughout. `docs/internals/wire.md` describes the bytes for other languages.
 
 pub mod envelope;
 pub mod frame;

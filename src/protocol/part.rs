@@ -2,7 +2,7 @@
 //!
 //! Over a slow line a large envelope takes longer than a peer may be silent. Some transports show their user, and
 //! count for themselves, only whole frames. A node with such a transport says so by a label, and gets large
-//! envelopes in parts, each of which is a sign of life. `docs/WIRE.md` has the layout.
+//! envelopes in parts, each of which is a sign of life. `docs/internals/wire.md` has the layout.
 //!
 //! ```text
 //!  0 magic "ZP"   2 version   3 zero
@@ -101,7 +101,7 @@ mod tests {
         }
     }
 
-    /// The layout of `docs/WIRE.md`.
+    /// The layout of `docs/internals/wire.md`.
     #[test]
     fn layout_is_as_described() {
         let part = Part { total: 0x0102_0304, at: 5, bytes: Bytes::from_static(b"abc") };

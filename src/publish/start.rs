@@ -69,5 +69,5 @@ fn up(node: &WeakNode) -> Result<Node, HandlerError> {
 }
 
 fn malformed(_: Malformed) -> HandlerError {
-    HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/PUBLISH.md")
+    HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/internals/publish.md")
 }

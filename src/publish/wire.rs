@@ -1,4 +1,4 @@
-//! What publishers and subscribers send each other, as bytes: `docs/PUBLISH.md` describes them.
+//! What publishers and subscribers send each other, as bytes: `docs/internals/publish.md` describes them.
 //!
 //! Numbers are little endian. What follows the last field is skipped, so that later builds may add to it.
 //!
@@ -395,10 +395,10 @@ mod tests {
         }
     }
 
-    /// `docs/PUBLISH.md` shows these bytes: clients in other languages are tested with them.
+    /// `docs/internals/publish.md` shows these bytes: clients in other languages are tested with them.
     #[test]
     fn bytes_are_those_of_the_document() {
-        let document = include_str!("../../docs/PUBLISH.md");
+        let document = include_str!("../../docs/internals/publish.md");
         let content = Content {
             format: Format::MessagePack,
             subject: Subject::new("a.b").unwrap(),
@@ -433,7 +433,7 @@ mod tests {
             ("kept", kept.encode()),
         ] {
             let row = format!("| `{name}` | `{}` |", hex(&bytes));
-            assert!(document.contains(&row), "docs/PUBLISH.md lacks {row}");
+            assert!(document.contains(&row), "docs/internals/publish.md lacks {row}");
         }
         assert_eq!(Interest::decode(interest().encode()), Ok(interest()));
         assert_eq!(Answer::decode(known.encode()), Ok(known));

@@ -486,7 +486,7 @@ fn path(way: &[NodeId]) -> String {
 }
 
 fn malformed(_: Malformed) -> HandlerError {
-    HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/SITES.md")
+    HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/internals/sites.md")
 }
 
 fn stops() -> HandlerError {

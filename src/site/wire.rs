@@ -1,4 +1,4 @@
-//! What sites say to each other, as bytes. `docs/SITES.md` describes them for other languages.
+//! What sites say to each other, as bytes. `docs/internals/sites.md` describes them for other languages.
 //!
 //! Pure.
 
@@ -180,10 +180,10 @@ mod tests {
         Page { anew: true, revision: 3, last: 4, nodes }
     }
 
-    /// `docs/SITES.md` shows these bytes: clients in other languages are tested with them.
+    /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with them.
     #[test]
     fn bytes_are_those_of_the_document() {
-        let document = include_str!("../../docs/SITES.md");
+        let document = include_str!("../../docs/internals/sites.md");
         let hub: Address = "tcp://hub:7700".parse().unwrap();
         let join = Join { address: Some(hub.clone()) };
         let joined = Joined { refusal: None, hubs: vec![hub.clone()] };
@@ -198,7 +198,7 @@ mod tests {
         ] {
             let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             let row = format!("| `{name}` | `{hex}` |");
-            assert!(document.contains(&row), "docs/SITES.md lacks {row}");
+            assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         }
         assert_eq!(Join::decode(join.encode()), Ok(join));
         assert_eq!(Joined::decode(joined.encode()), Ok(joined));

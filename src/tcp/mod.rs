@@ -1,8 +1,8 @@
 //! Shell: The store and the log over plain TCP.
 //!
-//! [`Server::kv`] has SET, GET, CLEAR and PING; [`Server::log`] appends and reads records. docs/TCP.md describes
+//! [`Server::kv`] has SET, GET, CLEAR and PING; [`Server::log`] appends and reads records. docs/reference/tcp.md describes
 //! every byte. Whoever reaches the address may read and write: neither protocol has keys or tokens.
-//! [`Server::redis`] is for clients of Redis, and may ask for a password; see docs/REDIS.md.
+//! [`Server::redis`] is for clients of Redis, and may ask for a password; see docs/reference/redis.md.
 //!
 //! All write through the same clients as every program of the mesh, with the same guarantees, and on any node. The
 //! requests of one connection are done one after the other, in their order.

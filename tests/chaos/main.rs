@@ -8,7 +8,7 @@
 //! ZMESH_CHAOS_ROUNDS=50 cargo test --release --test chaos      for longer
 //! ```
 //!
-//! Histories of the registers are kept as JSON lines, see docs/TESTING.md.
+//! Histories of the registers are kept as JSON lines, see docs/internals/testing.md.
 #![expect(clippy::unwrap_used, reason = "a test; the allowance does not reach functions beside it")]
 
 #[path = "../linearizable/appender.rs"]

@@ -1,4 +1,4 @@
-//! A client that knows nothing but docs/DOCUMENTS.md and the store, as one in another language.
+//! A client that knows nothing but docs/guide/documents.md and the store, as one in another language.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

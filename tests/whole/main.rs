@@ -135,7 +135,7 @@ fn everything_happens(reports: &[Report]) -> String {
     sums.join(", ")
 }
 
-/// Worlds in which something was wrong once. What it was has a test of its own, see docs/TESTING.md:
+/// Worlds in which something was wrong once. What it was has a test of its own, see docs/internals/testing.md:
 /// a seed means another world whenever the code changes.
 const FOUND: [(u64, &str); 8] = [
     (396, "a record was handed out whose time was up"),

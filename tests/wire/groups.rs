@@ -1,4 +1,4 @@
-//! The tables of groups of consumers in `docs/WIRE_STORE.md`.
+//! The tables of groups of consumers in `docs/internals/wire-store.md`.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! The protocols over plain TCP, as `docs/TCP.md` has them.
+//! The protocols over plain TCP, as `docs/reference/tcp.md` has them.
 
 use bytes::{Bytes, BytesMut};
 use zmesh::log::Record;
 use zmesh::tcp::{Decode, Decoded, kv, log};
 
-const DOCUMENT: &str = include_str!("../../docs/TCP.md");
+const DOCUMENT: &str = include_str!("../../docs/reference/tcp.md");
 /// Vectors of the document, all of which are checked below.
 const VECTORS: usize = 18;
 

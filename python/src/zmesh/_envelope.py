@@ -1,6 +1,6 @@
 """Envelopes and frames as bytes, and the payloads in them.
 
-Pure. `decode` believes nothing: what it returns has kept every rule of docs/WIRE.md.
+Pure. `decode` believes nothing: what it returns has kept every rule of docs/internals/wire.md.
 """
 
 from __future__ import annotations

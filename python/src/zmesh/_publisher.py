@@ -1,4 +1,4 @@
-"""Who wants which subjects, and what each subscriber has been sent: the publisher of docs/PUBLISH.md.
+"""Who wants which subjects, and what each subscriber has been sent: the publisher of docs/internals/publish.md.
 
 Pure: time enters as ``now``. Used by the thread of the node only.
 """

@@ -1,6 +1,6 @@
 """What a node has subscribed to, what its publishers know of that, and what waits for the program.
 
-Pure: the subscriber of docs/PUBLISH.md. Used by the thread of the node only.
+Pure: the subscriber of docs/internals/publish.md. Used by the thread of the node only.
 """
 
 from __future__ import annotations

@@ -191,7 +191,7 @@ CODES: dict[str, _Code] = {
     "NOT_FORMED": _Code(80, "none", True, "start the other members"),
     "OTHER_CLUSTER": _Code(81, "none", False, "begin anew with what the present cluster has", Gone),
 }
-"""The codes of the protocol, as docs/WIRE.md lists them."""
+"""The codes of the protocol, as docs/internals/wire.md lists them."""
 
 _NAMES = {code.number: name for name, code in CODES.items()}
 

@@ -154,7 +154,13 @@ impl<T> Core<T> {
         let (kind, format) = (envelope.kind, envelope.format);
         let Ok(forward) = Forward::decode(envelope.payload) else {
             let code = ErrorCode::InvalidPayload;
-            return self.not_forwarded(now, to, None, code, "malformed, see docs/SITES.md");
+            return self.not_forwarded(
+                now,
+                to,
+                None,
+                code,
+                "malformed, see docs/internals/sites.md",
+            );
         };
         if !self.may_speak_for(neighbour, &forward.from) {
             let message = format!("{neighbour} may not speak for {}", forward.from);

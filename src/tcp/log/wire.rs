@@ -66,7 +66,7 @@ pub enum Answer {
 /// The errors of Zue.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
-#[expect(missing_docs, reason = "docs/TCP.md says when each is sent")]
+#[expect(missing_docs, reason = "docs/reference/tcp.md says when each is sent")]
 pub enum Code {
     Unknown = 0x00,
     InvalidOffset = 0x01,

@@ -1,4 +1,4 @@
-//! Shell: The port for clients of Redis. docs/REDIS.md says what they get.
+//! Shell: The port for clients of Redis. docs/reference/redis.md says what they get.
 //!
 //! A [`session`] takes commands from its [`socket`]. Those for keys go to the [`store`] in batches, and run on
 //! every replica; those for [`topics`] and [`channels`] go to the log and the mesh; the rest is answered here.
