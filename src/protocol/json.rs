@@ -148,6 +148,17 @@ impl<'de> Visitor<'de> for AnyValue {
 mod tests {
     use super::*;
 
+    /// Documents, publications and HTTP bodies are all parsed by `serde_json`.
+    #[test]
+    fn doubles_survive_a_round_trip_through_text() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let random = std::iter::repeat_with(|| rng.f64() * 180.0 - 90.0).take(1_000);
+        for number in random.chain([8.500_792_242_154_405e-19, 3.196_778_967_519_342_3e-12]) {
+            let parsed: Value = serde_json::from_str(&json!(number).to_string()).unwrap();
+            assert_eq!(parsed.as_f64(), Some(number));
+        }
+    }
+
     /// Whatever a node sends is printed as something; only lossless where JSON can say it.
     #[test]
     fn message_pack_becomes_json() {
