@@ -272,3 +272,37 @@ async fn keys_are_those_of_the_source_whatever_happens() {
     assert!(matches!(error, MirrorError::Ended(_) | MirrorError::InUse(_)), "{error}");
     assert_eq!(target.get("users/1").await.unwrap().unwrap().value.as_ref(), b"mine");
 }
+
+/// The target may hold the only copy, and each of these slips is easy to make during a failback.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replace_deletes_nothing_without_a_source_that_has_the_data() {
+    let world = World::new().await;
+    let target = world.target.client();
+    let kv = world.target.kv().with_timeout(DEADLINE);
+    let topic = world.target.log().with_timeout(DEADLINE).topic("orders");
+    append(&topic, 0..5).await;
+    kv.set("users/1", "ada").await.unwrap();
+    let isolated = Node::builder("isolated").start().unwrap();
+
+    for what in [What::Topic("orders".to_owned()), What::Keys("users/".to_owned())] {
+        let replace = async |source: &Node, within| {
+            let mirror = Mirror::new(source, target, what.clone()).replace();
+            tokio::time::timeout(within, mirror.run()).await
+        };
+        let error = replace(target, DEADLINE).await.unwrap();
+        assert!(matches!(error, MirrorError::SameCluster(_)), "{what}: {error}");
+        let error = replace(&world.over_there, DEADLINE).await.unwrap();
+        let is_missing = matches!(
+            error,
+            MirrorError::SourceEmpty(_)
+                | MirrorError::Log(log::Error::Refused(Refusal::TopicUnknown))
+        );
+        assert!(is_missing, "{what}: {error}");
+        let waits = replace(&isolated, std::time::Duration::from_millis(500)).await;
+        assert!(waits.is_err(), "{what}: an unreachable source is waited for");
+    }
+    assert_eq!(all(&topic).await.len(), 5);
+    kv.set("users/2", "bob").await.unwrap();
+    assert_eq!(keys(&kv).await.len(), 2);
+    assert_eq!(mirror::status(target).await.unwrap(), []);
+}

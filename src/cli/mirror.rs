@@ -156,6 +156,10 @@ impl From<MirrorError> for Failure {
             failure.next("clear it first, or give --replace: then it becomes what the source has")
         } else if let MirrorError::OtherSource { .. } = error {
             failure.next("if this source is the right one, give --replace: all is copied anew")
+        } else if let MirrorError::SameCluster(_) = error {
+            failure.next("name the source with --from and the target with --connect")
+        } else if let MirrorError::SourceEmpty(_) = error {
+            failure.next("check --from and --prefix; nothing was changed")
         } else {
             failure
         }

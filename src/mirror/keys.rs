@@ -13,7 +13,7 @@ use super::note::{self, Note};
 use super::steps::{Step, steps};
 use super::{Mirror, MirrorError, OPERATION_MAX, TELL_INTERVAL, is_elsewhere, is_forgotten};
 use crate::kv::mirror::is_of_system;
-use crate::kv::{Condition, Entry, KeyRange, Kv, Operation, Pages, Revision, Txn};
+use crate::kv::{self, Condition, Entry, KeyRange, Kv, Operation, Pages, Revision, Txn};
 use crate::log::copy::LEVEL;
 
 /// Keys on their way.
@@ -36,11 +36,13 @@ pub(super) async fn copy(
     target: &Kv,
     prefix: &str,
 ) -> Result<Infallible, MirrorError> {
+    let source = Kv::new(&mirror.source).with_timeout(OPERATION_MAX);
+    mirror.check_distinct::<kv::Error>(source.client(), target.client()).await?;
     let note_key = note::key(&mirror.what);
     let found = target.get(note_key.clone()).await?;
     let mut keys = Keys {
         mirror,
-        source: Kv::new(&mirror.source).with_timeout(OPERATION_MAX),
+        source,
         cluster: None,
         target,
         range: KeyRange::prefix(prefix.to_owned()),
@@ -66,6 +68,9 @@ pub(super) async fn copy(
         if !is_elsewhere && !is_forgotten(missing) {
             return Err(error);
         }
+        if is_elsewhere {
+            keys.check_source_has_keys().await?;
+        }
         // The mirror was away for longer than the history of the source, or that is another one.
         let reason = missing.to_string();
         tracing::warn!(what = %mirror.what, after = %from, reason, "all keys are compared again");
@@ -85,11 +90,22 @@ impl Keys<'_> {
             return Err(MirrorError::Outdated);
         }
         let mut there = Rows::new(self.target, &self.range);
-        if there.next().await?.is_some() && !self.mirror.replaces {
-            return Err(MirrorError::InUse(self.mirror.what.clone()));
+        if there.next().await?.is_some() {
+            if !self.mirror.replaces {
+                return Err(MirrorError::InUse(self.mirror.what.clone()));
+            }
+            self.check_source_has_keys().await?;
         }
         self.note.told = self.mirror.now();
         self.write(Step::default()).await
+    }
+
+    /// The target may hold the only copy, so an empty source never replaces it.
+    async fn check_source_has_keys(&self) -> Result<(), MirrorError> {
+        match Rows::new(&self.source, &self.range).next().await? {
+            Some(_) => Ok(()),
+            None => Err(MirrorError::SourceEmpty(self.mirror.what.clone())),
+        }
     }
 
     /// Makes the keys of the target those of the source, and returns the revision that they have then.

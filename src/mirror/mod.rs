@@ -18,6 +18,7 @@ use crate::log::{self, Log, Refusal};
 use crate::node::Node;
 #[cfg(feature = "http")]
 use crate::replica::Replica;
+use crate::replica::{Client, ClientError};
 
 mod keys;
 mod note;
@@ -106,13 +107,23 @@ pub enum MirrorError {
     /// Another process has copied something meanwhile.
     #[error("another process copies the same")]
     Overtaken,
+    /// The source and the target are the same cluster. Nothing was changed.
+    #[error("cannot mirror {0}: the source and the target are the same cluster")]
+    SameCluster(What),
+    /// Replacing would only delete, because the source has no such keys. Nothing was changed.
+    #[error("the source has no {0}, so those of the target were not replaced")]
+    SourceEmpty(What),
 }
 
 impl MirrorError {
     /// Whether the mirror goes on after it.
     fn is_passing(&self) -> bool {
         match self {
-            Self::Ended(_) | Self::InUse(_) | Self::OtherSource { .. } => false,
+            Self::Ended(_)
+            | Self::InUse(_)
+            | Self::OtherSource { .. }
+            | Self::SameCluster(_)
+            | Self::SourceEmpty(_) => false,
             Self::Kv(error) => error.is_retryable() || error.effect() == Effect::Unknown,
             // Whether another source is one to be copied is decided when it begins anew.
             Self::Log(error) => {
@@ -148,6 +159,9 @@ impl Mirror {
     }
 
     /// Replaces what the target has under this name, if it was not copied from the present source.
+    ///
+    /// Nothing is deleted until the source has answered, is another cluster, and has the topic or at
+    /// least one of the keys.
     pub fn replace(self) -> Self {
         Self { replaces: true, ..self }
     }
@@ -198,6 +212,21 @@ impl Mirror {
         match copied {
             Ok(never) => match never {},
             Err(error) => error,
+        }
+    }
+
+    /// Fails unless both services answer and belong to different clusters.
+    async fn check_distinct<E>(&self, source: &Client, target: &Client) -> Result<(), MirrorError>
+    where
+        E: From<ClientError> + Into<MirrorError>,
+    {
+        let cluster = async |client: &Client| match client.pinned().await {
+            Ok(pinned) => Ok(pinned.cluster()),
+            Err(error) => Err(E::from(error).into()),
+        };
+        match cluster(source).await? == cluster(target).await? {
+            true => Err(MirrorError::SameCluster(self.what.clone())),
+            false => Ok(()),
         }
     }
 

@@ -35,6 +35,7 @@ pub(super) async fn copy(
 ) -> Result<Infallible, MirrorError> {
     let topic = |node| Log::new(node).with_timeout(OPERATION_MAX).topic(name);
     let (source, target) = (topic(&mirror.source), topic(&mirror.target));
+    mirror.check_distinct::<Error>(&*source.client().await?, &*target.client().await?).await?;
     if !target.may_mirror().await? {
         return Err(MirrorError::Outdated);
     }
@@ -71,6 +72,8 @@ async fn resume(
     if !mirror.replaces {
         return Err(trouble);
     }
+    // The target may hold the only copy: keep it unless the source has the topic.
+    source.view().await?;
     tracing::warn!(what = %mirror.what, reason = %trouble, "the topic is copied anew");
     target.delete().await?;
     Ok(None)

@@ -24,7 +24,7 @@ use crate::time::{Clock, Time};
 impl Topic {
     /// The client of the topic's group. The time that it takes to find out the group is subtracted from the
     /// timeout.
-    pub(in crate::log) async fn client(&self) -> Result<Cow<'_, Client>, Error> {
+    pub(crate) async fn client(&self) -> Result<Cow<'_, Client>, Error> {
         if let Some(client) = self.client.get() {
             return Ok(Cow::Borrowed(client));
         }
