@@ -193,9 +193,9 @@ async fn frozen_disk_stops_its_replica_and_nothing_else() {
     freeze_and_thaw(SyncMode::Always).await;
 }
 
-/// Here the thread that stands still is the one that has run the tasks.
+/// A write can hang even if it is not synced.
 #[test]
-fn frozen_disk_stops_nothing_else_while_writes_are_done_inline() {
+fn frozen_disk_stops_nothing_else_when_writes_are_not_synced() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let task = async { tokio::spawn(freeze_and_thaw(SyncMode::Never)).await.unwrap() };
     zmesh::replica::block_on(runtime, task);

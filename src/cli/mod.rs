@@ -17,7 +17,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use zmesh::Address;
 use zmesh::config::{LogFormat, LogSettings, Period};
-use zmesh::replica::block_on;
 
 use failure::{Exit, Failure};
 use output::Output;
@@ -375,7 +374,7 @@ fn wait(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failur
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime {
         // One kind of future, or the runtime's loop is compiled once for each command.
-        Ok(runtime) => block_on::<Pin<Box<dyn Future<Output = _>>>>(runtime, Box::pin(command)),
+        Ok(runtime) => runtime.block_on::<Pin<Box<dyn Future<Output = _>>>>(Box::pin(command)),
         Err(error) => {
             let message = format!("cannot start the runtime: {error}");
             Err(Failure::new(Exit::Refused, message).next("raise the limit of open files"))

@@ -4,7 +4,6 @@
 
 mod condemned;
 mod error;
-pub(super) mod inline;
 pub(super) mod promise;
 pub(super) mod recover;
 pub(super) mod repair;

@@ -454,3 +454,12 @@ impl fmt::Debug for Replica {
         f.debug_struct("Replica").finish_non_exhaustive()
     }
 }
+
+/// Runs `future` to completion on `runtime`, then shuts the runtime down.
+///
+/// # Panics
+///
+/// Under the same conditions as [`Runtime::block_on`](tokio::runtime::Runtime::block_on).
+pub fn block_on<F: Future>(runtime: tokio::runtime::Runtime, future: F) -> F::Output {
+    runtime.block_on(future)
+}

@@ -100,8 +100,6 @@ pub use core::transfer::FileWork;
 #[cfg(feature = "replica")]
 pub use disk::StoreError;
 #[cfg(feature = "replica")]
-pub use disk::inline::block_on;
-#[cfg(feature = "replica")]
 pub use disk::recover::{RecoverError, Recovered, recover};
 #[cfg(feature = "replica")]
 pub use disk::repair::{Action, RepairError, apply_repair, name_aside, plan_repair};
@@ -114,9 +112,9 @@ pub use disk::unsynced_mark::Confidence;
 #[cfg(feature = "replica")]
 pub use disk::verify::{Report, VerifyError, verify};
 #[cfg(feature = "replica")]
-pub use handle::Replica;
-#[cfg(feature = "replica")]
 pub(crate) use handle::WeakReplica;
+#[cfg(feature = "replica")]
+pub use handle::{Replica, block_on};
 #[cfg(feature = "replica")]
 pub use hashes::StateHash;
 #[cfg(feature = "replica")]

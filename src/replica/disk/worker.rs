@@ -11,8 +11,6 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-use super::inline;
-
 /// The thread goes back to the pool after this long without a job, and after so many jobs: others may wait for it.
 const IDLE_MAX: Duration = Duration::from_millis(10);
 const JOBS_MAX: usize = 256;
@@ -37,8 +35,6 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Pending<T> {
     result: oneshot::Receiver<std::thread::Result<T>>,
-    /// It is done as soon as the tasks that are ready have had their turn.
-    pub(super) is_inline: bool,
 }
 
 impl Worker {
@@ -46,27 +42,18 @@ impl Worker {
         Self { blocks, shared: Arc::default() }
     }
 
-    /// A job that `is_quick` is done [inline] where that is possible.
+    /// Starts a job.
     pub(super) fn run<T: Send + 'static>(
         &self,
-        is_quick: bool,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Pending<T> {
         let (sender, result) = oneshot::channel();
-        let mut job =
-            (move || catch_unwind(AssertUnwindSafe(work)), move |result| drop(sender.send(result)));
-        if is_quick && self.blocks {
-            match inline::offer(job.0, job.1) {
-                Ok(()) => return Pending { result, is_inline: true },
-                Err(refused) => job = refused,
-            }
-        }
-        let (work, report) = job;
+        let job = move || drop(sender.send(catch_unwind(AssertUnwindSafe(work))));
         match self.blocks {
-            true => self.hand_over(Box::new(|| report(work()))),
-            false => drop(tokio::spawn(async { report(work()) })),
+            true => self.hand_over(Box::new(job)),
+            false => drop(tokio::spawn(async { job() })),
         }
-        Pending { result, is_inline: false }
+        Pending { result }
     }
 
     fn hand_over(&self, job: Job) {
@@ -124,19 +111,19 @@ mod tests {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.max_blocking_threads(1).build().unwrap().block_on(async {
             let (busy, other) = (Worker::new(true), Worker::new(true));
-            busy.run(false, || ()).result().await;
-            let waiting = other.run(false, || ());
+            busy.run(|| ()).result().await;
+            let waiting = other.run(|| ());
             for number in 0..2 * JOBS_MAX {
-                assert_eq!(busy.run(false, move || number).result().await, number);
+                assert_eq!(busy.run(move || number).result().await, number);
             }
             assert!(waiting.is_finished());
-            assert_eq!(other.run(false, || 7).result().await, 7, "after its thread was idle");
+            assert_eq!(other.run(|| 7).result().await, 7, "after its thread was idle");
         });
     }
 
     #[tokio::test]
     #[should_panic = "of the job"]
     async fn panic_reaches_the_caller() {
-        Worker::new(true).run(false, || panic!("of the job")).result().await
+        Worker::new(true).run(|| panic!("of the job")).result().await
     }
 }

@@ -3,7 +3,7 @@
 //! Any disk may hang: a backup freezes it, a file server does not answer. To wait on the replica's own thread
 //! would block everything else there, such as the application's handlers. So another thread writes. Waking up
 //! takes as long as a fast disk needs for the write, so the replica polls for the result for a while before
-//! it sleeps, and lets other tasks run in between. Small writes without a sync may be done [inline] instead.
+//! it sleeps, and lets other tasks run in between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::error::StoreError;
-use super::inline;
 use super::snapshot::SnapshotFiles;
 use super::worker::{Pending, Worker};
 use crate::consensus::Persist;
@@ -25,8 +24,6 @@ use crate::wal::{Entry, EntryKind, FORMAT_VERSION, HardState, Wal};
 
 /// How long the replica polls for the end of a write before it sleeps.
 const LOOKS_FOR: Duration = Duration::from_micros(200);
-/// The most bytes of a write that is done inline: larger ones take longer than waking a thread.
-const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// The average duration of a write from which on a disk counts as slow.
 const SLOW_FROM: Duration = Duration::from_millis(5);
 
@@ -85,12 +82,6 @@ impl Writer {
             wal.store_hard_state(hard_state)?;
         }
         Ok(())
-    }
-
-    /// Whether this only copies a little into the system's cache.
-    fn is_small_and_unsynced(&self, persist: &Persist) -> bool {
-        let bytes: usize = persist.entries.iter().map(|entry| entry.data.len()).sum();
-        self.mode != SyncMode::Always && persist.hard_state.is_none() && bytes <= INLINE_BYTES_MAX
     }
 
     /// See [`Store::find_room`](crate::replica::Store::find_room).
@@ -168,21 +159,13 @@ pub(crate) struct Waiting {
     /// The average duration of a write from which on the replica sleeps instead of polling.
     sleeps_from: Duration,
     average: Duration,
-    last_ended: Time,
     contention: Contention,
 }
 
 impl Waiting {
     pub(crate) fn new(clock: Clock, blocks: bool, sleeps_from: Duration) -> Self {
         let (worker, contention) = (Worker::new(blocks), Contention::default());
-        Self {
-            clock,
-            worker,
-            sleeps_from,
-            average: Duration::ZERO,
-            last_ended: Time::ZERO,
-            contention,
-        }
+        Self { clock, worker, sleeps_from, average: Duration::ZERO, contention }
     }
 
     /// Whether recent writes took much longer than those of a sound disk.
@@ -200,12 +183,7 @@ impl Waiting {
     pub(crate) async fn write(&mut self, writer: Writer, persist: Persist) -> Begun {
         let began = self.clock.now();
         let (readable, is_readable) = tokio::sync::oneshot::channel();
-        // Moving the tasks to another thread pays only for many writes.
-        let is_one_of_many = began.saturating_since(self.last_ended) < inline::CHECK_INTERVAL;
-        let is_quick = is_one_of_many
-            && self.average < self.sleeps_from.min(inline::CHECK_INTERVAL)
-            && writer.is_small_and_unsynced(&persist);
-        let mut job = self.worker.run(is_quick, move || {
+        let mut job = self.worker.run(move || {
             let readable = || {
                 // If the runtime ends, the receiver is gone.
                 let _ = readable.send(());
@@ -239,7 +217,7 @@ impl Waiting {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let began = self.clock.now();
-        let mut task = self.worker.run(false, work);
+        let mut task = self.worker.run(work);
         self.look_for_end(&task, began).await;
         let done = task.result().await;
         self.took(began);
@@ -248,9 +226,6 @@ impl Waiting {
 
     /// Polls for the end of `task`, which began at `began`, for a while, and lets other tasks run in between.
     async fn look_for_end<T>(&mut self, task: &Pending<T>, began: Time) {
-        if task.is_inline {
-            return tokio::task::yield_now().await;
-        }
         let clock = self.clock;
         let instant = |time| clock.instant(time).into_std();
         while !task.is_finished() && self.average < self.sleeps_from {
@@ -268,8 +243,7 @@ impl Waiting {
 
     /// An average of recent writes, so that a single slow one changes nothing.
     fn took(&mut self, began: Time) {
-        self.last_ended = self.clock.now();
-        let took = self.last_ended.saturating_since(began);
+        let took = self.clock.now().saturating_since(began);
         self.average = (self.average * 7 + took) / 8;
     }
 }
