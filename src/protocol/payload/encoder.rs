@@ -1,45 +1,47 @@
 //! Writes serde values as MessagePack, with the names of fields and variants.
 //!
-//! MessagePack has one `nil`, while serde has several values without content; and serde cannot read back
-//! every number in a flattened field. A value that would arrive changed, or not at all, is refused here, so
-//! that the sender can correct its type.
+//! `rmp` writes the bytes; this module decides what may be written. MessagePack has one `nil` where
+//! serde has several empty values, and serde cannot deserialize every number in a flattened field.
+//! A value that would not survive the round trip is rejected, so that the sender can fix its type.
 //!
-//! Pure. Invariant: what is returned is one value within the limits of [`super::check`].
+//! Pure. Invariant: the output is a single value within the limits of [`super::check`].
 
+use std::convert::Infallible;
 use std::mem;
 use std::panic::Location;
 
+use rmp::Marker;
+use rmp::encode::{self, ByteBuf, ValueWriteError};
 use serde::ser::{self, Serialize, Serializer};
 
 use super::{DEPTH_MAX, ELEMENTS_MAX, PayloadError};
 
-/// Sequences of fewer bytes than this are not worth packing.
+/// Byte sequences shorter than this are not worth packing.
 const PACKED_MIN: usize = 4 * 1024;
-/// Most values need no more, and none has to grow in small steps.
+/// Initial capacity of the buffer: enough for most values.
 const USUAL_BYTES: usize = 128;
-const NIL: u8 = 0xc0;
 
 /// Writes one value.
 #[derive(Default)]
 pub(super) struct Encoder {
-    out: Vec<u8>,
+    out: ByteBuf,
     packs_bytes: bool,
-    /// How many elements all closed containers have; a map entry counts twice.
+    /// Total elements in all closed containers; a map entry counts twice.
     elements: u64,
-    /// How many containers are open.
+    /// The number of open containers.
     depth: usize,
     /// The value belongs to a flattened field.
     is_flattened: bool,
-    /// The value that was just written is a `u8` with nothing around it.
+    /// The value that was just written is a bare `u8`.
     is_byte: bool,
 }
 
 impl Encoder {
-    /// A `Vec<u8>` is a sequence of numbers for serde, and so is each of its bytes an element. With
-    /// `packs_bytes` a long one becomes a byte string, which every type reads that asks for a
-    /// sequence; one that serde has to set aside first, as those of tagged enums, does not.
+    /// Serde treats a `Vec<u8>` as a sequence, so each byte counts as an element. With
+    /// `packs_bytes`, a long one is written as a byte string instead. Any type that expects a
+    /// sequence can read that, unless serde buffers it first, as it does for tagged enums.
     pub(super) fn new(packs_bytes: bool) -> Self {
-        Self { out: Vec::with_capacity(USUAL_BYTES), packs_bytes, ..Self::default() }
+        Self { out: ByteBuf::with_capacity(USUAL_BYTES), packs_bytes, ..Self::default() }
     }
 
     /// Returns the value's bytes.
@@ -48,38 +50,10 @@ impl Encoder {
         value: &T,
     ) -> Result<Vec<u8>, PayloadError> {
         value.serialize(&mut self)?;
-        Ok(self.out)
+        Ok(self.out.into_vec())
     }
 
-    fn unsigned(&mut self, value: u64) {
-        let bytes = value.to_be_bytes();
-        match value {
-            0..=0x7f => self.out.push(bytes[7]),
-            0x80..=0xff => self.number(0xcc, &bytes[7..]),
-            0x100..=0xffff => self.number(0xcd, &bytes[6..]),
-            0x1_0000..=0xffff_ffff => self.number(0xce, &bytes[4..]),
-            0x1_0000_0000.. => self.number(0xcf, &bytes),
-        }
-    }
-
-    fn signed(&mut self, value: i64) {
-        let bytes = value.to_be_bytes();
-        match value {
-            0.. => self.unsigned(value.unsigned_abs()),
-            -0x20..0 => self.out.push(bytes[7]),
-            -0x80..-0x20 => self.number(0xd0, &bytes[7..]),
-            -0x8000..-0x80 => self.number(0xd1, &bytes[6..]),
-            -0x8000_0000..-0x8000 => self.number(0xd2, &bytes[4..]),
-            ..-0x8000_0000 => self.number(0xd3, &bytes),
-        }
-    }
-
-    fn number(&mut self, marker: u8, bytes: &[u8]) {
-        self.out.push(marker);
-        self.out.extend_from_slice(bytes);
-    }
-
-    /// MessagePack has no numbers of 128 bits: they travel as byte strings.
+    /// MessagePack has no 128-bit integers, so they are encoded as byte strings.
     fn wide(&mut self, bytes: [u8; 16]) -> Result<(), PayloadError> {
         if self.is_flattened {
             return Err(ser::Error::custom(
@@ -89,7 +63,7 @@ impl Encoder {
         self.serialize_bytes(&bytes)
     }
 
-    /// Writes the value inside something that leaves no trace of itself.
+    /// Writes the value inside a transparent wrapper.
     fn wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), PayloadError> {
         value.serialize(&mut *self)?;
         self.is_byte = false;
@@ -109,28 +83,32 @@ impl Encoder {
         if self.elements > ELEMENTS_MAX { Err(PayloadError::Elements) } else { Ok(()) }
     }
 
-    /// Begins a container. A length that serde does not know, or that is wrong, is put right when
-    /// it is closed.
-    fn open(&mut self, head: Head, length: Option<usize>) -> Result<Open<'_>, PayloadError> {
+    /// Opens a container. An unknown or wrong length is corrected when it is closed.
+    fn open(&mut self, header: Header, length: Option<usize>) -> Result<Open<'_>, PayloadError> {
         self.descend()?;
-        let start = self.out.len();
-        let told = length.unwrap_or(0);
-        head.write(&mut self.out, told)?;
-        let body = self.out.len();
-        Ok(Open { to: self, head, start, body, told, levels: 1, elements: 0, bytes: 0 })
+        let start = self.out.as_slice().len();
+        let declared = length.unwrap_or(0);
+        header.write(&mut self.out, declared)?;
+        let body = self.out.as_slice().len();
+        Ok(Open { to: self, header, start, body, declared, levels: 1, elements: 0, bytes: 0 })
     }
 
-    /// Begins a variant with fields: the only entry of a map, under the variant's name.
-    fn variant(&mut self, name: &str, head: Head, length: usize) -> Result<Open<'_>, PayloadError> {
+    /// Opens a variant with fields: the only entry of a map, under the variant's name.
+    fn variant(
+        &mut self,
+        name: &str,
+        header: Header,
+        length: usize,
+    ) -> Result<Open<'_>, PayloadError> {
         self.descend()?;
         self.variant_name(name)?;
-        let fields = self.open(head, Some(length))?;
+        let fields = self.open(header, Some(length))?;
         Ok(Open { levels: 2, ..fields })
     }
 
     fn variant_name(&mut self, name: &str) -> Result<(), PayloadError> {
         self.count(2)?;
-        MAP.write(&mut self.out, 1)?;
+        Header::Map.write(&mut self.out, 1)?;
         self.serialize_str(name)
     }
 }
@@ -138,10 +116,10 @@ impl Encoder {
 /// A container that is being written.
 pub(super) struct Open<'a> {
     to: &'a mut Encoder,
-    head: Head,
+    header: Header,
     start: usize,
     body: usize,
-    told: usize,
+    declared: usize,
     /// How many containers end with this one.
     levels: usize,
     elements: usize,
@@ -163,62 +141,57 @@ impl Open<'_> {
     }
 
     fn close(self) -> Result<(), PayloadError> {
-        let Self { to, head, start, body, told, levels, elements, bytes } = self;
+        let Self { to, header, start, body, declared, levels, elements, bytes } = self;
         to.depth -= levels;
-        if to.packs_bytes && head == ARRAY && bytes == elements && bytes >= PACKED_MIN {
-            // Those of 0x80 and above have a marker in front.
-            let mut numbers = to.out.split_off(body);
+        if to.packs_bytes && header == Header::Array && bytes == elements && bytes >= PACKED_MIN {
+            // Values of 0x80 and above are preceded by a marker.
+            let mut numbers = to.out.as_mut_vec().split_off(body);
             numbers.retain({
                 let mut is_marked = false;
                 move |byte| {
-                    is_marked = *byte == 0xcc && !is_marked;
+                    is_marked = *byte == Marker::U8.to_u8() && !is_marked;
                     !is_marked
                 }
             });
-            to.out.truncate(start);
+            to.out.as_mut_vec().truncate(start);
             return to.serialize_bytes(&numbers);
         }
-        let length = if head == MAP { elements / 2 } else { elements };
-        if length != told {
-            let mut right = Vec::new();
-            head.write(&mut right, length)?;
-            to.out.splice(start..body, right);
+        let length = if header == Header::Map { elements / 2 } else { elements };
+        if length != declared {
+            let mut right = ByteBuf::new();
+            header.write(&mut right, length)?;
+            to.out.as_mut_vec().splice(start..body, right.into_vec());
         }
         to.count(elements)
     }
 }
 
-/// How a format says its length: in the marker, or in 1, 2 or 4 bytes behind one.
+/// The header of a value that has a length.
 #[derive(Clone, Copy, Eq, PartialEq)]
-struct Head {
-    short: u8,
-    /// How many lengths, from 0, fit into the marker.
-    shorts: usize,
-    with_1: Option<u8>,
-    with_2: u8,
-    with_4: u8,
+enum Header {
+    Array,
+    Bytes,
+    Map,
+    Text,
 }
 
-const ARRAY: Head = Head { short: 0x90, shorts: 16, with_1: None, with_2: 0xdc, with_4: 0xdd };
-const BYTES: Head = Head { short: 0, shorts: 0, with_1: Some(0xc4), with_2: 0xc5, with_4: 0xc6 };
-const MAP: Head = Head { short: 0x80, shorts: 16, with_1: None, with_2: 0xde, with_4: 0xdf };
-const TEXT: Head = Head { short: 0xa0, shorts: 32, with_1: Some(0xd9), with_2: 0xda, with_4: 0xdb };
-
-impl Head {
-    fn write(self, out: &mut Vec<u8>, length: usize) -> Result<(), PayloadError> {
-        let too_long = |_| ser::Error::custom("it is longer than MessagePack can say");
-        let bytes = u32::try_from(length).map_err(too_long)?.to_be_bytes();
-        match (length, self.with_1) {
-            (_, _) if length < self.shorts => out.push(self.short | bytes[3]),
-            (..=0xff, Some(marker)) => out.extend([marker, bytes[3]]),
-            (..=0xffff, _) => out.extend([self.with_2, bytes[2], bytes[3]]),
-            (_, _) => {
-                out.push(self.with_4);
-                out.extend(bytes);
-            }
-        }
-        Ok(())
+impl Header {
+    fn write(self, out: &mut ByteBuf, length: usize) -> Result<(), PayloadError> {
+        let too_long = |_| ser::Error::custom("the value is too long for MessagePack");
+        let length = u32::try_from(length).map_err(too_long)?;
+        written(match self {
+            Self::Array => encode::write_array_len(out, length),
+            Self::Bytes => encode::write_bin_len(out, length),
+            Self::Map => encode::write_map_len(out, length),
+            Self::Text => encode::write_str_len(out, length),
+        })
     }
+}
+
+/// Converts the result of writing to memory, which cannot fail.
+fn written<T>(result: Result<T, ValueWriteError<Infallible>>) -> Result<(), PayloadError> {
+    let Ok(_) = result;
+    Ok(())
 }
 
 impl<'a> Serializer for &'a mut Encoder {
@@ -232,13 +205,13 @@ impl<'a> Serializer for &'a mut Encoder {
     type SerializeTupleStruct = Open<'a>;
     type SerializeTupleVariant = Open<'a>;
 
-    /// What serde sets aside, as it does with flattened fields, it reads as if it were for people.
+    /// Serde buffers flattened fields, and deserializes buffered values as human-readable.
     fn is_human_readable(&self) -> bool {
         self.is_flattened
     }
 
     fn serialize_bool(self, value: bool) -> Result<(), PayloadError> {
-        self.out.push(0xc2 | u8::from(value));
+        let Ok(()) = encode::write_bool(&mut self.out, value);
         Ok(())
     }
 
@@ -255,8 +228,7 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_i64(self, value: i64) -> Result<(), PayloadError> {
-        self.signed(value);
-        Ok(())
+        written(encode::write_sint(&mut self.out, value))
     }
 
     fn serialize_i128(self, value: i128) -> Result<(), PayloadError> {
@@ -264,9 +236,8 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_u8(self, value: u8) -> Result<(), PayloadError> {
-        self.unsigned(value.into());
         self.is_byte = true;
-        Ok(())
+        self.serialize_u64(value.into())
     }
 
     fn serialize_u16(self, value: u16) -> Result<(), PayloadError> {
@@ -278,8 +249,7 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_u64(self, value: u64) -> Result<(), PayloadError> {
-        self.unsigned(value);
-        Ok(())
+        written(encode::write_uint(&mut self.out, value))
     }
 
     fn serialize_u128(self, value: u128) -> Result<(), PayloadError> {
@@ -287,13 +257,11 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_f32(self, value: f32) -> Result<(), PayloadError> {
-        self.number(0xca, &value.to_be_bytes());
-        Ok(())
+        written(encode::write_f32(&mut self.out, value))
     }
 
     fn serialize_f64(self, value: f64) -> Result<(), PayloadError> {
-        self.number(0xcb, &value.to_be_bytes());
-        Ok(())
+        written(encode::write_f64(&mut self.out, value))
     }
 
     fn serialize_char(self, value: char) -> Result<(), PayloadError> {
@@ -301,14 +269,14 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_str(self, value: &str) -> Result<(), PayloadError> {
-        TEXT.write(&mut self.out, value.len())?;
-        self.out.extend_from_slice(value.as_bytes());
+        Header::Text.write(&mut self.out, value.len())?;
+        self.out.as_mut_vec().extend_from_slice(value.as_bytes());
         Ok(())
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), PayloadError> {
-        BYTES.write(&mut self.out, value.len())?;
-        self.out.extend_from_slice(value);
+        Header::Bytes.write(&mut self.out, value.len())?;
+        self.out.as_mut_vec().extend_from_slice(value);
         Ok(())
     }
 
@@ -317,9 +285,9 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), PayloadError> {
-        let start = self.out.len();
+        let start = self.out.as_slice().len();
         self.wrapped(value)?;
-        if self.out[start] == NIL {
+        if self.out.as_slice()[start] == Marker::Null.to_u8() {
             return Err(ser::Error::custom(
                 "a Some that holds nothing, such as Some(None) or Some(()), would arrive as None",
             ));
@@ -328,12 +296,12 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_unit(self) -> Result<(), PayloadError> {
-        self.out.push(NIL);
+        let Ok(()) = encode::write_nil(&mut self.out);
         Ok(())
     }
 
     fn serialize_unit_struct(self, _: &'static str) -> Result<(), PayloadError> {
-        ARRAY.write(&mut self.out, 0)
+        Header::Array.write(&mut self.out, 0)
     }
 
     fn serialize_unit_variant(
@@ -368,11 +336,11 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Result<Open<'a>, PayloadError> {
-        self.open(ARRAY, length)
+        self.open(Header::Array, length)
     }
 
     fn serialize_tuple(self, length: usize) -> Result<Open<'a>, PayloadError> {
-        self.open(ARRAY, Some(length))
+        self.open(Header::Array, Some(length))
     }
 
     fn serialize_tuple_struct(
@@ -380,7 +348,7 @@ impl<'a> Serializer for &'a mut Encoder {
         _: &'static str,
         length: usize,
     ) -> Result<Open<'a>, PayloadError> {
-        self.open(ARRAY, Some(length))
+        self.open(Header::Array, Some(length))
     }
 
     fn serialize_tuple_variant(
@@ -390,15 +358,15 @@ impl<'a> Serializer for &'a mut Encoder {
         variant: &'static str,
         length: usize,
     ) -> Result<Open<'a>, PayloadError> {
-        self.variant(variant, ARRAY, length)
+        self.variant(variant, Header::Array, length)
     }
 
     fn serialize_map(self, length: Option<usize>) -> Result<Open<'a>, PayloadError> {
-        self.open(MAP, length)
+        self.open(Header::Map, length)
     }
 
     fn serialize_struct(self, _: &'static str, length: usize) -> Result<Open<'a>, PayloadError> {
-        self.open(MAP, Some(length))
+        self.open(Header::Map, Some(length))
     }
 
     fn serialize_struct_variant(
@@ -408,7 +376,7 @@ impl<'a> Serializer for &'a mut Encoder {
         variant: &'static str,
         length: usize,
     ) -> Result<Open<'a>, PayloadError> {
-        self.variant(variant, MAP, length)
+        self.variant(variant, Header::Map, length)
     }
 }
 
