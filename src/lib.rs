@@ -81,71 +81,47 @@
 //! - An error says whether the operation may have had an effect: [`Effect`].
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
-// Both ends of a wire format are described in one place, also where only one is there.
-#![cfg_attr(not(feature = "replica"), allow(dead_code, unreachable_pub))]
 
-// Machines that tests of this crate share with those beside it are written for its users.
-#[cfg(test)]
-extern crate self as zmesh;
-
-mod codec;
 #[cfg(feature = "cli")]
 pub mod config;
-#[cfg(feature = "replica")]
-pub mod consensus;
-#[cfg(feature = "replica")]
-mod cow;
-#[cfg(feature = "document")]
-pub mod document;
-#[cfg(feature = "replica")]
-pub mod dump;
-mod error;
 mod former_names;
-#[cfg(feature = "http")]
-pub mod gateway;
-#[cfg(feature = "replica")]
-pub mod host;
-mod id;
-pub mod keys;
 pub mod kv;
-pub mod link;
-#[cfg(any(feature = "http", feature = "tcp"))]
-mod listen;
 pub mod log;
-mod member;
-#[cfg(feature = "replica")]
-pub mod mirror;
-mod mutant;
-pub mod node;
-mod pending;
-pub mod protocol;
-pub mod publish;
-pub mod replica;
-pub mod site;
-mod start;
-pub mod status;
-#[cfg(feature = "tcp")]
-pub mod tcp;
-#[cfg(feature = "testing")]
-pub mod testing;
-#[doc(hidden)]
-pub mod text;
-mod time;
-pub mod transport;
-#[cfg(feature = "replica")]
-pub mod wal;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "programs written for earlier releases go on compiling")]
-pub use crate::former_names::{client, discovery, presence, server, trust};
-pub use error::{Effect, ErrorCode};
-pub use id::{Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId};
-pub use node::{
+pub use zmesh_base::{
+    Clock, Effect, ErrorCode, Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId,
+};
+#[cfg(feature = "document")]
+pub use zmesh_node::document;
+pub use zmesh_node::node::{
     Any, BoxedOutcome, Builder, Call, Counters, Direction, Event, Events, FarView, HandlerError,
     HandlerId, IntoAddress, InvalidLabels, InvalidMessage, Keep, Lagged, Middleware, Next, Node,
     NodeStatus, On, Outcome, Peer, PeerView, RegisterError, Request, RequestAll, RequestError,
     Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked, WaitError, route,
 };
-pub use protocol::headers::{Headers, InvalidHeader};
-pub use time::{Clock, Time, Wall, earliest};
-pub use transport::{Address, InvalidAddress};
+pub use zmesh_node::{publish, replica, site, status};
+#[cfg(feature = "http")]
+pub use zmesh_ports::gateway;
+#[cfg(feature = "tcp")]
+pub use zmesh_ports::tcp;
+pub use zmesh_protocol::protocol::headers::{Headers, InvalidHeader};
+#[cfg(feature = "testing")]
+pub use zmesh_server::testing;
+#[cfg(feature = "replica")]
+pub use zmesh_server::{dump, host, mirror};
+pub use zmesh_transport::transport::{Address, InvalidAddress};
+pub use zmesh_transport::{keys, transport};
+
+// Internal layers. They are released, so they keep compiling, but users do not need them.
+#[doc(hidden)]
+#[allow(deprecated, reason = "programs written for earlier releases must keep compiling")]
+pub use crate::former_names::{client, discovery, presence, server, trust};
+#[doc(hidden)]
+pub use zmesh_base::{Time, Wall, earliest, text};
+#[doc(hidden)]
+pub use zmesh_node::node;
+#[doc(hidden)]
+pub use zmesh_protocol::{link, protocol};
+#[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use zmesh_storage::{consensus, wal};

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 mod cli;
 
+#[cfg(feature = "dist")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

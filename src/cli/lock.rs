@@ -10,7 +10,6 @@
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
@@ -249,11 +248,7 @@ async fn supervise(
 
 /// Starts the command with everything in its environment that it needs to write under the lock.
 async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job, Failure> {
-    // The program may have been replaced since it was started.
-    let own = match cfg!(target_os = "linux") {
-        true => Ok(PathBuf::from("/proc/self/exe")),
-        false => std::env::current_exe(),
-    };
+    let own = zmesh_base::platform::process::own_executable();
     let own = own.map_err(|error| cannot("find this program", &error))?;
     let mut watchdog = Command::new(own);
     let Some((program, arguments)) = args.command.split_first() else {

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
+use zmesh_base::platform::process::started;
+pub(super) use zmesh_base::platform::process::{Listed, all, find, has_variable, is_ignored};
 
 /// How often a process that is not our child is looked at while we wait for its end.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
@@ -61,116 +63,6 @@ impl Process {
         };
         tokio::time::timeout(within, end).await.is_ok()
     }
-}
-
-/// A process among all others. What is outside of its container has no number.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Listed {
-    pub(super) pid: Pid,
-    pub(super) parent: Option<Pid>,
-    pub(super) group: Option<Pid>,
-    pub(super) session: Option<Pid>,
-}
-
-/// A process among all others, if it runs.
-pub(super) fn find(pid: Pid) -> Option<Listed> {
-    #[cfg(target_os = "linux")]
-    return listed(pid.as_raw_pid().unsigned_abs());
-    #[cfg(not(target_os = "linux"))]
-    return all().into_iter().find(|it| it.pid == pid);
-}
-
-/// All processes that run. Those that have ended and were not waited for are left out.
-#[cfg(target_os = "linux")]
-pub(super) fn all() -> Vec<Listed> {
-    let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-    let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    pids.filter_map(listed).collect()
-}
-
-#[cfg(target_os = "linux")]
-fn listed(pid: u32) -> Option<Listed> {
-    let Stat { is_running, fields } = stat(pid)?;
-    let number = |field: usize| Pid::from_raw(fields.get(field)?.parse().ok()?);
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw)?;
-    let (parent, group, session) = (number(0), number(1), number(2));
-    is_running.then_some(Listed { pid, parent, group, session })
-}
-
-/// All processes that run, as `ps` tells them.
-#[cfg(not(target_os = "linux"))]
-pub(super) fn all() -> Vec<Listed> {
-    let mut ps = std::process::Command::new("ps");
-    let Ok(output) = ps.args(["-axo", "state=,pid=,ppid=,pgid="]).output() else {
-        return Vec::new();
-    };
-    let listed = |line: &str| {
-        let mut fields = line.split_whitespace();
-        let is_running = !fields.next()?.starts_with('Z');
-        let mut number = || Some(Pid::from_raw(fields.next()?.parse().ok()?));
-        let (pid, parent, group) = (number()??, number()?, number()?);
-        let session = rustix::process::getsid(Some(pid)).ok();
-        is_running.then_some(Listed { pid, parent, group, session })
-    };
-    String::from_utf8_lossy(&output.stdout).lines().filter_map(listed).collect()
-}
-
-/// Whether a process was started with this variable. Only Linux tells, and only of processes of the same user.
-pub(super) fn has_variable(pid: Pid, name: &str, value: &str) -> bool {
-    let all = std::fs::read(format!("/proc/{}/environ", pid.as_raw_pid())).unwrap_or_default();
-    let wanted = format!("{name}={value}");
-    all.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes())
-}
-
-/// When the process with this number started: clock ticks since boot, and which boot.
-/// A process that has ended and was not waited for counts as ended.
-#[cfg(target_os = "linux")]
-fn started(pid: u32) -> Option<String> {
-    let Stat { is_running, fields } = stat(pid)?;
-    let ticks = fields.get(18)?;
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    is_running.then(|| format!("{ticks}@{}", boot.trim_end()))
-}
-
-/// What the system tells about a process.
-#[cfg(target_os = "linux")]
-struct Stat {
-    /// It has not ended.
-    is_running: bool,
-    /// What comes after its state, beginning with its parent.
-    fields: Vec<String>,
-}
-
-#[cfg(target_os = "linux")]
-fn stat(pid: u32) -> Option<Stat> {
-    let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    // The second field is the name in parentheses and may hold anything, parentheses too.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace();
-    let is_running = !matches!(fields.next()?, "Z" | "X");
-    Some(Stat { is_running, fields: fields.map(str::to_owned).collect() })
-}
-
-/// When the process with this number started, as `ps` tells it.
-#[cfg(not(target_os = "linux"))]
-fn started(pid: u32) -> Option<String> {
-    let output = std::process::Command::new("ps")
-        .args(["-o", "state=,lstart=", "-p", &pid.to_string()])
-        .output()
-        .ok()?;
-    let text = String::from_utf8(output.stdout).ok()?;
-    let (state, started) = text.trim().split_once(char::is_whitespace)?;
-    (!state.starts_with('Z')).then(|| started.trim().to_owned())
-}
-
-/// Whether whoever started this process has made it deaf for a signal, as `nohup` does for SIGHUP. To listen for the
-/// signal would undo that.
-pub(super) fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
 }
 
 #[cfg(test)]

@@ -19,25 +19,12 @@ pub(in crate::cli) async fn flush_disk(dir: &Path) {
     let dir = dir.to_owned();
     // A thread that nobody waits for: a disk that hangs does not keep the program from ending.
     std::thread::spawn(move || {
-        flush(&dir);
+        zmesh_base::platform::fs::sync_file_system(&dir);
         let _gone = done.send(());
     });
     if tokio::time::timeout(QUIET, &mut flushed).await.is_err() {
         // Nobody misses it if it cannot be said.
         drop(writeln!(io::stderr().lock(), "waiting for the disk, which is busy ..."));
         let _late = tokio::time::timeout(WAIT_MAX, flushed).await;
-    }
-}
-
-/// What fails here, fails for the nodes too, and they say more about it.
-fn flush(dir: &Path) {
-    #[cfg(target_os = "linux")]
-    if let Ok(dir) = std::fs::File::open(dir) {
-        let _failed = rustix::fs::syncfs(dir);
-    }
-    #[cfg(not(target_os = "linux"))]
-    {
-        let _ = dir;
-        rustix::fs::sync();
     }
 }

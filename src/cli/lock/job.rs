@@ -48,8 +48,7 @@ impl Job {
     /// Starts the command in the group of its watchdog.
     pub(super) fn start(command: &mut Command, watchdog: Watchdog) -> io::Result<Self> {
         // What the command leaves behind becomes our child, and can be found.
-        #[cfg(target_os = "linux")]
-        rustix::process::set_child_subreaper(Some(getpid()))?;
+        zmesh_base::platform::process::adopt_orphans()?;
         let children = signal(SignalKind::child())?;
         command.process_group(watchdog.pid().as_raw_pid());
         let child = match command.spawn() {

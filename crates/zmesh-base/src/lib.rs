@@ -1,0 +1,15 @@
+//! Definitions shared by all zmesh crates: identifiers, error codes, time and platform code.
+//!
+//! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
+
+pub mod error;
+pub mod id;
+pub mod member;
+mod mutant;
+pub mod platform;
+pub mod text;
+pub mod time;
+
+pub use error::{Effect, ErrorCode};
+pub use id::{Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId};
+pub use time::{Clock, Time, Wall, earliest};

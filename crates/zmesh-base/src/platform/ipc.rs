@@ -1,0 +1,11 @@
+//! Unix domain sockets, which back `ipc://` addresses. Without them, binding and connecting fail.
+
+#[cfg(unix)]
+mod unix;
+#[cfg(not(unix))]
+mod unsupported;
+
+#[cfg(unix)]
+pub use unix::{Listener, Stream, connect, probe};
+#[cfg(not(unix))]
+pub use unsupported::{Listener, Stream, connect, probe};

@@ -1,0 +1,170 @@
+//! Shell: Time as the state machines see it: a number that is passed in.
+//!
+//! [`Time`] is monotonic and counts from an arbitrary start, so that a simulation can begin at
+//! zero and a test can do arithmetic. Only shells read a clock, through [`Clock`].
+
+#[doc(hidden)]
+pub mod histogram;
+
+use std::fmt;
+use std::ops::{Add, Sub};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A point in monotonic time, counted from the start of the process or of the simulation.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Time(Duration);
+
+impl Time {
+    /// The start.
+    pub const ZERO: Self = Self(Duration::ZERO);
+
+    /// The point that lies `since_start` after the start.
+    pub const fn from_start(since_start: Duration) -> Self {
+        Self(since_start)
+    }
+
+    /// How long after the start this point lies.
+    pub const fn since_start(self) -> Duration {
+        self.0
+    }
+
+    /// Time from `earlier` to this point; zero when `earlier` is later.
+    pub fn saturating_since(self, earlier: Self) -> Duration {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+impl Add<Duration> for Time {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(duration))
+    }
+}
+
+impl Sub for Time {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        self.saturating_since(earlier)
+    }
+}
+
+impl fmt::Display for Time {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.3}s", self.0.as_secs_f64())
+    }
+}
+
+/// Reads the monotonic clock of the runtime, so that paused test time works too.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    start: tokio::time::Instant,
+}
+
+impl Clock {
+    /// Starts counting.
+    pub fn start() -> Self {
+        Self { start: tokio::time::Instant::now() }
+    }
+
+    /// Time since the start.
+    pub fn now(&self) -> Time {
+        Time(self.start.elapsed())
+    }
+
+    /// The runtime's instant for `time`, to sleep until.
+    pub fn instant(&self, time: Time) -> tokio::time::Instant {
+        self.start + time.0
+    }
+}
+
+/// Reads the clock on the wall, which is for people and may jump.
+#[derive(Clone, Debug, Default)]
+pub struct Wall(Option<Arc<SetByHand>>);
+
+#[derive(Debug)]
+struct SetByHand {
+    clock: Clock,
+    /// The time when `clock` shows zero, in milliseconds since 1970.
+    start_ms: AtomicU64,
+}
+
+impl Wall {
+    /// The clock of the system.
+    pub fn system() -> Self {
+        Self(None)
+    }
+
+    /// A clock that starts at this time since the beginning of 1970, runs with the runtime's clock, and can
+    /// be set. For simulations.
+    pub fn set_by_hand(since_1970: Duration) -> Self {
+        let start_ms = AtomicU64::new(millis(since_1970));
+        Self(Some(Arc::new(SetByHand { clock: Clock::start(), start_ms })))
+    }
+
+    /// Lets a clock that is set by hand jump by so many milliseconds.
+    pub fn jump(&self, by_ms: i64) {
+        if let Some(SetByHand { start_ms, .. }) = self.0.as_deref() {
+            let start = start_ms.load(Ordering::Relaxed);
+            start_ms.store(start.saturating_add_signed(by_ms), Ordering::Relaxed);
+        }
+    }
+
+    /// Milliseconds since 1970.
+    pub fn unix_ms(&self) -> u64 {
+        match self.0.as_deref() {
+            Some(SetByHand { clock, start_ms }) => {
+                start_ms.load(Ordering::Relaxed).saturating_add(millis(clock.now().since_start()))
+            }
+            None => millis(of_the_system()),
+        }
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn of_the_system() -> Duration {
+    #[expect(clippy::disallowed_methods, reason = "for people to read; nothing is decided by it")]
+    let now = std::time::SystemTime::now();
+    now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The earlier of two deadlines, where none means never.
+pub fn earliest(a: Option<Time>, b: Option<Time>) -> Option<Time> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        (a, b) => a.or(b),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A clock that is set by hand goes on, and jumps both ways, but not before 1970.
+    #[tokio::test(start_paused = true)]
+    async fn wall_goes_on_and_jumps() {
+        let wall = Wall::set_by_hand(Duration::from_secs(100));
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(wall.unix_ms(), 101_000);
+        wall.jump(-2_000);
+        wall.clone().jump(500);
+        assert_eq!(wall.unix_ms(), 99_500);
+        wall.jump(i64::MIN);
+        assert_eq!(wall.unix_ms(), 1_000, "what has passed since the start");
+    }
+
+    /// `None` is "never", not "now".
+    #[test]
+    fn earliest_prefers_any_deadline_to_none() {
+        let one = Time::from_start(Duration::from_secs(1));
+        assert_eq!(earliest(None, Some(one)), Some(one));
+        assert_eq!(earliest(Some(one), Some(Time::ZERO)), Some(Time::ZERO));
+        assert_eq!(earliest(None, None), None);
+    }
+}

@@ -1,0 +1,64 @@
+//! How often something took how long.
+//!
+//! Pure. A duration costs one comparison for each limit below it and two additions, from any thread.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Upper limits of the buckets, in seconds: from a sync of a quick disk to an election over a bad network.
+pub const LIMITS: [f64; 17] = [
+    0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5,
+    1.0, 2.5, 5.0, 10.0,
+];
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub struct Histogram {
+    /// The last one is for what took longer than all limits.
+    counts: [AtomicU64; LIMITS.len() + 1],
+    nanos: AtomicU64,
+}
+
+/// What a histogram has counted since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Durations {
+    /// For each of the [`LIMITS`], those that took longer than the limit before, and at the end those above the last.
+    pub counts: [u64; LIMITS.len() + 1],
+    /// All together, in seconds.
+    pub sum: f64,
+}
+
+impl Histogram {
+    pub fn record(&self, took: Duration) {
+        let seconds = took.as_secs_f64();
+        let bucket = LIMITS.iter().position(|limit| seconds <= *limit).unwrap_or(LIMITS.len());
+        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
+        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        self.nanos.fetch_add(nanos, Ordering::Relaxed);
+    }
+
+    pub fn so_far(&self) -> Durations {
+        let counts = self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+        let sum = Duration::from_nanos(self.nanos.load(Ordering::Relaxed)).as_secs_f64();
+        Durations { counts, sum }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_counted_up_to_their_limit() {
+        let histogram = Histogram::default();
+        for micros in [0, 50, 51, 10_000_000, 60_000_000] {
+            histogram.record(Duration::from_micros(micros));
+        }
+        let found = histogram.so_far();
+        assert_eq!(
+            (found.counts[..3].to_vec(), found.counts[16..].to_vec()),
+            (vec![2, 1, 0], vec![1, 1])
+        );
+        assert!((found.sum - 70.000_101).abs() < 1e-9);
+    }
+}

@@ -1,0 +1,267 @@
+//! Holders and the real machine of the store, with everything between them in the hands of the test.
+
+use serde_json::json;
+
+use super::*;
+use crate::document::patch::read;
+use crate::kv::{
+    Command, EventQuery, KvMachine, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query,
+    Response, Selection, StepResult,
+};
+use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine};
+
+struct NoAppliedLog;
+
+impl AppliedLog for NoAppliedLog {
+    fn commands(&self, _: u64, _: u64) -> Result<AppliedCommands, AppliedLogError> {
+        Err(AppliedLogError::Forgotten { first: u64::MAX })
+    }
+}
+
+#[derive(Default)]
+struct Store {
+    machine: KvMachine,
+    index: u64,
+}
+
+impl Store {
+    fn apply(&mut self, transaction: Transaction) -> crate::kv::Settled {
+        self.index += 1;
+        let command = Command::Transaction(transaction).encode().unwrap();
+        let response = self.machine.apply(self.index, &command, &mut Effects::default());
+        let Response::Transaction(settled) = Response::decode(&response).unwrap() else {
+            panic!("refused")
+        };
+        settled
+    }
+
+    fn ask(&self, query: &Query) -> Response {
+        let answer = self.machine.query(&query.encode().unwrap(), &NoAppliedLog);
+        Response::decode(&answer).unwrap()
+    }
+
+    fn entries(&self) -> Page {
+        let selection = Selection::of(record::changes("plan"));
+        let Response::Page(page) = self.ask(&Query::List(selection)) else { panic!("no page") };
+        assert_eq!(page.next, None);
+        page
+    }
+
+    fn load(&self, holder: &mut Holder) {
+        let page = self.entries();
+        holder.load(page.revision, &page.entries);
+    }
+
+    /// What a watch has to tell, at most so many revisions of it.
+    fn tell(&self, holder: &mut Holder, revisions: usize) -> Result<(), Gap> {
+        let query = EventQuery {
+            range: record::changes("plan"),
+            from: Position::after(holder.seen()),
+            limit: PAGE_LIMIT_MAX,
+            bytes_max: PAGE_BYTES_MAX,
+            wants_previous: false,
+        };
+        let Response::Events(found) = self.ask(&Query::Events(query)) else { panic!("no events") };
+        let mut revisions = found.events.chunk_by(|a, b| a.revision == b.revision).take(revisions);
+        revisions.try_for_each(|events| events.iter().try_for_each(|event| holder.follow(event)))
+    }
+
+    /// Writes a draft as a client does; false if somebody was faster.
+    fn write(&mut self, holder: &mut Holder, draft: Draft) -> bool {
+        let (on, settled) = (draft.on, self.apply(draft.transaction.clone()));
+        if settled.unmet.is_none() {
+            holder.settle(draft, settled.revision).unwrap();
+            return true;
+        }
+        let Some(StepResult::Listed(later)) = settled.results.first() else { panic!("no list") };
+        if holder.lose(on, settled.revision, later) == Err(Gap) {
+            self.load(holder);
+        }
+        false
+    }
+
+    fn change(&mut self, holder: &mut Holder, patch: Value, on: Option<u64>) -> Result<u64, Error> {
+        let patch = read(&patch).unwrap();
+        while let Some(draft) = holder.draft(&patch, on)? {
+            if self.write(holder, draft) {
+                break;
+            }
+        }
+        Ok(holder.version())
+    }
+}
+
+fn holders() -> [Holder; 2] {
+    [Holder::new("plan", "ada", 1), Holder::new("plan", "bob", 2)]
+}
+
+fn set(path: &str, value: impl Into<Value>) -> Value {
+    json!([{ "op": "add", "path": path, "value": value.into() }])
+}
+
+fn value(holder: &Holder) -> Value {
+    Value::clone(&holder.view().unwrap().value)
+}
+
+#[test]
+fn others_see_a_change_and_its_maker_does_not() {
+    let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
+    assert_eq!(store.change(&mut ada, set("", json!({})), None).unwrap(), 1);
+    store.change(&mut ada, set("/a", 1), None).unwrap();
+    store.tell(&mut ada, usize::MAX).unwrap();
+    store.tell(&mut bob, usize::MAX).unwrap();
+    assert_eq!((value(&ada), ada.view()), (json!({ "a": 1 }), bob.view()));
+    assert_eq!(ada.next_after(&mut 0, false), None);
+    let mut number = 0;
+    let made = |version, patch| Some(Ok(Change { version, from: "ada".to_owned(), patch }));
+    assert_eq!(bob.next_after(&mut number, false), made(1, set("", json!({}))));
+    assert_eq!(bob.next_after(&mut number, false), made(2, set("/a", 1)));
+    assert_eq!(bob.next_after(&mut number, false), None);
+    assert_eq!(ada.next_after(&mut 1, true), made(2, set("/a", 1)));
+}
+
+/// Whoever comes second is told, unless it concerns something else.
+#[test]
+fn second_to_the_same_part_loses() {
+    let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
+    let on = store.change(&mut ada, set("", json!({ "a": 1, "b": 1, "list": [] })), None).unwrap();
+    store.load(&mut bob);
+    let theirs = store.change(&mut ada, set("/a", 2), Some(on)).unwrap();
+    assert_eq!(store.change(&mut bob, set("/b", 2), Some(on)), Ok(theirs + 1));
+    let lost = store.change(&mut bob, set("/a", 3), Some(on)).unwrap_err();
+    assert_eq!(lost.effect(), crate::error::Effect::None);
+    let (path, from) = ("/a".to_owned(), "ada".to_owned());
+    let conflict = Conflict { path, from, version: theirs, patch: set("/a", 2) };
+    assert_eq!(lost, Error::Conflict(Box::new(conflict)));
+    for holder in [&mut ada, &mut bob] {
+        store.change(holder, set("/list/-", 0), Some(on)).unwrap();
+    }
+    assert_eq!(value(&bob), json!({ "a": 2, "b": 2, "list": [0, 0] }));
+    let unknown = store.change(&mut bob, set("/a", 3), Some(99)).unwrap_err();
+    assert_eq!(unknown, Error::VersionUnknown { asked: 99, present: bob.version() });
+    // 0 is a version, too: there was nothing.
+    let exists = store.change(&mut bob, set("", 1), Some(0)).unwrap_err();
+    assert!(matches!(exists, Error::Conflict(_)), "{exists}");
+}
+
+/// Neither the store nor a copy keeps more than it has to, and it is enough for who comes late.
+#[test]
+fn old_changes_go_and_late_joiners_have_everything() {
+    let (mut store, [mut ada, mut slow]) = (Store::default(), holders());
+    store.change(&mut ada, set("", json!({ "list": [] })), None).unwrap();
+    store.load(&mut slow);
+    let mut number = slow.last();
+    for change in 0..500 {
+        let on = store.change(&mut ada, set("/list/-", change), None).unwrap();
+        assert!(store.entries().entries.len() <= 2 * COPY_EVERY + 1);
+        let mut late = Holder::new("plan", "late", 3);
+        store.load(&mut late);
+        assert_eq!(late.view(), ada.view());
+        // At least the changes since the last but one whole document are there to compare with.
+        let earlier = on.saturating_sub(COPY_EVERY as u64).max(1);
+        assert!(late.compare(earlier, &Places::default()).is_ok(), "{earlier} of {on}");
+    }
+    while store.tell(&mut slow, 7).is_ok() && slow.version() != ada.version() {}
+    assert_eq!(slow.view(), ada.view());
+    let whole = slow.next_after(&mut number, false).unwrap().unwrap();
+    assert_eq!(whole.patch, set("", value(&ada)), "it was too slow for single changes");
+    assert_eq!(slow.next_after(&mut number, false), None);
+}
+
+#[test]
+fn versions_do_not_come_again_after_a_document_was_deleted() {
+    let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
+    let first = store.change(&mut ada, set("", 1), None).unwrap();
+    store.load(&mut bob);
+    store.apply(record::delete("plan"));
+    store.tell(&mut bob, 1).unwrap();
+    assert_eq!(bob.view().unwrap(), View { version: 0, value: Arc::default() });
+    assert_eq!(store.entries().entries, []);
+    let second = store.change(&mut bob, set("", 2), None).unwrap();
+    assert!(second > first, "{second}");
+    // Who has not heard of it finds out when it writes.
+    assert!(store.change(&mut ada, set("", 3), Some(first)).is_err());
+    assert_eq!((value(&ada), ada.version()), (json!(2), second));
+}
+
+/// Somebody writes what does not fit. Nobody guesses, until the document is made anew.
+#[test]
+fn damage_is_told_until_the_document_is_made_anew() {
+    let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
+    store.change(&mut ada, set("", json!({})), None).unwrap();
+    store.load(&mut bob);
+    let mut number = bob.last();
+    for (version, bad) in [
+        (
+            2,
+            r#"{"from":"x","origin":"y","life":"0000000000000001-1","patch":[{"op":"remove","path":"/a"}]}"#,
+        ),
+        (3, "?"),
+    ] {
+        let then = vec![
+            Operation::set("_document/plan", record::head(version, "0000000000000001-1")),
+            Operation::set(format!("_document.changes/plan/{version:016x}"), bad),
+        ];
+        store.apply(Transaction { then, ..Transaction::default() });
+    }
+    store.tell(&mut bob, usize::MAX).unwrap();
+    store.load(&mut ada);
+    for holder in [&mut ada, &mut bob] {
+        assert!(matches!(holder.view(), Err(Error::Damaged { .. })));
+        let patched = store.change(holder, set("/a", 1), None);
+        assert!(matches!(patched, Err(Error::Damaged { .. })), "{patched:?}");
+    }
+    assert!(matches!(bob.next_after(&mut number, false), Some(Err(Error::Damaged { .. }))));
+    assert_eq!(bob.next_after(&mut number, false), None, "it is told once");
+    store.apply(record::delete("plan"));
+    store.tell(&mut ada, usize::MAX).unwrap();
+    store.change(&mut ada, set("", json!({ "new": 1 })), None).unwrap();
+    store.tell(&mut bob, usize::MAX).unwrap();
+    assert_eq!((bob.view(), value(&bob)), (ada.view(), json!({ "new": 1 })));
+    assert!(bob.next_after(&mut number, false).is_some_and(|it| it.is_ok()));
+}
+
+/// Whatever each of them has heard when, and whoever was faster, they end with the same.
+#[test]
+fn holders_agree_however_late_they_hear_of_each_other() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut store = Store::default();
+        let mut all: Vec<_> = (0..4).map(|it| Holder::new("plan", "h", it)).collect();
+        let mut made = 0;
+        for step in 0..300 {
+            let holder = &mut all[rng.usize(..4)];
+            match rng.u8(..10) {
+                0..4 => {
+                    if store.tell(holder, rng.usize(1..5)) == Err(Gap) {
+                        store.load(holder);
+                    }
+                }
+                4 => store.load(holder),
+                5 if rng.u8(..10) == 0 => {
+                    store.apply(record::delete("plan"));
+                    made = 0;
+                }
+                5 => {
+                    *holder = Holder::new("plan", "h", rng.u64(..));
+                    store.load(holder);
+                }
+                _ => {
+                    let present = value(holder);
+                    let patch = match present["list"].is_array() {
+                        true => set("/list/-", step),
+                        false => set("", json!({ "list": [step] })),
+                    };
+                    let on = Some(holder.version()).filter(|_| rng.bool() || !present.is_object());
+                    made += u64::from(store.change(holder, patch, on).is_ok());
+                }
+            }
+        }
+        for holder in &mut all {
+            store.load(holder);
+        }
+        assert!(all.iter().all(|it| it.view() == all[0].view()), "seed {seed}");
+        let list = value(&all[0])["list"].as_array().map_or(0, Vec::len);
+        assert_eq!(list as u64, made, "seed {seed}");
+    }
+}

@@ -1,0 +1,17 @@
+//! The commands and the client of the key-value store. Its state machine is in `zmesh-server`.
+
+mod client;
+pub mod command;
+mod error;
+
+pub use client::{
+    Add, Clear, Fence, Get, Guard, InvalidRevision, Kv, List, Pages, Revision, SERVICE, Set, Stale,
+    Txn, Watch, WatchFrom, Written,
+};
+pub use command::{
+    Command, Comparison, Condition, Entry, Event, EventQuery, Events, Failure, Field,
+    InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Lease, Limits, OPERATIONS_MAX,
+    Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Query, Response, Selection, Settled,
+    State, StepResult, Transaction, Unmet, VALUE_BYTES_MAX,
+};
+pub use error::Error;

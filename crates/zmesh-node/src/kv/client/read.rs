@@ -1,0 +1,225 @@
+//! Shell: Reads: a key, now or at a revision, and lists in pages.
+
+use bytes::Bytes;
+
+use super::{Kv, Revision, Task, odd};
+use crate::id::NodeId;
+use crate::kv::command::{Entry, KeyRange, Page, Query, Response, Selection};
+use crate::kv::error::Error;
+use crate::replica::Applied;
+
+/// The read of a key, made by [`Kv::get`]. Await it.
+///
+/// # Errors
+///
+/// [`Error`]; a read changes nothing. [`Failure::Compacted`](super::super::Failure::Compacted) if the history
+/// no longer has the revision, [`Failure::Behind`](super::super::Failure::Behind) if the store, or the
+/// replica within the timeout, has not reached it.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is read unless it is awaited"]
+pub struct Get {
+    kv: Kv,
+    key: Bytes,
+    revision: u64,
+    at_least: Option<u64>,
+    replica: Option<NodeId>,
+}
+
+/// What one replica has applied.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Stale {
+    /// The key as it is there.
+    pub entry: Option<Entry>,
+    /// The log index up to which the replica had applied.
+    pub index: u64,
+}
+
+/// A list of keys, made by [`Kv::list`]. Await it to get the first page, or take
+/// [all pages](Self::pages).
+///
+/// # Errors
+///
+/// As [`Get`].
+///
+/// # Examples
+///
+/// ```
+/// # async fn example(kv: zmesh::kv::Kv) -> Result<(), zmesh::kv::Error> {
+/// use zmesh::kv::KeyRange;
+///
+/// let mut pages = kv.list(KeyRange::prefix("jobs/")).limit(100).pages();
+/// while let Some(page) = pages.next().await? {
+///     println!("{} keys as they were at {}", page.entries.len(), page.revision);
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing is read unless it is awaited"]
+pub struct List {
+    kv: Kv,
+    selection: Selection,
+}
+
+/// The pages of a list, all of the same revision as the first.
+#[derive(Clone, Debug)]
+pub struct Pages {
+    kv: Kv,
+    /// None at the end.
+    selection: Option<Selection>,
+}
+
+impl Get {
+    pub(super) fn new(kv: &Kv, key: Bytes) -> Self {
+        Self { kv: kv.clone(), key, revision: 0, at_least: None, replica: None }
+    }
+
+    /// Reads the key as it was at this revision: a number, or a [`Revision`].
+    pub fn at(mut self, revision: impl Into<Revision>) -> Self {
+        let revision = revision.into();
+        (self.kv, self.revision) = (self.kv.of_revision(revision), revision.number);
+        self
+    }
+
+    /// Reads from any replica that has reached this revision, so the caller's own writes are seen and those
+    /// of others may be missed. Waits for that, within the timeout.
+    pub fn at_least(mut self, revision: impl Into<Revision>) -> Self {
+        let revision = revision.into();
+        (self.kv, self.at_least) = (self.kv.of_revision(revision), Some(revision.number));
+        self
+    }
+
+    /// Reads from this replica; only together with [`at_least`](Self::at_least).
+    pub fn on(mut self, replica: &NodeId) -> Self {
+        self.replica = Some(replica.clone());
+        self
+    }
+
+    async fn run(self) -> Result<Option<Entry>, Error> {
+        let Self { kv, key, revision, at_least, replica } = self;
+        let query = Query::Entry { key, revision };
+        let answer = match at_least {
+            None => kv.client.query(query.encode()?).await?,
+            Some(revision) => {
+                let query = Query::AtLeast { revision, query: Box::new(query) }.encode()?;
+                match replica {
+                    None => kv.client.wait(query).await?,
+                    Some(replica) => kv.client.wait_on(&replica, query).await?,
+                }
+            }
+        };
+        entry(&answer)
+    }
+}
+
+impl IntoFuture for Get {
+    type Output = Result<Option<Entry>, Error>;
+    type IntoFuture = Task<Option<Entry>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl List {
+    pub(super) fn new(kv: &Kv, range: KeyRange) -> Self {
+        Self { kv: kv.clone(), selection: Selection::of(range) }
+    }
+
+    /// At most this many keys per page [default and limit: 10,000].
+    pub fn limit(mut self, keys: u32) -> Self {
+        self.selection.limit = keys;
+        self
+    }
+
+    /// Ends a page with the key that exceeds this many bytes [default and limit: 1 MiB].
+    pub fn bytes_max(mut self, bytes: u32) -> Self {
+        self.selection.bytes_max = bytes;
+        self
+    }
+
+    /// Returns the keys without their values.
+    pub fn keys_only(mut self) -> Self {
+        self.selection.keys_only = true;
+        self
+    }
+
+    /// Returns the keys in reverse order.
+    pub fn reverse(mut self) -> Self {
+        self.selection.is_reverse = true;
+        self
+    }
+
+    /// Lists the keys as they were at this revision: a number, or a [`Revision`].
+    pub fn at(mut self, revision: impl Into<Revision>) -> Self {
+        let revision = revision.into();
+        (self.kv, self.selection.revision) = (self.kv.of_revision(revision), revision.number);
+        self
+    }
+
+    /// Returns only [how many](Page::matched) there are.
+    pub(super) fn count_only(mut self) -> Self {
+        self.selection.count_only = true;
+        self
+    }
+
+    /// Returns one page after the other, all of the same revision as the first.
+    pub fn pages(self) -> Pages {
+        Pages { kv: self.kv, selection: Some(self.selection) }
+    }
+
+    async fn run(self) -> Result<Page, Error> {
+        read(&self.kv, self.selection).await
+    }
+}
+
+impl IntoFuture for List {
+    type Output = Result<Page, Error>;
+    type IntoFuture = Task<Page>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl Pages {
+    /// The next page; none after the last.
+    ///
+    /// # Errors
+    ///
+    /// As [`Get`]. [`Failure::Compacted`](super::super::Failure::Compacted) if the history has dropped the
+    /// revision of the first page meanwhile.
+    ///
+    /// # Cancel safety
+    ///
+    /// A page is lost only with the result of the future.
+    pub async fn next(&mut self) -> Result<Option<Page>, Error> {
+        let Some(selection) = &self.selection else { return Ok(None) };
+        // The next page has to be of the same revision, which only the same cluster has.
+        let kv = self.kv.pinned().await?;
+        let page = read(&kv, selection.clone()).await?;
+        self.kv = kv;
+        self.selection = page.next.as_ref().map(|next| Selection {
+            revision: page.revision,
+            range: selection.range.starting_at(next, selection.is_reverse),
+            ..selection.clone()
+        });
+        Ok(Some(page))
+    }
+}
+
+async fn read(kv: &Kv, selection: Selection) -> Result<Page, Error> {
+    let (node, response) = kv.ask(&Query::List(selection)).await?;
+    let Response::Page(page) = response else { return Err(odd(node)) };
+    Ok(page)
+}
+
+/// The entry in an answer about one key.
+pub(super) fn entry((node, applied): &(NodeId, Applied)) -> Result<Option<Entry>, Error> {
+    let Ok(response) = Response::decode(&applied.response) else { return Err(odd(node.clone())) };
+    let response = response.accepted()?;
+    if let Response::Absent { .. } = response {
+        return Ok(None);
+    }
+    let Response::Entry { entry, .. } = response else { return Err(odd(node.clone())) };
+    Ok(Some(entry))
+}

@@ -1,0 +1,49 @@
+//! The commands and the client of the log. Its state machine is in `zmesh-server`.
+
+pub mod batch;
+mod bookmark;
+mod client;
+pub mod command;
+pub mod consumers;
+mod error;
+pub mod name;
+pub mod options;
+pub mod placement;
+pub mod record;
+
+pub use batch::Batch;
+pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
+/// The client side of consumer groups.
+pub mod groups {
+    pub use super::client::consumers::delivery::Delivery;
+    pub use super::client::consumers::error::GroupError;
+    pub use super::client::consumers::group::Group;
+    pub use super::client::consumers::member::{Member, MemberBuilder};
+    #[doc(hidden)]
+    pub use super::client::consumers::receipt::{Fetched, Receipt};
+    pub use super::consumers::{
+        BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
+        GroupQuery, GroupResponse, GroupStatus, InvalidGroupResponse, MEMBERS_MAX, MemberStatus,
+        Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX, TIMEOUT_MIN, Verdict,
+        WheelKind,
+    };
+}
+
+pub use bookmark::{Bookmark, InvalidBookmark};
+pub use client::{
+    Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
+};
+#[doc(hidden)]
+pub use client::{answered, odd};
+pub use command::query::{PAGE_ROWS_MAX, Query, Read};
+pub use command::refusal::Refusal;
+pub use command::{Append, Command, Expected, InvalidCommand};
+pub use consumers::Start;
+pub use error::Error;
+pub use name::{NAME_BYTES_MAX, is_name};
+pub use options::{AGE_MAX, AGE_MIN, Compaction, InvalidOptions, TopicOptions};
+pub use placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
+pub use record::{
+    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
+    WithHeaders,
+};

@@ -1,0 +1,7 @@
+//! The client of consumer groups, whose members share the work on a topic.
+
+pub(in crate::log) mod delivery;
+pub(in crate::log) mod error;
+pub(in crate::log) mod group;
+pub(in crate::log) mod member;
+pub(in crate::log) mod receipt;

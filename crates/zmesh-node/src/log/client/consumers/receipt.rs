@@ -1,0 +1,172 @@
+//! Shell: Members that have no task of their own: each call stands by itself, and may be made on another node.
+//!
+//! A member is known by its name, and a delivery by its [`Receipt`].
+
+use std::fmt;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::error::GroupError;
+use super::group::{Group, invalid};
+use super::member::join;
+use crate::log::consumers::{
+    Delivered, GroupCommand, GroupResponse, Outcome, Refusal, Settlement, Verdict,
+};
+use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
+use crate::protocol::headers::Headers;
+use crate::time::Clock;
+
+/// Bytes of records after which the others of a fetch are given back.
+const FETCHED_BYTES_MAX: usize = 1 << 20;
+/// Time between two fetches, if a replica that lags promised records in vain.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Names one delivery of one record. As text it is `MEMBER.DELIVERY.BOOKMARK`.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct Receipt {
+    member: u64,
+    delivery: u64,
+    record: Bookmark,
+}
+
+/// A record that a member was given.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Fetched {
+    #[doc(hidden)]
+    pub record: Stored,
+    #[doc(hidden)]
+    pub headers: Headers,
+    #[doc(hidden)]
+    pub tries: u32,
+    #[doc(hidden)]
+    pub receipt: Receipt,
+}
+
+impl Group {
+    /// Gives up to `max` records to the member of this name, which joins if need be. If there are none, it waits.
+    #[doc(hidden)]
+    pub async fn fetch_as(
+        &self,
+        name: &str,
+        max: u32,
+        wait: Duration,
+    ) -> Result<Vec<Fetched>, GroupError> {
+        let (clock, group) = (Clock::start(), self.pinned().await?);
+        loop {
+            let member = group.member_named(name).await?;
+            let fetch = GroupCommand::Fetch { group: self.name().to_owned(), member, max };
+            let fetched = match group.command(&fetch).await {
+                Ok((_, GroupResponse::Fetched(given))) => group.read(member, &given).await?,
+                Ok((node, _)) => return Err(invalid(node)),
+                // Its time ran out just now.
+                Err(GroupError::Refused(Refusal::NotMember)) => Vec::new(),
+                Err(error) => return Err(error),
+            };
+            let left = wait.saturating_sub(clock.now().since_start());
+            if !fetched.is_empty() || left.is_zero() {
+                return Ok(fetched);
+            }
+            tokio::time::sleep(PAUSE).await;
+            // Whatever the answer is, the next fetch finds out.
+            if timeout(left, group.ready(member)).await.is_err() {
+                return Ok(fetched);
+            }
+        }
+    }
+
+    /// Says what became of a record.
+    #[doc(hidden)]
+    pub async fn settle(
+        &self,
+        receipt: Receipt,
+        verdict: Verdict,
+    ) -> Result<(), GroupError> {
+        let Receipt { member, delivery, record: Bookmark { origin, offset } } = receipt;
+        let group = self.topic().pinned_to(Some(origin)).await?.group(self.name());
+        match group.settle_all(member, verdict, vec![Settlement { offset, delivery }]).await?[..] {
+            [Outcome::Done] => Ok(()),
+            _ => Err(GroupError::Stale { offset }),
+        }
+    }
+
+    async fn settle_all(
+        &self,
+        member: u64,
+        verdict: Verdict,
+        deliveries: Vec<Settlement>,
+    ) -> Result<Vec<Outcome>, GroupError> {
+        if deliveries.is_empty() {
+            return Ok(Vec::new());
+        }
+        let group = self.name().to_owned();
+        self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
+    }
+
+    /// To join again would take its records from a member.
+    async fn member_named(&self, name: &str) -> Result<u64, GroupError> {
+        let members = match self.members().await {
+            Err(GroupError::Refused(Refusal::NoGroup)) => Vec::new(),
+            members => members?,
+        };
+        match members.iter().find(|member| member.name == name) {
+            Some(member) => Ok(member.id),
+            None => Ok(join(self, name).await?.0),
+        }
+    }
+
+    async fn read(&self, member: u64, given: &[Delivered]) -> Result<Vec<Fetched>, GroupError> {
+        let (mut fetched, mut gone, mut unread, mut bytes) =
+            (Vec::new(), Vec::new(), Vec::new(), 0);
+        for &Delivered { offset, delivery, tries } in given {
+            if bytes > FETCHED_BYTES_MAX {
+                unread.push(Settlement { offset, delivery });
+                continue;
+            }
+            let limits = ReadLimits { records: 1, ..ReadLimits::default() };
+            let (origin, page, headers) = match self.topic().read_of(None, offset, limits).await {
+                // The topic has dropped it, and the group will do so too.
+                Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => continue,
+                read => read?,
+            };
+            // A topic and a member have the numbers of the commands that made them.
+            if origin.id > member {
+                return Err(GroupError::TopicRemade { topic: self.topic().name().to_owned() });
+            }
+            match page.records.into_iter().zip(headers).next() {
+                Some((record, headers)) if record.offset == offset => {
+                    bytes += record.value().len();
+                    let receipt = Receipt { member, delivery, record: Bookmark { origin, offset } };
+                    fetched.push(Fetched { record, headers, tries, receipt });
+                }
+                // A later record with the same key has replaced it.
+                Some(_) if page.gaps => gone.push(Settlement { offset, delivery }),
+                Some(_) | None => unread.push(Settlement { offset, delivery }),
+            }
+        }
+        self.settle_all(member, Verdict::Ack, gone).await?;
+        self.settle_all(member, Verdict::Release, unread).await?;
+        Ok(fetched)
+    }
+}
+
+impl fmt::Display for Receipt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.member, self.delivery, self.record)
+    }
+}
+
+impl Receipt {
+    #[doc(hidden)]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (member, rest) = text.split_once('.')?;
+        let (delivery, record) = rest.split_once('.')?;
+        Some(Self {
+            member: member.parse().ok()?,
+            delivery: delivery.parse().ok()?,
+            record: record.parse().ok()?,
+        })
+    }
+}

@@ -1,0 +1,202 @@
+//! Shell: Finds a topic: the cluster that it is in, and which one of its name is meant.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::OnceCell;
+
+use super::topic::{ReadLimits, Records, Stored, Topic};
+use super::{answered, odd};
+use crate::id::NodeId;
+use crate::log::batch::Batch;
+use crate::log::bookmark::Origin;
+use crate::log::command::answer::{Answer, Page, TopicView};
+use crate::log::command::query::{Query, Read};
+use crate::log::command::refusal::Refusal;
+use crate::log::command::{Command, TOPIC_ID_LEVEL};
+use crate::log::error::Error;
+use crate::log::record::{HEADERS_LEVEL, WithHeaders};
+use crate::protocol::headers::Headers;
+use crate::replica::{Applied, Client, ClientError};
+use crate::time::{Clock, Time};
+
+impl Topic {
+    /// The client of the topic's group. The time that it takes to find out the group is subtracted from the
+    /// timeout.
+    #[doc(hidden)]
+    pub async fn client(&self) -> Result<Cow<'_, Client>, Error> {
+        if let Some(client) = self.client.get() {
+            return Ok(Cow::Borrowed(client));
+        }
+        let clock = Clock::start();
+        let client = self.client.get_or_try_init(|| self.log.client_of(self.name())).await?;
+        let waited = clock.now().since_start();
+        Ok(Cow::Owned(client.clone().timeout(self.log.timeout.saturating_sub(waited))))
+    }
+
+    /// A client that stays with the cluster of `of`, or else with the present one. It has the time that is
+    /// left of an operation that began at `began`.
+    pub(super) async fn client_of(&self, of: Option<Origin>, began: Time) -> Result<Client, Error> {
+        let client = self.client().await?;
+        let client = match of {
+            Some(origin) => client.of_cluster(origin.cluster),
+            None => client.pinned().await?,
+        };
+        let waited = self.clock().now().saturating_since(began);
+        Ok(client.with_timeout(self.log.timeout.saturating_sub(waited)))
+    }
+
+    /// A handle that stays with the present cluster.
+    pub(in crate::log) async fn pinned(&self) -> Result<Self, Error> {
+        self.pinned_to(None).await
+    }
+
+    /// A handle that stays with the cluster of `of`, or else with the present one.
+    pub(super) async fn pinned_to(&self, of: Option<Origin>) -> Result<Self, Error> {
+        let client = self.client_of(of, self.clock().now()).await?.timeout(self.log.timeout);
+        let mut pinned = self.clone();
+        pinned.client = Arc::new(OnceCell::from(client));
+        Ok(pinned)
+    }
+
+    /// As [`view`](Self::view), but the handle does not remember the topic. It is part of an operation that
+    /// began at `began`.
+    pub(super) async fn look(&self, began: Time) -> Result<(Origin, TopicView), Error> {
+        self.look_by(&self.client_of(None, began).await?).await
+    }
+
+    async fn look_by(&self, client: &Client) -> Result<(Origin, TopicView), Error> {
+        let query = Query::Topic { topic: self.name_bytes() }.encode()?;
+        match answered(client.query(query).await?)? {
+            (_, Answer::Topic(view)) => Ok((origin(client, view.id), view)),
+            (node, _) => Err(odd(node)),
+        }
+    }
+
+    /// Fails if the topic is another one, or if there is none.
+    pub(super) async fn check(&self, origin: Origin, began: Time) -> Result<(), Error> {
+        let (is, _) = self.look_by(&self.client_of(Some(origin), began).await?).await?;
+        match is.id == origin.id {
+            true => Ok(()),
+            false => Err(Refusal::TopicRemade { was: origin.id, is: is.id }.into()),
+        }
+    }
+
+    /// Reads records of the given topic, or else of any topic of this name, and returns which topic it was.
+    pub(in crate::log) async fn read_of(
+        &self,
+        of: Option<Origin>,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<(Origin, Records, Vec<Headers>), Error> {
+        let began = self.clock().now();
+        let client = self.client_of(of, began).await?;
+        let read = self.read_query(&client, of, from, limits);
+        let page = match (page(client.query(read.clone()).await?), of) {
+            (Err(Error::Refused(Refusal::Behind { .. })), _) => {
+                read_elsewhere(&client, &read).await?
+            }
+            (Err(Error::Refused(Refusal::TopicUnknown)), Some(origin)) => {
+                self.check(origin, began).await?;
+                return Err(Refusal::TopicUnknown.into());
+            }
+            (page, _) => page?,
+        };
+        let Page { id, first, next: end, gaps, .. } = page;
+        let (records, headers) = stored(&page, from)?.into_iter().unzip();
+        Ok((origin(&client, id), Records { first, end, gaps, records }, headers))
+    }
+
+    pub(super) async fn find(
+        &self,
+        of: Option<Origin>,
+        timestamp: u64,
+        began: Time,
+    ) -> Result<u64, Error> {
+        let query = Query::Find { topic: self.name_bytes(), timestamp }.encode()?;
+        match answered(self.client_of(of, began).await?.query(query).await?)? {
+            (_, Answer::Offset(offset)) => Ok(offset),
+            (node, _) => Err(odd(node)),
+        }
+    }
+
+    /// Has a command applied to the given topic, or else to any topic of this name.
+    pub(super) async fn command_of(
+        &self,
+        of: Option<Origin>,
+        command: &Command,
+    ) -> Result<(NodeId, Applied), Error> {
+        let Some(origin) = of else {
+            return Ok(self.client().await?.command(command.encode()?).await?);
+        };
+        let began = self.clock().now();
+        let client = self.client_of(of, began).await?;
+        if client.agreed_level() >= TOPIC_ID_LEVEL {
+            return Ok(client.command(command.encode_with_id(origin.id)?).await?);
+        }
+        // The best that is possible below feature level 2: the topic may be created again between this check
+        // and the command.
+        self.check(origin, began).await?;
+        Ok(self.client_of(of, began).await?.command(command.encode()?).await?)
+    }
+
+    pub(super) fn read_query(
+        &self,
+        client: &Client,
+        of: Option<Origin>,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Bytes {
+        let ReadLimits { bytes: bytes_max, records: records_max } = limits;
+        let id = of.map_or(0, |origin| origin.id);
+        let query =
+            Query::Read(Read { topic: self.name_bytes(), id, from, bytes_max, records_max });
+        let query = match client.agreed_level() {
+            ..HEADERS_LEVEL => query.encode(),
+            HEADERS_LEVEL.. => query.encode_with_headers(),
+        };
+        // Every replica refuses an invalid name.
+        query.unwrap_or_default()
+    }
+}
+
+/// The topic with this id, in the cluster that a client stays with.
+pub(super) fn origin(client: &Client, id: u64) -> Origin {
+    Origin { cluster: client.cluster().unwrap_or_default(), id }
+}
+
+/// Asks the other replicas, for the case that the leader started from a snapshot and lacks old records. Their
+/// records are the same.
+async fn read_elsewhere(client: &Client, read: &Bytes) -> Result<Page, Error> {
+    let mut last = ClientError::NoReplica.into();
+    for replica in client.replicas() {
+        match page(client.query_stale(&replica, read.clone()).await?) {
+            Ok(page) => return Ok(page),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+/// The page that a replica answered with.
+pub(super) fn page(answer: (NodeId, Applied)) -> Result<Page, Error> {
+    match answered(answer)? {
+        (_, Answer::Records(page)) => Ok(page),
+        (node, _) => Err(odd(node)),
+    }
+}
+
+/// The records of a page from an offset on, with their headers.
+pub(super) fn stored(page: &Page, from: u64) -> Result<Vec<(Stored, Headers)>, Error> {
+    let mut all = Vec::new();
+    for batch in &page.batches {
+        let Batch { base, timestamp, .. } = *batch;
+        let records = (base..).zip(batch.decode_with_headers()?);
+        let wanted = records.filter(|(offset, _)| *offset >= from);
+        all.extend(wanted.map(|(offset, WithHeaders { record, headers })| {
+            (Stored { offset, timestamp, record }, headers)
+        }));
+    }
+    Ok(all)
+}

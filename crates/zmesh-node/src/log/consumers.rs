@@ -1,0 +1,22 @@
+//! The commands, responses and options of consumer groups. Their state is in `zmesh-server`.
+//!
+//! Pure.
+
+pub mod command;
+pub mod fields;
+pub mod options;
+pub mod refusal;
+pub mod response;
+pub mod wheel;
+
+pub use command::{GroupCommand, GroupQuery};
+pub use options::{
+    BATCH_MAX, Bounds, GROUPS_MAX, GroupOptions, MEMBERS_MAX, PENDING_MAX, Start, TIMEOUT_MAX,
+    TIMEOUT_MIN,
+};
+pub use refusal::Refusal;
+pub use response::{
+    Counts, DeadLetter, Delivered, GroupResponse, GroupStatus, InvalidGroupResponse, MemberStatus,
+    Outcome, Settlement, Verdict,
+};
+pub use wheel::WheelKind;

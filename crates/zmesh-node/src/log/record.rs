@@ -1,0 +1,329 @@
+//! Records as bytes, and batches of them.
+//!
+//! ```text
+//! record    key bytes u16 | value bytes u32 | key | value       no key: 0 bytes
+//! headers   bytes u16 | header...                               behind the value, if bit 15 of the first is set
+//! ```
+//!
+//! [Headers](crate::protocol::headers) are as in envelopes. Below [feature level](crate::replica::FEATURE_LEVEL) 3
+//! the bit belongs to the length, and the key is too long.
+//!
+//! Numbers are little endian. Records follow each other as their writer encoded them; they are proposed,
+//! logged and given to readers without change. Pure; decoding never panics and copies nothing.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use crate::protocol::headers::Headers;
+
+/// Bytes that a key may have; it has at least one if there is one.
+pub const KEY_BYTES_MAX: usize = 4 * 1024;
+/// Bytes that a record may have with its key and its headers: 8 MiB less 1 KiB, which leaves room for what stands
+/// around it in a payload of 8 MiB. A node with a lower payload limit takes less.
+pub const RECORD_BYTES_MAX: usize = 8 * 1024 * 1024 - 1024;
+/// Bytes that the records of one batch may have, including their headers.
+pub const BATCH_BYTES_MAX: usize = RECORD_BYTES_MAX + RECORD_HEADER_BYTES;
+/// Records that one batch may have; it has at least one.
+pub const BATCH_RECORDS_MAX: usize = 65_536;
+/// Bytes before the key of a record.
+const RECORD_HEADER_BYTES: usize = 6;
+/// Bytes before the headers of a record.
+const HEADERS_LENGTH_BYTES: usize = 2;
+/// The bit of the length of the key that says that there are headers.
+const HAS_HEADERS: u16 = 1 << 15;
+/// The [feature level](crate::replica::FEATURE_LEVEL) from which on records may have headers.
+#[doc(hidden)]
+pub const HEADERS_LEVEL: u32 = 3;
+
+/// A record: any bytes, and optionally a key.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Record {
+    /// What the record is about, such as the id of an order; up to 4,096 bytes. It does not affect the order.
+    pub key: Option<Bytes>,
+    /// Its content.
+    pub value: Bytes,
+}
+
+/// A record with headers, which [`Topic::append`](super::Topic::append) and its like take as well.
+///
+/// Readers find them in [`Tail::headers`](super::Tail::headers),
+/// [`Topic::read_with_headers`](super::Topic::read_with_headers) and
+/// [`Delivery::headers`](super::groups::Delivery::headers). Programs with an earlier release of zmesh read the record
+/// without them.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct WithHeaders {
+    /// The record.
+    pub record: Record,
+    /// Texts beside it, such as `traceparent`.
+    pub headers: Headers,
+}
+
+impl From<Record> for WithHeaders {
+    fn from(record: Record) -> Self {
+        Self { record, headers: Headers::new() }
+    }
+}
+
+/// Why a record or a batch is invalid.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidRecord {
+    /// A batch has no records, or too many.
+    #[error("a batch has 1 to {BATCH_RECORDS_MAX} records")]
+    Count,
+    /// The bytes are not those of records.
+    #[error("not a batch of records")]
+    Damaged,
+    /// The key is empty or too long.
+    #[error("a key has 1 to {KEY_BYTES_MAX} bytes")]
+    Key,
+    /// The record is too large for any topic, or the records are too large for one batch.
+    #[error("records of one batch have at most {BATCH_BYTES_MAX} bytes together")]
+    TooLarge,
+}
+
+impl Record {
+    /// A record without a key.
+    pub fn new(value: impl Into<Bytes>) -> Self {
+        Self { key: None, value: value.into() }
+    }
+
+    /// A record with a key.
+    pub fn with_key(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        Self { key: Some(key.into()), value: value.into() }
+    }
+
+    /// Adds headers.
+    ///
+    /// ```
+    /// # async fn example(orders: zmesh::log::Topic) -> Result<(), Box<dyn std::error::Error>> {
+    /// use zmesh::{Headers, log::Record};
+    /// let headers = Headers::from_pairs([("tenant", "a")])?;
+    /// orders.append(Record::new("two apples").with_headers(headers)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn with_headers(self, headers: Headers) -> WithHeaders {
+        WithHeaders { record: self, headers }
+    }
+
+    /// Bytes of key and value.
+    pub fn bytes(&self) -> usize {
+        self.key.as_ref().map_or(0, Bytes::len) + self.value.len()
+    }
+}
+
+impl WithHeaders {
+    /// Bytes of key, value and headers.
+    pub fn bytes(&self) -> usize {
+        let headers = match self.headers.as_bytes().len() {
+            0 => 0,
+            bytes => HEADERS_LENGTH_BYTES + bytes,
+        };
+        self.record.bytes() + headers
+    }
+
+    /// Bytes of the record in a batch.
+    #[doc(hidden)]
+    pub fn encoded_bytes(&self) -> usize {
+        RECORD_HEADER_BYTES + self.bytes()
+    }
+
+    /// Checks that it can be part of a batch.
+    pub(super) fn check(&self) -> Result<(), InvalidRecord> {
+        let key_bytes = self.record.key.as_ref().map(Bytes::len);
+        if key_bytes.is_some_and(|bytes| bytes == 0 || bytes > KEY_BYTES_MAX) {
+            return Err(InvalidRecord::Key);
+        }
+        if self.bytes() > RECORD_BYTES_MAX { Err(InvalidRecord::TooLarge) } else { Ok(()) }
+    }
+
+    fn put(&self, out: &mut BytesMut) {
+        let Record { key, value } = &self.record;
+        let (key, headers) = (key.as_deref().unwrap_or_default(), self.headers.as_bytes());
+        let has_headers = if headers.is_empty() { 0 } else { HAS_HEADERS };
+        out.put_u16_le(u16::try_from(key.len()).expect("the key was checked") | has_headers);
+        out.put_u32_le(u32::try_from(value.len()).expect("the value was checked"));
+        out.put_slice(key);
+        out.put_slice(value);
+        if !headers.is_empty() {
+            out.put_u16_le(u16::try_from(headers.len()).expect("headers are limited"));
+            out.put_slice(headers);
+        }
+    }
+
+    fn take(input: &mut Bytes, level: u32) -> Result<Self, InvalidRecord> {
+        let short = |_| InvalidRecord::Damaged;
+        let (key_bytes, has_headers) = key_bytes(input.try_get_u16_le().map_err(short)?, level);
+        let value_bytes = input.try_get_u32_le().map_err(short)?;
+        let value_bytes = usize::try_from(value_bytes).map_err(|_| InvalidRecord::Damaged)?;
+        if key_bytes + value_bytes > input.remaining() {
+            return Err(InvalidRecord::Damaged);
+        }
+        let key = input.split_to(key_bytes);
+        let key = (!key.is_empty()).then_some(key);
+        let record = Record { key, value: input.split_to(value_bytes) };
+        let mut headers = Headers::new();
+        if has_headers {
+            let bytes = usize::from(input.try_get_u16_le().map_err(short)?);
+            let encoded = input.get(..bytes).ok_or(InvalidRecord::Damaged)?;
+            headers = Headers::decode(encoded).map_err(|_| InvalidRecord::Damaged)?;
+            input.advance(bytes);
+        }
+        let record = Self { record, headers };
+        record.check()?;
+        Ok(record)
+    }
+}
+
+/// The length of the key, and whether headers follow the value.
+fn key_bytes(field: u16, level: u32) -> (usize, bool) {
+    let has_headers = level >= HEADERS_LEVEL && field & HAS_HEADERS != 0;
+    let key_bytes = if has_headers { field & !HAS_HEADERS } else { field };
+    (usize::from(key_bytes), has_headers)
+}
+
+/// The bytes of a batch.
+///
+/// # Errors
+///
+/// [`InvalidRecord`]: one of them is outside its limits, or all together are.
+#[doc(hidden)]
+pub fn encode(records: &[WithHeaders]) -> Result<Bytes, InvalidRecord> {
+    if records.is_empty() || records.len() > BATCH_RECORDS_MAX {
+        return Err(InvalidRecord::Count);
+    }
+    let mut bytes = 0;
+    for record in records {
+        record.check()?;
+        bytes += record.encoded_bytes();
+    }
+    if bytes > BATCH_BYTES_MAX {
+        return Err(InvalidRecord::TooLarge);
+    }
+    let mut out = BytesMut::with_capacity(bytes);
+    for record in records {
+        record.put(&mut out);
+    }
+    Ok(out.freeze())
+}
+
+/// The records of a batch that has `count` of them; keys and values are slices of `bytes`.
+///
+/// # Errors
+///
+/// [`InvalidRecord`]: the bytes are something else.
+pub(super) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
+    let mut records = Vec::with_capacity(bytes.len().min(count as usize * 64) / 64);
+    walk(bytes, count, HEADERS_LEVEL, |record| records.push(record))?;
+    Ok(records)
+}
+
+/// The size of the first `count` records, if there are so many, and whether one of them has headers. Their content is
+/// not checked.
+pub(super) fn length(bytes: &[u8], count: u32, level: u32) -> Option<(usize, bool)> {
+    let (mut rest, mut any_has_headers) = (bytes, false);
+    for _ in 0..count {
+        let (mut header, behind) = rest.split_at_checked(RECORD_HEADER_BYTES)?;
+        let (key_bytes, has_headers) = key_bytes(header.get_u16_le(), level);
+        let value_bytes = usize::try_from(header.get_u32_le()).ok()?;
+        rest = behind.get(key_bytes.checked_add(value_bytes)?..)?;
+        if has_headers {
+            let (mut length, behind) = rest.split_at_checked(HEADERS_LENGTH_BYTES)?;
+            rest = behind.get(usize::from(length.get_u16_le())..)?;
+        }
+        any_has_headers |= has_headers;
+    }
+    Some((bytes.len() - rest.len(), any_has_headers))
+}
+
+/// Calls a function for every record of a batch, as a cluster that has agreed on `level` understands it.
+#[doc(hidden)]
+pub fn walk(
+    bytes: &Bytes,
+    count: u32,
+    level: u32,
+    mut see: impl FnMut(WithHeaders),
+) -> Result<(), InvalidRecord> {
+    if count == 0 || count as usize > BATCH_RECORDS_MAX {
+        return Err(InvalidRecord::Count);
+    }
+    if bytes.len() > BATCH_BYTES_MAX {
+        return Err(InvalidRecord::TooLarge);
+    }
+    let mut input = bytes.clone();
+    for _ in 0..count {
+        see(WithHeaders::take(&mut input, level)?);
+    }
+    if input.is_empty() { Ok(()) } else { Err(InvalidRecord::Damaged) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn some_record() -> impl Strategy<Value = WithHeaders> {
+        let bytes = |least| prop::collection::vec(any::<u8>(), least..9).prop_map(Bytes::from);
+        let headers = prop::collection::vec(("[a-c]", "[a-z]{0,3}"), 0..3);
+        (prop::option::of(bytes(1)), bytes(0), headers).prop_map(|(key, value, headers)| {
+            Record { key, value }.with_headers(Headers::from_pairs(headers).unwrap())
+        })
+    }
+
+    fn plain(record: Record) -> WithHeaders {
+        record.into()
+    }
+
+    /// Both sides of each limit: what was accepted once is in the log for ever.
+    #[test]
+    fn records_are_checked_on_both_sides() {
+        let key = |bytes| plain(Record::with_key(vec![0; bytes], "v"));
+        assert_eq!(key(0).check(), Err(InvalidRecord::Key));
+        assert_eq!(key(KEY_BYTES_MAX).check(), Ok(()));
+        assert_eq!(key(KEY_BYTES_MAX + 1).check(), Err(InvalidRecord::Key));
+        let value = |bytes| encode(&[plain(Record::new(vec![0; bytes]))]).map(|it| it.len());
+        assert_eq!(value(RECORD_BYTES_MAX), Ok(BATCH_BYTES_MAX));
+        assert_eq!(value(RECORD_BYTES_MAX + 1), Err(InvalidRecord::TooLarge));
+        let two = [Record::new(vec![0; RECORD_BYTES_MAX]), Record::default()].map(plain);
+        assert_eq!(encode(&two), Err(InvalidRecord::TooLarge));
+        assert_eq!(encode(&[]), Err(InvalidRecord::Count));
+        assert_eq!(
+            encode(&vec![WithHeaders::default(); BATCH_RECORDS_MAX + 1]),
+            Err(InvalidRecord::Count)
+        );
+    }
+
+    /// Members of the released builds take the bit for a part of the length, and all must refuse alike.
+    #[test]
+    fn headers_are_unknown_below_their_level() {
+        let headers = Headers::from_pairs([("a", "b")]).unwrap();
+        let records = [plain(Record::new("v")), Record::with_key("k", "v").with_headers(headers)];
+        let bytes = encode(&records).unwrap();
+        assert_eq!(decode(&bytes, 2).unwrap(), records);
+        assert_eq!(length(&bytes, 2, HEADERS_LEVEL), Some((bytes.len(), true)));
+        assert_eq!(length(&bytes, 1, HEADERS_LEVEL), Some((7, false)));
+        assert!(walk(&bytes, 2, HEADERS_LEVEL - 1, |_| {}).is_err());
+        assert_eq!(length(&bytes, 2, HEADERS_LEVEL - 1), None);
+    }
+
+    proptest! {
+        /// What is read is what was written; with another count it is nothing.
+        #[test]
+        fn batch_round_trips(records in prop::collection::vec(some_record(), 1..9)) {
+            let bytes = encode(&records).unwrap();
+            let count = u32::try_from(records.len()).unwrap();
+            prop_assert_eq!(decode(&bytes, count).unwrap(), records);
+            prop_assert!(decode(&bytes, count - 1).is_err());
+            prop_assert!(decode(&bytes, count + 1).is_err());
+            for cut in 0..bytes.len() {
+                prop_assert!(decode(&bytes.slice(..cut), count).is_err());
+            }
+        }
+
+        /// Whatever a client sends is records or is refused.
+        #[test]
+        fn no_bytes_panic(
+            bytes in prop::collection::vec(any::<u8>(), 0..80), count in any::<u32>()) {
+            drop(decode(&Bytes::from(bytes), count));
+        }
+    }
+}

@@ -1,0 +1,753 @@
+//! Shell: A node: a member of the mesh that sends requests and ticks to its peers and handles theirs.
+//!
+//! [`Node`] is a cheap handle; [`Builder`] starts one. `core` decides and is pure; `driver` and `dispatch`
+//! are the shell around it.
+
+mod any;
+mod body;
+mod builder;
+mod burst;
+mod busy_poll;
+mod calls;
+pub(crate) mod contention;
+mod core;
+mod dispatch;
+mod drain;
+mod driver;
+mod drop_log;
+mod drops;
+mod error;
+mod event;
+mod event_stream;
+mod failure;
+mod far;
+mod forward;
+mod handler;
+mod handler_queue;
+mod in_hand;
+mod pace;
+mod peers;
+mod register;
+mod registry;
+pub mod route;
+mod search;
+mod shared;
+pub(crate) mod shortcut;
+mod status;
+mod tick_wait;
+#[doc(hidden)]
+pub mod trace;
+mod unlinked;
+
+use std::any::Any as AnyType;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::{broadcast, watch};
+
+pub use self::any::Any;
+pub(crate) use self::body::{Body, Encoded};
+pub(crate) use self::builder::SiteSettings;
+pub use self::builder::{Builder, IntoAddress};
+pub(crate) use self::burst::Burst;
+pub use self::calls::{Request, RequestAll, Response, Undecoded};
+pub use self::error::{
+    HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError, WaitError,
+};
+pub use self::event::{Direction, Event, Source};
+pub use self::event_stream::{Events, Lagged};
+pub(crate) use self::far::for_other_sites;
+pub(crate) use self::forward::HOPS_MAX;
+pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
+pub use self::handler_queue::Keep;
+pub(crate) use self::peers::{
+    Announced, Far, PUBLISH_LABEL, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
+};
+pub use self::peers::{FarView, PeerView};
+pub use self::register::{HandlerId, On, RegisterError};
+pub use self::status::{Counters, NodeStatus};
+pub use self::tick_wait::TickWait;
+pub use self::unlinked::Unlinked;
+
+use self::calls::Target;
+use self::core::{Message, Reply};
+use self::route::{Choice, Filter};
+use self::shared::Shared;
+use crate::id::{Incarnation, NodeId};
+use crate::keys::AllowList;
+use crate::link::greeting::{PeerInfo, labels_within_limits};
+use crate::link::send_queue::SendQueue;
+use crate::link::trust::NotDialed;
+use crate::protocol::handlers::Verb;
+use crate::protocol::headers::Headers;
+use crate::protocol::part::PARTS_LABEL;
+use crate::protocol::system::{LABELS_MAX, Labels};
+use crate::time::histogram::Durations;
+use crate::time::{Clock, Wall};
+use crate::transport::Address;
+
+/// A handle to a running node. Clones are cheap and refer to the same node.
+///
+/// Dropping the last handle stops the node, as [`stop`](Self::stop) does, without waiting.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+/// use zmesh::{HandlerError, Node, Peer, route::Filter};
+///
+/// async fn sum(_from: Peer, numbers: Vec<u64>) -> Result<u64, HandlerError> {
+///     Ok(numbers.iter().sum())
+/// }
+///
+/// let adder = Node::builder("adder").bind("tcp://127.0.0.1:0").start()?;
+/// adder.serve("math.sum", sum)?;
+///
+/// let asker = Node::builder("asker").connect(adder.address().expect("bound")).start()?;
+/// asker.wait_for_peers(&Filter::any(), 1, Duration::from_secs(5)).await?;
+/// let total: u64 = asker.request("adder", "math.sum", &[1_u64, 2, 3]).await?;
+/// assert_eq!(total, 6);
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct Node {
+    handle: Arc<Handle>,
+    /// What every message has that is sent by this handle.
+    headers: Headers,
+}
+
+struct Handle {
+    shared: Arc<Shared>,
+    node: NodeId,
+    incarnation: Incarnation,
+    address: Option<Address>,
+    request_timeout: Duration,
+    wall: Wall,
+    encrypted: bool,
+    finished: watch::Receiver<bool>,
+    /// What the modules `site` and `publish` keep with the node.
+    attached: [OnceLock<Arc<dyn AnyType + Send + Sync>>; 2],
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.shared.with(|core, now| core.stop(now));
+    }
+}
+
+impl Node {
+    /// Configures a node with this id; [`Builder::start`] starts it.
+    pub fn builder(id: impl Into<String>) -> Builder {
+        Builder::new(id.into())
+    }
+
+    /// Its id.
+    pub fn id(&self) -> &NodeId {
+        &self.handle.node
+    }
+
+    /// The incarnation of the node: a random number that is new with every start.
+    pub fn incarnation(&self) -> Incarnation {
+        self.handle.incarnation
+    }
+
+    /// Where peers can dial it; none if it does not listen.
+    pub fn address(&self) -> Option<&Address> {
+        self.handle.address.as_ref()
+    }
+
+    /// Another handle to this node, which puts these headers on every request, tick and message that it sends or
+    /// publishes, in place of those that this one has. A single message gets more of them by [`Request::header`].
+    ///
+    /// Peers with an earlier release of zmesh get the messages without headers.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RegisterError> {
+    /// use zmesh::{HandlerError, Peer};
+    ///
+    /// // Whoever is asked on behalf of a request sees its headers, such as `traceparent`.
+    /// let asker = node.clone();
+    /// node.serve("price", move |from: Peer, item: String| {
+    ///     let node = asker.with_headers(from.headers().clone());
+    ///     async move { Ok::<u64, HandlerError>(node.request("stock", "price", &item).await?) }
+    /// })?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn with_headers(&self, headers: Headers) -> Self {
+        Self { handle: Arc::clone(&self.handle), headers }
+    }
+
+    // ---- requests --------------------------------------------------------------------------
+
+    /// Sends a request to one peer; await the result to get the reply.
+    ///
+    /// A request is sent at most once and never retried: only the caller knows whether the handler
+    /// is idempotent. The deadline is the node's request timeout (5 s by default) unless
+    /// [`Request::timeout`] is called.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError`] says what happened; [`RequestError::effect`] whether the handler may have
+    /// run. A peer that has not joined, a full queue and an invalid payload fail at once.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the reply. The handler [is told](Peer::cancelled), and not stopped.
+    pub fn request<P, R>(&self, to: impl AsRef<str>, subject: &str, payload: &P) -> Request<R>
+    where
+        P: Serialize + ?Sized,
+        R: DeserializeOwned,
+    {
+        let target = Target::Node(to.as_ref().into());
+        self.new_request(target, subject, self.message_pack(payload), calls::typed)
+    }
+
+    /// As [`request`](Self::request), with a payload of raw bytes.
+    pub fn request_raw(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: impl Into<Bytes>,
+    ) -> Request<Bytes> {
+        let target = Target::Node(to.as_ref().into());
+        self.new_request(target, subject, self.raw(payload), calls::bytes)
+    }
+
+    /// Any one of the peers that match, for requests and ticks; [`Any::choose`] sets how it is picked.
+    pub fn any(&self, filter: Filter) -> Any {
+        Any::new(self.clone(), filter)
+    }
+
+    /// Sends a request to one of the peers that match; [`Request::choose`] sets how it is picked.
+    ///
+    /// If it has no effect there, since the peer is busy, has no handler, drains or is gone before the request was
+    /// sent, the next one that matches gets it, as long as there is time. This node itself counts if the filter is
+    /// [with it](Filter::with_self), or the choice is [sticky](Choice::Sticky).
+    ///
+    /// # Errors
+    ///
+    /// As [`request`](Self::request), that of the last peer that was asked; [`RequestError::NoNodesMatchFilter`].
+    pub fn request_any<P, R>(&self, filter: &Filter, subject: &str, payload: &P) -> Request<R>
+    where
+        P: Serialize + ?Sized,
+        R: DeserializeOwned,
+    {
+        let target = Target::Any(filter.clone(), Choice::default());
+        self.new_request(target, subject, self.message_pack(payload), calls::typed)
+    }
+
+    /// Sends a request to every peer that matches, and waits for all of them. This node is left out, unless the
+    /// filter is [with it](Filter::with_self).
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError::NoNodesMatchFilter`] if no peer matches. Otherwise there is one result for each peer,
+    /// in the order of their ids.
+    pub fn request_all<P, R>(&self, filter: &Filter, subject: &str, payload: &P) -> RequestAll<R>
+    where
+        P: Serialize + ?Sized,
+        R: DeserializeOwned,
+    {
+        let nodes = self.all(filter, Verb::Request, subject);
+        let to_request = |node: NodeId| {
+            let request = self.request(node.as_str(), subject, payload);
+            (node, request)
+        };
+        RequestAll { requests: nodes.into_iter().map(to_request).collect() }
+    }
+
+    /// A request to a system subject, which no handler of the application ever sees.
+    pub(crate) fn system_request(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: Bytes,
+    ) -> Request<Bytes> {
+        self.system_request_with(to, subject, payload, Headers::new())
+    }
+
+    /// As [`system_request`](Self::system_request), with headers.
+    pub(crate) fn system_request_with(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: Bytes,
+        headers: Headers,
+    ) -> Request<Bytes> {
+        let target = Target::Node(to.as_ref().into());
+        let body = Ok(Body::raw(payload, headers));
+        Request { system: true, ..self.new_request(target, subject, body, calls::bytes) }
+    }
+
+    /// A payload with the headers of this handle.
+    pub(crate) fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
+        Body::message_pack(payload, self.headers.clone())
+    }
+
+    /// Raw bytes with the headers of this handle.
+    pub(crate) fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
+        Ok(Body::raw(payload.into(), self.headers.clone()))
+    }
+
+    fn new_request<R>(
+        &self,
+        target: Target,
+        subject: &str,
+        body: Encoded,
+        decode: fn(Reply) -> Result<R, RequestError>,
+    ) -> Request<R> {
+        Request {
+            shared: Arc::clone(&self.handle.shared),
+            target,
+            subject: subject.into(),
+            body,
+            timeout: self.handle.request_timeout,
+            system: false,
+            provided: None,
+            decode,
+        }
+    }
+
+    // ---- ticks -----------------------------------------------------------------------------
+
+    /// Sends a one-way message to one peer: at most once, in order with other messages to it.
+    ///
+    /// # Errors
+    ///
+    /// [`TickError`]: nothing was sent. `Ok` means that the message is in the queue of a live
+    /// link, not that it arrived.
+    pub fn tick<P>(&self, to: impl AsRef<str>, subject: &str, payload: &P) -> Result<(), TickError>
+    where
+        P: Serialize + ?Sized,
+    {
+        self.send_tick(to.as_ref(), subject, &self.message_pack(payload), false)
+    }
+
+    /// As [`tick`](Self::tick), with a payload of raw bytes.
+    ///
+    /// # Errors
+    ///
+    /// As [`tick`](Self::tick).
+    pub fn tick_raw(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: impl Into<Bytes>,
+    ) -> Result<(), TickError> {
+        self.send_tick(to.as_ref(), subject, &self.raw(payload), false)
+    }
+
+    /// Sends a one-way message to one of the peers that match, and returns which. If the queue to one is full, the
+    /// next one gets it.
+    ///
+    /// # Errors
+    ///
+    /// As [`tick`](Self::tick), and [`TickError::NoNodesMatchFilter`].
+    pub fn tick_any<P>(
+        &self,
+        filter: &Filter,
+        choice: &Choice,
+        subject: &str,
+        payload: &P,
+    ) -> Result<NodeId, TickError>
+    where
+        P: Serialize + ?Sized,
+    {
+        let (payload, shared) = (self.message_pack(payload), &self.handle.shared);
+        let with_self = shared.counts(filter, Some(choice), Verb::Tick, subject);
+        let (mut tried, mut refused) = (Vec::new(), TickError::NoNodesMatchFilter);
+        let choose = |tried: &[NodeId]| {
+            shared.with(|core, now| core.choose(now, filter, choice, tried, with_self))
+        };
+        while let Some(node) = choose(&tried) {
+            match self.send_tick(node.as_str(), subject, &payload, false) {
+                Ok(()) => return Ok(node),
+                Err(error @ (TickError::Full { .. } | TickError::NoPeer { .. })) => refused = error,
+                Err(error) => return Err(error),
+            }
+            tried.push(node);
+        }
+        Err(refused)
+    }
+
+    /// Sends a one-way message to every peer that matches; returns for how many of them it was queued.
+    ///
+    /// # Errors
+    ///
+    /// [`TickError::NoNodesMatchFilter`] if no peer matches; the error of the first peer if it was queued for
+    /// none. If only some of the queues are full, the number is lower.
+    pub fn tick_all<P>(
+        &self,
+        filter: &Filter,
+        subject: &str,
+        payload: &P,
+    ) -> Result<usize, TickError>
+    where
+        P: Serialize + ?Sized,
+    {
+        let payload = self.message_pack(payload);
+        let nodes = self.all(filter, Verb::Tick, subject);
+        let mut first_error = TickError::NoNodesMatchFilter;
+        let mut taken = 0;
+        for (position, node) in nodes.iter().enumerate() {
+            match self.send_tick(node.as_str(), subject, &payload, false) {
+                Ok(()) => taken += 1,
+                Err(error) if position == 0 => first_error = error,
+                Err(_counted) => {}
+            }
+        }
+        if taken == 0 { Err(first_error) } else { Ok(taken) }
+    }
+
+    fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
+        let with_self = self.handle.shared.counts(filter, None, verb, subject);
+        self.handle.shared.with(|core, now| core.choose_all(now, filter, with_self))
+    }
+
+    /// Says that messages wait for something else in this process, which ends within `at_most`; zero when it has
+    /// ended. [Busy polling](Builder::busy_poll) does not count that time as idle.
+    #[cfg(feature = "replica")]
+    pub(crate) fn expect_pause(&self, at_most: Duration) {
+        self.handle.shared.lock().pause = Some(at_most);
+    }
+
+    /// A tick to a system subject.
+    pub(crate) fn system_tick(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: Bytes,
+    ) -> Result<(), TickError> {
+        self.send_tick(to.as_ref(), subject, &Ok(Body::raw(payload, Headers::new())), true)
+    }
+
+    /// As [`system_tick`](Self::system_tick), but only if the peer has this label at that moment; otherwise
+    /// the error is [`TickError::NoNodesMatchFilter`].
+    pub(crate) fn system_tick_provided(
+        &self,
+        to: &NodeId,
+        subject: &str,
+        payload: &Bytes,
+        announced: Option<&Announced>,
+    ) -> Result<(), TickError> {
+        self.system_tick_with(to, subject, payload, &Headers::new(), announced)
+    }
+
+    /// As [`system_tick_provided`](Self::system_tick_provided), with headers.
+    pub(crate) fn system_tick_with(
+        &self,
+        to: &NodeId,
+        subject: &str,
+        payload: &Bytes,
+        headers: &Headers,
+        announced: Option<&Announced>,
+    ) -> Result<(), TickError> {
+        let message = Message { headers, ..Message::of_system(subject, payload) };
+        self.handle.shared.with(|core, now| {
+            let announces = |announced| core.peers().announces(to.as_str(), announced);
+            match announced.and_then(announces) {
+                Some(false) => Err(TickError::NoNodesMatchFilter),
+                Some(true) | None => core.tick(now, to.as_str(), message),
+            }
+        })
+    }
+
+    /// Sends a tick that may still grow; returns false, and sends nothing, unless all its peers can take it.
+    pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
+        self.handle.shared.begin_burst(burst)
+    }
+
+    /// Lets `write` add so many bytes to the last burst; returns false if that is full or has left.
+    pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
+        self.handle.shared.extend_burst(bytes, write)
+    }
+
+    fn send_tick(
+        &self,
+        to: &str,
+        subject: &str,
+        body: &Encoded,
+        system: bool,
+    ) -> Result<(), TickError> {
+        let body = body.as_ref().map_err(|invalid| TickError::Invalid(invalid.clone()))?;
+        let message = body.message(subject, system);
+        self.handle.shared.with(|core, now| core.tick(now, to, message))
+    }
+
+    // ---- peers -----------------------------------------------------------------------------
+
+    /// Dials an address and keeps the link: whenever it is lost, it is dialed again.
+    ///
+    /// # Errors
+    ///
+    /// [`NotDialed`]: this node may not dial it.
+    pub fn connect(&self, address: Address) -> Result<(), NotDialed> {
+        self.handle.shared.with(|core, now| core.connect(now, address))
+    }
+
+    /// Replaces the allow-list: only peers on the new one may connect. Peers that have joined with other keys
+    /// leave at once. This has no effect on a node without keys, or one that was started without a list.
+    pub fn allow(&self, allowed: AllowList) {
+        self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
+    }
+
+    /// Closes the link to an address and stops dialing it; the peer there leaves with the reason `stopped`.
+    pub fn disconnect(&self, address: &Address) {
+        self.handle.shared.with(|core, now| core.disconnect(now, address));
+    }
+
+    /// Replaces the labels that are announced to every peer, present and future.
+    ///
+    /// Labels that begin with `_` belong to the system: those in `labels` are ignored, and the present ones
+    /// stay.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidLabels`]: there are too many, or one is too long. Nothing has changed.
+    pub fn set_labels(&self, labels: Labels) -> Result<(), InvalidLabels> {
+        self.handle.shared.with(|core, now| {
+            let of_system = |name: &String| name.starts_with('_');
+            let mut all = core.identity().labels.clone();
+            all.retain(|name, _| of_system(name));
+            all.extend(labels.into_iter().filter(|(name, _)| !of_system(name)));
+            all.insert(PUBLISH_LABEL.to_owned(), self.incarnation().to_string());
+            // Without these the node only takes no part in publishing, and gets large messages whole.
+            if all.len() > LABELS_MAX {
+                all.retain(|name, _| !name.starts_with(PUBLISH_LABEL) && name != PARTS_LABEL);
+            }
+            if !labels_within_limits(&all) {
+                return Err(InvalidLabels);
+            }
+            core.set_labels(now, all);
+            Ok(())
+        })
+    }
+
+    /// Sets or removes one label of the system: for the program that runs the node.
+    #[doc(hidden)]
+    pub fn set_system_label(&self, name: &str, value: Option<String>) {
+        self.change_system_label(name, |_| value);
+    }
+
+    /// Changes a label of the system. `change` gets its value, or an empty text if there is none.
+    pub(crate) fn change_system_label(
+        &self,
+        name: &str,
+        change: impl FnOnce(&str) -> Option<String>,
+    ) {
+        self.handle.shared.with(|core, now| {
+            let before = core.identity().labels.get(name);
+            let value = change(before.map_or("", String::as_str));
+            if before == value.as_ref() {
+                return;
+            }
+            let mut labels = core.identity().labels.clone();
+            match value {
+                Some(value) => labels.insert(name.to_owned(), value),
+                None => labels.remove(name),
+            };
+            core.set_labels(now, labels);
+        });
+    }
+
+    /// The labels that the node announces.
+    pub fn labels(&self) -> Labels {
+        self.handle.shared.read(|core| core.identity().labels.clone())
+    }
+
+    /// Peers that have joined, in the order of their ids.
+    pub fn peers(&self) -> Vec<PeerView> {
+        self.handle.shared.with(|core, _| {
+            core.peers().views(|route| core.queues().peek(route).map_or(0, SendQueue::queued))
+        })
+    }
+
+    /// One of the [`peers`](Self::peers).
+    #[doc(hidden)]
+    pub fn peer(&self, node: &str) -> Option<PeerView> {
+        self.handle.shared.read(|core| {
+            core.peers().view(node, |route| core.queues().peek(route).map_or(0, SendQueue::queued))
+        })
+    }
+
+    /// A number that changes whenever a peer joins, leaves or changes its labels.
+    pub(crate) fn peers_revision(&self) -> u64 {
+        self.handle.shared.read(|core| core.peers().revision())
+    }
+
+    /// Calls `see` for each peer and its labels, in the order of their ids, and returns the
+    /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
+    pub(crate) fn look_at_peers(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
+        self.handle.shared.with(|core, _| {
+            core.peers().announcing().for_each(|(node, labels)| see(node, labels));
+            core.peers().revision()
+        })
+    }
+
+    /// Waits until at least `wanted` peers that match have joined; returns all peers that match.
+    ///
+    /// # Errors
+    ///
+    /// [`WaitError::Timeout`] after `timeout`, [`WaitError::Stopped`] if the node stops meanwhile.
+    ///
+    /// # Cancel safety
+    ///
+    /// Safe to drop and to call again.
+    pub async fn wait_for_peers(
+        &self,
+        filter: &Filter,
+        wanted: usize,
+        timeout: Duration,
+    ) -> Result<Vec<NodeId>, WaitError> {
+        // Subscribed before the first look, so that no join falls between the two.
+        let mut events = self.handle.shared.events.subscribe();
+        let joined = || self.handle.shared.with(|core, _| core.matching(filter));
+        let wait = async {
+            loop {
+                let peers = joined();
+                if peers.len() >= wanted {
+                    return Ok(peers);
+                }
+                if self.is_stopped() {
+                    return Err(WaitError::Stopped);
+                }
+                match events.recv().await {
+                    Ok(Event::Stopped) | Err(broadcast::error::RecvError::Closed) => {
+                        return Err(WaitError::Stopped);
+                    }
+                    Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
+                }
+            }
+        };
+        let late = |_| Err(WaitError::Timeout { joined: joined().len(), wanted, after: timeout });
+        tokio::time::timeout(timeout, wait).await.unwrap_or_else(late)
+    }
+
+    // ---- the node itself -------------------------------------------------------------------
+
+    /// Events from now on, such as peers that join and leave, labels that change, and errors that no caller
+    /// waits for. A subscriber that does not keep up is told how many events it missed; it should start from
+    /// [`peers`](Self::peers) again.
+    pub fn events(&self) -> Events {
+        let receiver = self.handle.shared.events.subscribe();
+        Events::new(receiver, self.is_stopped())
+    }
+
+    /// Keeps something with the node, for as long as it lives.
+    pub(crate) fn attach(&self, kept: Arc<dyn AnyType + Send + Sync>) {
+        let free = self.handle.attached.iter().find(|place| place.get().is_none());
+        let is_kept = free.is_some_and(|place| place.set(kept).is_ok());
+        debug_assert!(is_kept, "each module attaches one thing, when the node starts");
+    }
+
+    /// What was given to [`attach`](Self::attach).
+    pub(crate) fn attached<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        let kept = self.handle.attached.iter().filter_map(OnceLock::get);
+        kept.filter(|kept| kept.is::<T>()).find_map(|kept| Arc::clone(kept).downcast().ok())
+    }
+
+    /// Whether an application may send this message.
+    pub(crate) fn check(&self, subject: &str, payload: &[u8]) -> Result<(), InvalidMessage> {
+        let message = Message { system: false, ..Message::of_system(subject, payload) };
+        self.handle.shared.read(|core| core.check(message))
+    }
+
+    /// A random number; it is practically unique.
+    pub(crate) fn random_nonzero(&self) -> u64 {
+        self.handle.shared.with(|core, _| core.random_nonzero())
+    }
+
+    /// The monotonic clock that everything on this node uses.
+    #[doc(hidden)]
+    pub fn clock(&self) -> Clock {
+        self.handle.shared.clock
+    }
+
+    /// The wall clock of this node.
+    #[doc(hidden)]
+    pub fn wall(&self) -> &Wall {
+        &self.handle.wall
+    }
+
+    /// The largest payload of a system message, in bytes.
+    pub(crate) fn system_bytes_max(&self) -> usize {
+        self.handle.shared.read(|core| core.payload_bytes_max(true))
+    }
+
+    /// The status of the node: its peers, labels and counters.
+    pub fn status(&self) -> NodeStatus {
+        let peers = self.peers();
+        let transport = *self.handle.shared.transport.lock();
+        let handle = &self.handle;
+        handle.shared.with(|core, now| NodeStatus {
+            cluster: core.identity().cluster.clone(),
+            node: handle.node.clone(),
+            incarnation: handle.incarnation,
+            address: handle.address.clone(),
+            labels: core.identity().labels.clone(),
+            peers,
+            in_flight: core.in_flight(),
+            uptime_seconds: now.since_start().as_secs_f64(),
+            encrypted: handle.encrypted,
+            counters: core.counters(),
+            transport,
+        })
+    }
+
+    /// How long its handlers took for requests.
+    #[doc(hidden)]
+    pub fn handled(&self) -> Durations {
+        self.handle.shared.handled.so_far()
+    }
+
+    /// Whether the node has been stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.handle.shared.read(|core| core.is_stopped())
+    }
+
+    /// Says goodbye to every peer, fails the requests in flight and closes every socket. What its handlers are
+    /// working on is not answered: [`drain`](Self::drain) finishes that first.
+    ///
+    /// Returns when all is closed, within 2 s whatever the peers do. Idempotent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future after it was polled does not cancel the stop.
+    pub async fn stop(&self) {
+        self.handle.shared.with(|core, now| core.stop(now));
+        let mut finished = self.handle.finished.clone();
+        // An error means that the driver has ended, which is what we wait for.
+        drop(finished.wait_for(|finished| *finished).await);
+    }
+}
+
+/// A handle that does not keep its node running.
+#[derive(Clone)]
+pub(crate) struct WeakNode(std::sync::Weak<Handle>);
+
+impl Node {
+    pub(crate) fn downgrade(&self) -> WeakNode {
+        WeakNode(Arc::downgrade(&self.handle))
+    }
+}
+
+impl WeakNode {
+    pub(crate) fn upgrade(&self) -> Option<Node> {
+        self.0.upgrade().map(|handle| Node { handle, headers: Headers::new() })
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("id", &self.handle.node).finish_non_exhaustive()
+    }
+}

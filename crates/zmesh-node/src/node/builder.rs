@@ -1,0 +1,546 @@
+//! Shell: Configures and starts a node.
+
+use std::num::NonZeroU32;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::core::{Core, Settings, system_bytes_max};
+use super::driver::Driver;
+use super::error::StartError;
+use super::peers::PUBLISH_LABEL;
+use super::route::Filter;
+use super::shared::Shared;
+use super::{Handle, Node};
+use crate::id::{Incarnation, NodeId};
+use crate::keys::{AllowList, KeyPair};
+use crate::link::greeting::{Heartbeat, Identity};
+use crate::link::send_queue::QueueLimits;
+use crate::link::trust::Trust;
+use crate::protocol::headers::Headers;
+use crate::protocol::part::PARTS_LABEL;
+use crate::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, Labels};
+use crate::time::{Clock, Wall};
+#[cfg(feature = "libzmq")]
+use crate::transport::libzmq::ZmqTransport;
+use crate::transport::native::NativeTransport;
+use crate::transport::{self, Address, InvalidAddress, Transport};
+
+/// The largest payload limit: one message must fit into memory, and its length into 4 bytes.
+const PAYLOAD_BYTES_MAX_MAX: usize = 1024 * 1024 * 1024;
+
+/// A value that can be converted to an [`Address`].
+pub trait IntoAddress {
+    /// Converts it to an address.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidAddress`] says what is wrong with it.
+    fn into_address(self) -> Result<Address, InvalidAddress>;
+}
+
+impl IntoAddress for Address {
+    fn into_address(self) -> Result<Address, InvalidAddress> {
+        Ok(self)
+    }
+}
+
+impl IntoAddress for &Address {
+    fn into_address(self) -> Result<Address, InvalidAddress> {
+        Ok(self.clone())
+    }
+}
+
+impl IntoAddress for &str {
+    fn into_address(self) -> Result<Address, InvalidAddress> {
+        self.parse()
+    }
+}
+
+impl IntoAddress for String {
+    fn into_address(self) -> Result<Address, InvalidAddress> {
+        self.parse()
+    }
+}
+
+/// Cargo ignores the `[patch]` section of a dependency, so a program elsewhere gets the stock libzmq.
+const NO_CURVE: &str = "this libzmq was built without encryption, so it would ignore the keys: use the \
+                        native transport, or put zmq-sys = { git = \"URL of zmesh's repository\" } \
+                        under [patch.crates-io] in the Cargo.toml of your program";
+
+/// What the module `site` has to know of a node that is started.
+#[derive(Debug)]
+pub(crate) struct SiteSettings {
+    /// Hubs in the order in which they are tried.
+    pub(crate) uplinks: Vec<Result<Address, InvalidAddress>>,
+    /// The most nodes that may have this one for their hub.
+    pub(crate) joined_max: usize,
+    /// Which nodes may.
+    pub(crate) admits: Filter,
+}
+
+impl Default for SiteSettings {
+    fn default() -> Self {
+        Self { uplinks: Vec::new(), joined_max: 64, admits: Filter::any() }
+    }
+}
+
+/// The configuration of a node. See [`Node`] for an example.
+#[must_use = "a builder does nothing until it is started"]
+pub struct Builder {
+    id: String,
+    cluster: String,
+    bind: Option<Result<Address, InvalidAddress>>,
+    advertise: Option<Result<Address, InvalidAddress>>,
+    seeds: Vec<Result<Address, InvalidAddress>>,
+    labels: Labels,
+    heartbeat: Heartbeat,
+    request_timeout: Duration,
+    payload_bytes_max: usize,
+    queue: QueueLimits,
+    in_flight_max: usize,
+    peers_max: usize,
+    peer_rate: Option<NonZeroU32>,
+    events_max: usize,
+    gossip: bool,
+    seed: Option<u64>,
+    wall: Wall,
+    transport: Option<Box<dyn Transport>>,
+    transport_kind: Option<transport::Kind>,
+    busy_poll: Option<Duration>,
+    keys: Option<KeyPair>,
+    allowed: Option<AllowList>,
+    insecure: bool,
+    pub(crate) sites: SiteSettings,
+}
+
+impl Builder {
+    pub(super) fn new(id: String) -> Self {
+        Self {
+            id,
+            cluster: "zmesh".to_owned(),
+            bind: None,
+            advertise: None,
+            seeds: Vec::new(),
+            labels: Labels::new(),
+            heartbeat: Heartbeat::default(),
+            request_timeout: Duration::from_secs(5),
+            payload_bytes_max: 8 * 1024 * 1024,
+            queue: QueueLimits {
+                messages_max: 10_000,
+                bytes_max: 64 << 20,
+                total_bytes_max: 1 << 30,
+            },
+            in_flight_max: 65_536,
+            peers_max: 4_096,
+            peer_rate: None,
+            events_max: 1_024,
+            gossip: true,
+            seed: None,
+            wall: Wall::system(),
+            transport: None,
+            transport_kind: None,
+            busy_poll: None,
+            keys: None,
+            allowed: None,
+            insecure: false,
+            sites: SiteSettings::default(),
+        }
+    }
+
+    /// The mesh that the node belongs to [default: `zmesh`]. Nodes of different clusters refuse each other.
+    pub fn cluster(mut self, name: impl Into<String>) -> Self {
+        self.cluster = name.into();
+        self
+    }
+
+    /// The address to listen on, such as `tcp://127.0.0.1:7700` [default: do not listen]. Port 0
+    /// takes any free port.
+    pub fn bind(mut self, address: impl IntoAddress) -> Self {
+        self.bind = Some(address.into_address());
+        self
+    }
+
+    /// The address that peers are told to dial [default: the bound one]. Needed when the bound one
+    /// is a wildcard.
+    pub fn advertise(mut self, address: impl IntoAddress) -> Self {
+        self.advertise = Some(address.into_address());
+        self
+    }
+
+    /// An address to dial. Through gossip, one is enough to find the whole mesh.
+    ///
+    /// All nodes can be given the same list: each leaves out itself, however its address is spelled there.
+    ///
+    /// A node that only dials, without [`bind`](Self::bind), is reached by the nodes that it has dialed, and by no
+    /// others: two such nodes never meet, not even through a third. Let one of them listen; on one machine,
+    /// `bind("tcp://127.0.0.1:0")` is enough. [`Node::unlinked`] tells which addresses have no link, and why.
+    pub fn connect(mut self, address: impl IntoAddress) -> Self {
+        self.seeds.push(address.into_address());
+        self
+    }
+
+    /// A label to announce to peers, which can filter by it.
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// The heartbeat settings, which decide when a silent peer has left [default: [`Heartbeat::balanced`]].
+    pub fn heartbeat(mut self, heartbeat: Heartbeat) -> Self {
+        self.heartbeat = heartbeat;
+        self
+    }
+
+    /// How long a node that has nothing to do keeps polling before it sleeps [default: 200 µs with a
+    /// [native](transport::Kind::Native) transport, else zero, which means that it never polls].
+    ///
+    /// It polls only on a current-thread runtime, where no other thread waits for its sockets, and only while
+    /// most messages come that soon; other tasks run in between. The time in which a replica of the node waits for a
+    /// quick disk does not count. Larger: slower answers still arrive without
+    /// a wake-up, but a node that waits for them keeps a processor busy.
+    pub fn busy_poll(mut self, limit: Duration) -> Self {
+        self.busy_poll = Some(limit);
+        self
+    }
+
+    /// How long a request waits for its reply, unless it has a timeout of its own [default: 5 s].
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.request_timeout = timeout;
+        self
+    }
+
+    /// The largest payload, in both directions [default: 8 MiB; at most 1 GiB]. Larger: one message may block
+    /// a link for longer and costs more memory. Use the same limit on all nodes.
+    pub fn payload_bytes_max(mut self, bytes: usize) -> Self {
+        self.payload_bytes_max = bytes;
+        self
+    }
+
+    /// The most messages and bytes that may wait to be sent to one peer, and the same again for messages of
+    /// that peer that wait for handlers here [default: 10,000 and 64 MiB]. Larger: a slow peer or handler
+    /// costs more memory. Smaller: bursts are refused sooner.
+    pub fn queue(mut self, messages_max: usize, bytes_max: usize) -> Self {
+        self.queue = QueueLimits { messages_max, bytes_max, ..self.queue };
+        self
+    }
+
+    /// The most bytes that may wait to be sent to all peers together, and the same again for messages that
+    /// wait for handlers here [default: 1 GiB]. Larger: many slow peers cost more memory. Smaller: they
+    /// affect each other sooner.
+    pub fn queue_total(mut self, bytes_max: usize) -> Self {
+        self.queue.total_bytes_max = bytes_max;
+        self
+    }
+
+    /// The most requests of this node that may wait for a reply [default: 65,536].
+    pub fn in_flight_max(mut self, requests: usize) -> Self {
+        self.in_flight_max = requests;
+        self
+    }
+
+    /// The most peers that may dial this node [default: 4,096]; more are refused.
+    pub fn peers_max(mut self, peers: usize) -> Self {
+        self.peers_max = peers;
+        self
+    }
+
+    /// The most requests and ticks that a peer may send per second on one link, and also at once [default:
+    /// none, which is no limit]. Further requests are answered with `BUSY`; further ticks are dropped and
+    /// counted. Messages between members of replicated services have no limit.
+    pub fn peer_rate(mut self, per_second: Option<NonZeroU32>) -> Self {
+        self.peer_rate = per_second;
+        self
+    }
+
+    /// Whether to dial nodes that this node only hears of, from themselves or from its peers [default: yes].
+    /// Without it, the node dials only the addresses that it was given.
+    pub fn gossip(mut self, gossip: bool) -> Self {
+        self.gossip = gossip;
+        self
+    }
+
+    /// Makes random choices repeatable [default: seeded by the system]. For tests and simulations.
+    pub fn seed(mut self, seed: u64) -> Self {
+        self.seed = Some(seed);
+        self
+    }
+
+    /// The wall clock from which appended records get their timestamps [default: that of the system]. For
+    /// simulations.
+    pub fn wall(mut self, wall: Wall) -> Self {
+        self.wall = wall;
+        self
+    }
+
+    /// Which transport to use [default: native, or libzmq if an address given here is `inproc`]. Nodes with
+    /// different transports understand each other.
+    pub fn transport_kind(mut self, kind: transport::Kind) -> Self {
+        self.transport_kind = Some(kind);
+        self
+    }
+
+    /// Uses this transport, whatever [`Builder::transport_kind`] says.
+    pub fn transport(mut self, transport: impl Transport + 'static) -> Self {
+        self.transport = Some(Box::new(transport));
+        self
+    }
+
+    /// The keys of this node [default: none]. With keys every link is encrypted, and every address that the
+    /// node dials must contain the key of its listener: `tcp://HOST:PORT#KEY`.
+    pub fn keys(mut self, keys: KeyPair) -> Self {
+        self.keys = Some(keys);
+        self
+    }
+
+    /// Who may connect and what they may do, for a node with keys [default: nobody]. With a list, the node
+    /// dials only those on it that are peers; without one, the addresses that it was given and those that it
+    /// hears of there. [`Node::allow`] replaces the list.
+    pub fn allow(mut self, allowed: AllowList) -> Self {
+        self.allowed = Some(allowed);
+        self
+    }
+
+    /// Allows a node without keys to listen where other machines can reach it, and to dial them [default:
+    /// no]. Anybody on the network between them can then read, change and forge every message.
+    pub fn insecure(mut self, insecure: bool) -> Self {
+        self.insecure = insecure;
+        self
+    }
+
+    /// Starts the node itself. What programs call is `start`, in `src/start.rs`, which adds what every
+    /// node does from its start.
+    pub(crate) fn start_node(mut self) -> Result<Node, StartError> {
+        let runtime = tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
+        let node = NodeId::new(&self.id).map_err(|error| StartError::Options(error.to_string()))?;
+        self.check()?;
+        // Whether a transport of the application is secure is up to the application.
+        self.insecure |= self.transport.is_some();
+        self.transport_kind = Some(self.kind());
+        let seeds = std::mem::take(&mut self.seeds).into_iter().collect::<Result<Vec<_>, _>>()?;
+        // One list of peers serves all nodes. Nobody has to put his own key on his allow-list for that.
+        let own_key = self.keys.as_ref().map(KeyPair::public);
+        let is_ours = |seed: &Address| own_key.is_some() && seed.key() == own_key;
+        let seeds: Vec<Address> = seeds.into_iter().filter(|seed| !is_ours(seed)).collect();
+        let mut rng = self.rng();
+        let incarnation = Incarnation::random(&mut rng);
+        let options = self.transport_options();
+        seeds.iter().try_for_each(|seed| self.trust().may_dial(seed))?;
+        let busy_poll = self.busy_poll.unwrap_or_else(|| match &self.transport {
+            Some(_) => Duration::ZERO,
+            None => self.kind().busy_poll(),
+        });
+        // libzmq does not show what has come of an unfinished message.
+        let asks_for_parts = self.transport.is_none() && self.kind() == transport::Kind::Libzmq;
+        let mut transport = match self.transport.take() {
+            Some(transport) => transport,
+            None => self.make_transport(options),
+        };
+        let allowed = self.allowed.clone().unwrap_or_default();
+        transport.allow(Arc::new(allowed));
+        let address = self.listen(transport.as_mut())?;
+        let mut identity = Identity::new(&self.cluster, node.clone(), incarnation);
+        identity.address.clone_from(&address);
+        identity.labels = std::mem::take(&mut self.labels);
+        if identity.labels.len() < LABELS_MAX {
+            identity.labels.insert(PUBLISH_LABEL.to_owned(), incarnation.to_string());
+        }
+        if asks_for_parts && identity.labels.len() < LABELS_MAX {
+            identity.labels.insert(PARTS_LABEL.to_owned(), "1".to_owned());
+        }
+        let clock = Clock::start();
+        let core = Core::new(clock.now(), self.settings(Arc::new(identity)), rng);
+        let shared = Arc::new(Shared::new(clock, core, self.events_max));
+        let (finish, finished) = watch::channel(false);
+        for seed in seeds {
+            shared.with(|core, now| core.connect(now, seed))?;
+        }
+        runtime.spawn(Driver::new(Arc::clone(&shared), transport, self.queue, busy_poll, finish));
+        tracing::info!(%node, %incarnation, address = address.as_ref().map(tracing::field::display), "node started");
+        let request_timeout = self.request_timeout;
+        let handle = Handle {
+            shared,
+            node,
+            incarnation,
+            address,
+            request_timeout,
+            wall: self.wall,
+            encrypted: self.keys.is_some(),
+            finished,
+            attached: <[OnceLock<_>; 2]>::default(),
+        };
+        Ok(Node { handle: Arc::new(handle), headers: Headers::new() })
+    }
+
+    /// Whether the node will dial this address of another site.
+    pub(crate) fn may_dial_outside(&self, address: &Address) -> Result<(), StartError> {
+        let is_dialed = match &self.transport {
+            // Whether a transport of the application is secure is up to the application.
+            Some(_) if self.keys.is_none() => Ok(()),
+            _ => self.trust().may_dial_outside(address),
+        };
+        Ok(is_dialed?)
+    }
+
+    fn trust(&self) -> Trust {
+        match (&self.keys, &self.allowed) {
+            (None, _) => Trust::Open { insecure: self.insecure },
+            (Some(_), Some(list)) => Trust::Listed(Arc::new(list.clone())),
+            (Some(_), None) => Trust::Told,
+        }
+    }
+
+    fn make_transport(&self, options: transport::Options) -> Box<dyn Transport> {
+        let keys = self.keys.clone();
+        #[cfg(feature = "libzmq")]
+        if self.kind() == transport::Kind::Libzmq {
+            return Box::new(ZmqTransport::new(options).with_keys(keys));
+        }
+        Box::new(NativeTransport::new(options).with_keys(keys))
+    }
+
+    fn rng(&self) -> fastrand::Rng {
+        match self.seed {
+            Some(seed) => fastrand::Rng::with_seed(seed),
+            None => fastrand::Rng::with_seed(entropy()),
+        }
+    }
+
+    fn check(&self) -> Result<(), StartError> {
+        let wrong = |text: String| Err(StartError::Options(text));
+        if self.kind() == transport::Kind::Libzmq && !cfg!(feature = "libzmq") {
+            let text = "this build has no libzmq, which inproc addresses need as well: enable the feature \
+                        `libzmq` of zmesh, or use the native transport with tcp or ipc addresses";
+            return wrong(text.to_owned());
+        }
+        self.check_keys(self.can_encrypt())?;
+        if let Err(error) = self.heartbeat.check() {
+            return wrong(error.to_string());
+        }
+        if self.cluster.is_empty() || self.cluster.len() > CLUSTER_NAME_BYTES_MAX {
+            return wrong(format!(
+                "the cluster name must have 1 to {CLUSTER_NAME_BYTES_MAX} bytes"
+            ));
+        }
+        let long = |text: &str| text.len() > LABEL_BYTES_MAX;
+        if self.labels.len() > LABELS_MAX || self.labels.iter().any(|(k, v)| long(k) || long(v)) {
+            return wrong(format!("at most {LABELS_MAX} labels of {LABEL_BYTES_MAX} bytes each"));
+        }
+        if self.payload_bytes_max > PAYLOAD_BYTES_MAX_MAX {
+            return wrong(format!(
+                "payload_bytes_max is {} and may be at most {PAYLOAD_BYTES_MAX_MAX}",
+                self.payload_bytes_max
+            ));
+        }
+        if self.queue.total_bytes_max < self.queue.bytes_max {
+            return wrong(format!(
+                "the queues may have {} bytes together, and one of them {}",
+                self.queue.total_bytes_max, self.queue.bytes_max
+            ));
+        }
+        if self.queue.messages_max == 0 || self.in_flight_max == 0 || self.peers_max == 0 {
+            return wrong("a limit of 0 would refuse everything".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Whether keys and addresses fit each other, for a build that can encrypt or cannot.
+    fn check_keys(&self, can_encrypt: bool) -> Result<(), StartError> {
+        let wrong = |text: &str| Err(StartError::Options(text.to_owned()));
+        let bind = self.bind.as_ref().and_then(|bind| bind.as_ref().ok());
+        match (&self.keys, bind) {
+            (None, _) if self.allowed.is_some() => wrong("an allow-list needs keys"),
+            (None, Some(bind))
+                if !bind.is_local() && !self.insecure && self.transport.is_none() =>
+            {
+                Err(StartError::Insecure { bind: bind.clone() })
+            }
+            (None, _) => Ok(()),
+            (Some(_), _) if self.insecure => wrong("keys and insecure contradict each other"),
+            (Some(_), _) if !can_encrypt => wrong(NO_CURVE),
+            (Some(_), Some(_)) if self.allowed.is_none() => {
+                wrong("a node that listens with keys needs an allow-list")
+            }
+            (Some(_), _) => Ok(()),
+        }
+    }
+
+    fn can_encrypt(&self) -> bool {
+        #[cfg(feature = "libzmq")]
+        if self.kind() == transport::Kind::Libzmq {
+            return transport::libzmq::version().1;
+        }
+        true
+    }
+
+    /// What will move its messages.
+    pub(crate) fn kind(&self) -> transport::Kind {
+        let addresses = self.bind.iter().chain(&self.seeds).chain(&self.sites.uplinks).flatten();
+        self.transport_kind.unwrap_or_else(|| transport::Kind::for_addresses(addresses))
+    }
+
+    fn listen(&mut self, transport: &mut dyn Transport) -> Result<Option<Address>, StartError> {
+        let Some(bind) = self.bind.take() else { return Ok(None) };
+        let bound = transport.bind(&bind?)?;
+        let advertised = match self.advertise.take().transpose()? {
+            Some(advertised) => advertised.with_key(bound.key()),
+            None => bound.clone(),
+        };
+        match advertised.is_dialable() {
+            true => Ok(Some(advertised)),
+            false => Err(StartError::Advertise { bound }),
+        }
+    }
+
+    fn transport_options(&self) -> transport::Options {
+        transport::Options {
+            message_bytes_max: system_bytes_max(self.payload_bytes_max) + 4096,
+            ..transport::Options::default()
+        }
+    }
+
+    fn settings(&self, identity: Arc<Identity>) -> Settings {
+        Settings {
+            listens: identity.address.is_some(),
+            identity,
+            heartbeat: self.heartbeat,
+            queue: self.queue,
+            payload_bytes_max: self.payload_bytes_max,
+            in_flight_max: self.in_flight_max,
+            peers_max: self.peers_max,
+            peer_rate: self.peer_rate,
+            gossip: self.gossip,
+            trust: self.trust(),
+        }
+    }
+}
+
+/// A random seed, different in every process.
+fn entropy() -> u64 {
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    high ^ low
+}
+
+impl std::fmt::Debug for Builder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Builder").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Without CURVE the keys would have no effect, and the links would not be encrypted. Our own builds
+    /// always have it, so the test says that this one has not.
+    #[test]
+    fn build_without_curve_takes_no_keys() {
+        let builder = || Node::builder("a").bind("tcp://127.0.0.1:0");
+        let keys = KeyPair::generate().unwrap();
+        let keyed = builder().keys(keys).allow(AllowList::default());
+        assert!(keyed.check_keys(true).is_ok());
+        assert_eq!(keyed.check_keys(false).unwrap_err().to_string(), NO_CURVE);
+        assert!(builder().check_keys(false).is_ok(), "without keys there is nothing to encrypt");
+    }
+}

@@ -1,0 +1,308 @@
+//! Shell: Requests in flight: futures that end with a reply or with a typed error.
+
+use std::fmt;
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+
+use super::body::{Body, Encoded};
+use super::core::Reply;
+use super::error::RequestError;
+use super::peers::Announced;
+use super::route::{Choice, Filter};
+use super::search::Search;
+use super::shared::{InFlight, Shared, Ticket};
+use super::trace::Span;
+use crate::id::NodeId;
+use crate::protocol::envelope::Format;
+use crate::protocol::payload::{self, PayloadError};
+
+/// Whom a request is for.
+pub(crate) enum Target {
+    Any(Filter, Choice),
+    Node(Box<str>),
+}
+
+/// A request that is sent when it is awaited. See [`Node::request`](super::Node::request).
+#[must_use = "a request is sent when it is awaited"]
+pub struct Request<R> {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) target: Target,
+    pub(crate) subject: Box<str>,
+    pub(crate) body: Encoded,
+    pub(crate) timeout: Duration,
+    pub(crate) system: bool,
+    pub(crate) provided: Option<Announced>,
+    pub(crate) decode: fn(Reply) -> Result<R, RequestError>,
+}
+
+impl<R> Request<R> {
+    /// Waits for the reply at most this long [default: the node's request timeout].
+    ///
+    /// The time left travels with the request: a node that receives it too late does not run it.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Sends a header with the request, which the handler finds in [`Peer::headers`](crate::node::Peer::headers). A peer
+    /// with an earlier release of zmesh gets the request without headers, unless they are
+    /// [required](Self::require_headers).
+    ///
+    /// A name that is malformed, a value with control characters, and more than 64 headers or 8 KiB are an
+    /// [error](RequestError::Invalid), and nothing is sent.
+    ///
+    /// ```
+    /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RequestError> {
+    /// let total: u64 = node.request("adder", "math.sum", &[1, 2]).header("tenant", "a").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
+        self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
+        self
+    }
+
+    /// Sends the request only to a peer that understands headers; otherwise the error is
+    /// [`RequestError::NoHeaders`], and nothing is sent.
+    pub fn require_headers(mut self) -> Self {
+        self.body = self.body.map(Body::needing_headers);
+        self
+    }
+
+    /// Takes the reply as it comes, whatever its format.
+    pub fn undecoded(self) -> Request<Undecoded> {
+        let Self { shared, target, subject, body, timeout, system, provided, decode: _ } = self;
+        Request { shared, target, subject, body, timeout, system, provided, decode: undecoded }
+    }
+
+    /// Sends the request only if the peer has this label at that moment; otherwise the error is
+    /// [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse it, so nobody else gets it
+    /// either.
+    pub(crate) fn provided(mut self, announced: Option<Announced>) -> Self {
+        self.provided = announced;
+        self
+    }
+
+    /// How one node is picked among those that match [default: the one with the fewest unanswered requests of this
+    /// node]. Without effect on a request to one node.
+    pub fn choose(mut self, by: Choice) -> Self {
+        if let Target::Any(_, choice) = &mut self.target {
+            *choice = by;
+        }
+        self
+    }
+
+    /// Sends the request and returns the future of its reply.
+    fn send(self) -> Response<R> {
+        let (shared, decode) = (self.shared, self.decode);
+        let mut body = match self.body {
+            Ok(body) => body,
+            Err(invalid) => {
+                let state = State::Failed(RequestError::Invalid(invalid));
+                return Response { decode, state, search: None, span: Span::default() };
+            }
+        };
+        let span = Span::request(&self.subject, &mut body.headers);
+        let (system, timeout) = (self.system, self.timeout);
+        let to = match self.target {
+            Target::Node(node) => node,
+            Target::Any(filter, choice) => {
+                let (deadline, tried) = (shared.clock.now() + timeout, Vec::new());
+                let subject = self.subject;
+                let mut search = Box::new(Search {
+                    filter,
+                    choice,
+                    subject,
+                    body,
+                    system,
+                    timeout,
+                    deadline,
+                    tried,
+                });
+                let state = search.send(&shared).map_or_else(State::Failed, State::Waiting);
+                return Response { decode, state, search: Some(search), span };
+            }
+        };
+        let message = body.message(&self.subject, system);
+        let (ticket, receiver) = oneshot::channel();
+        let sent = shared.with(|core, now| {
+            let announces = |announced| core.peers().announces(&to, announced);
+            if self.provided.as_ref().and_then(announces) == Some(false) {
+                return Err(RequestError::NoNodesMatchFilter);
+            }
+            let sent = core.request(now, &to, message, timeout, Ticket::Caller(ticket));
+            sent.map_err(|(_, error)| error)
+        });
+        let state = match sent {
+            Ok(request) => State::Waiting(InFlight { shared, request, receiver }),
+            Err(error) => State::Failed(error),
+        };
+        Response { decode, state, search: None, span }
+    }
+}
+
+impl<R> IntoFuture for Request<R> {
+    type Output = Result<R, RequestError>;
+    type IntoFuture = Response<R>;
+
+    fn into_future(self) -> Response<R> {
+        self.send()
+    }
+}
+
+impl<R> fmt::Debug for Request<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Request").field("subject", &self.subject).finish_non_exhaustive()
+    }
+}
+
+/// The future of a reply.
+///
+/// # Cancel safety
+///
+/// Dropping it drops the reply. The handler [is told](crate::node::Peer::cancelled), and not stopped.
+#[must_use = "futures do nothing unless they are awaited"]
+pub struct Response<R> {
+    decode: fn(Reply) -> Result<R, RequestError>,
+    state: State,
+    /// For a request that others may take.
+    search: Option<Box<Search>>,
+    /// It ends with the reply.
+    span: Span,
+}
+
+enum State {
+    Done,
+    Failed(RequestError),
+    Waiting(InFlight),
+}
+
+impl<R> Future for Response<R> {
+    type Output = Result<R, RequestError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        loop {
+            let result = match &mut self.state {
+                State::Waiting(in_flight) => {
+                    match ready!(Pin::new(&mut in_flight.receiver).poll(cx)) {
+                        Ok(result) => result,
+                        Err(_closed) => Err(RequestError::Stopped),
+                    }
+                }
+                State::Failed(_) | State::Done => Err(RequestError::Stopped),
+            };
+            let ended = std::mem::replace(&mut self.state, State::Done);
+            let result = match (ended, result, &mut self.search) {
+                (State::Failed(error), _, _) => Err(error),
+                (State::Waiting(last), Err(error), Some(search)) => {
+                    match search.go_on(&last.shared, error) {
+                        Ok(next) => {
+                            self.state = State::Waiting(next);
+                            continue;
+                        }
+                        Err(error) => Err(error),
+                    }
+                }
+                (_, result, _) => result,
+            };
+            let (result, span) = (result.and_then(self.decode), std::mem::take(&mut self.span));
+            if let Err(error) = &result {
+                span.failed(error);
+            }
+            return Poll::Ready(result);
+        }
+    }
+}
+
+impl<R> fmt::Debug for Response<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Response").finish_non_exhaustive()
+    }
+}
+
+/// A reply as it came. See [`Request::undecoded`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Undecoded {
+    /// The peer that replied.
+    pub peer: NodeId,
+    /// How the payload is encoded.
+    pub format: Format,
+    /// The payload.
+    pub payload: Bytes,
+}
+
+fn undecoded(reply: Reply) -> Result<Undecoded, RequestError> {
+    Ok(Undecoded { peer: reply.peer, format: reply.format, payload: reply.payload })
+}
+
+/// Reads a MessagePack reply.
+pub(crate) fn typed<R: DeserializeOwned>(reply: Reply) -> Result<R, RequestError> {
+    let decoded = match reply.format {
+        Format::MessagePack => payload::decode(&reply.payload),
+        Format::Raw => Err(PayloadError::NotMessagePack),
+    };
+    decoded.map_err(|error| RequestError::InvalidReply { peer: reply.peer, error })
+}
+
+/// Takes the bytes of a reply, whatever they are.
+pub(crate) fn bytes(reply: Reply) -> Result<Bytes, RequestError> {
+    Ok(reply.payload)
+}
+
+/// A request to every peer that matches; awaiting it gives one result for each, in the order of
+/// their ids. See [`Node::request_all`](super::Node::request_all).
+#[must_use = "requests are sent when they are awaited"]
+pub struct RequestAll<R> {
+    pub(crate) requests: Vec<(NodeId, Request<R>)>,
+}
+
+impl<R> RequestAll<R> {
+    /// Waits for each reply at most this long [default: the node's request timeout].
+    pub fn timeout(self, timeout: Duration) -> Self {
+        self.each(|request| request.timeout(timeout))
+    }
+
+    /// Sends a header with each request; see [`Request::header`].
+    pub fn header(self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
+        self.each(|request| request.header(&name, &value))
+    }
+
+    fn each(mut self, change: impl Fn(Request<R>) -> Request<R>) -> Self {
+        let requests = self.requests.into_iter();
+        self.requests = requests.map(|(node, request)| (node, change(request))).collect();
+        self
+    }
+}
+
+impl<R: Send + 'static> IntoFuture for RequestAll<R> {
+    type Output = Result<Vec<(NodeId, Result<R, RequestError>)>, RequestError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        // All are sent before the first is awaited.
+        let sent: Vec<_> =
+            self.requests.into_iter().map(|(node, request)| (node, request.send())).collect();
+        Box::pin(async move {
+            if sent.is_empty() {
+                return Err(RequestError::NoNodesMatchFilter);
+            }
+            let mut results = Vec::with_capacity(sent.len());
+            for (node, response) in sent {
+                results.push((node, response.await));
+            }
+            Ok(results)
+        })
+    }
+}
+
+impl<R> fmt::Debug for RequestAll<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RequestAll").field("peers", &self.requests.len()).finish_non_exhaustive()
+    }
+}

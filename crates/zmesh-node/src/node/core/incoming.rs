@@ -1,0 +1,573 @@
+//! How a node handles a message that arrives, and how it sends one.
+
+use bytes::Bytes;
+
+use super::{
+    CANCEL_SUBJECT, Caller, Core, Delivery, Duration, Message, Output, PACED_PREFIX, Reply, Waiting,
+};
+use crate::error::ErrorCode;
+use crate::id::{Incarnation, RequestId};
+use crate::keys::{PublicKey, Role};
+use crate::link::assembly::Added;
+use crate::link::dialer;
+use crate::link::listener;
+use crate::link::send_queue::Queued;
+use crate::node::error::{InvalidMessage, RequestError};
+use crate::node::forward::{self, FORWARD_SUBJECT, SPREAD_SUBJECT};
+use crate::protocol::envelope::{
+    Envelope, HEADER_BYTES, Kind, Limits, Outgoing, SUBJECT_BYTES_MAX, Subject,
+};
+use crate::protocol::frame::Envelopes;
+use crate::protocol::headers::Headers;
+use crate::protocol::part::Part;
+use crate::protocol::system::{self, Ping, Refusal, RefuseReason, System};
+use crate::time::Time;
+use crate::transport::Route;
+
+impl<T> Core<T> {
+    pub(super) fn received(
+        &mut self,
+        now: Time,
+        route: Route,
+        sender: Option<PublicKey>,
+        frame: Bytes,
+    ) {
+        if let Err(foreign) = self.check_sender(route, sender) {
+            self.counters.reject("foreign_key");
+            return self.refuse_log.note(now, route, &foreign);
+        }
+        let frame = match Part::decode(&frame) {
+            None => frame,
+            Some(part) => match self.accept_part(now, route, &part) {
+                None => return,
+                Some(whole) => whole,
+            },
+        };
+        let limits = Limits { payload_bytes_max: self.payload_bytes_max(true) };
+        self.heard = None;
+        let mut envelopes = Envelopes::new(frame);
+        while let Some(bytes) = envelopes.next() {
+            match Envelope::decode_with_headers(bytes, &limits) {
+                Ok((envelope, headers)) => {
+                    self.counters.received += 1;
+                    self.accept(now, route, sender, envelope, headers);
+                }
+                Err(error) => {
+                    envelopes.stop();
+                    self.counters.reject(error.reason());
+                    self.refuse_log.note(now, route, &error);
+                }
+            }
+        }
+    }
+
+    /// Takes a part of a large envelope, which is a sign of life; returns the envelope when it is complete.
+    fn accept_part(&mut self, now: Time, route: Route, part: &Part) -> Option<Bytes> {
+        if self.joined_as(route).is_none() {
+            self.counters.reject("not_joined");
+            return None;
+        }
+        let payload_max = self.payload_bytes_max(true);
+        let bytes_max = payload_max + HEADER_BYTES + SUBJECT_BYTES_MAX;
+        match self.queues.add_part(now, route, part, bytes_max, self.settings.queue) {
+            Added::Whole(envelope) => return Some(envelope),
+            Added::More => match self.queues.is_answer_due(now, route, ARRIVING_ANSWER) {
+                true => self.arriving(now, route),
+                false => self.alive(now, route),
+            },
+            Added::Misplaced => self.counters.reject("part"),
+            Added::Refused(begin) => {
+                let (code, reason, message) = match part.total > bytes_max {
+                    true => (
+                        ErrorCode::PayloadTooLarge,
+                        "payload_too_large",
+                        format!("{} bytes are over the limit of {payload_max}", part.total),
+                    ),
+                    false => (
+                        ErrorCode::Busy,
+                        "too_many_large",
+                        "too many large messages are arriving".to_owned(),
+                    ),
+                };
+                self.counters.reject(reason);
+                if let Some(request) = Envelope::begun_request(&begin) {
+                    self.reply_error(now, route, request, code, &message);
+                }
+            }
+        }
+        None
+    }
+
+    fn accept(
+        &mut self,
+        now: Time,
+        route: Route,
+        sender: Option<PublicKey>,
+        envelope: Envelope,
+        headers: Headers,
+    ) {
+        let lateness = self.queues.link(route).map_or(Duration::ZERO, |link| {
+            let missing = link.note_sequence(envelope.sequence);
+            self.counters.lost_on_links += u64::from(missing);
+            link.tick_count.received += u64::from(envelope.kind == Kind::Tick);
+            link.lateness(now, envelope.sent_ms)
+        });
+        match envelope.kind {
+            Kind::Request | Kind::Tick => {
+                self.accept_message(now, route, envelope, headers, lateness);
+            }
+            Kind::Reply | Kind::Error => self.accept_reply(now, route, envelope),
+            Kind::Goodbye
+            | Kind::Hello
+            | Kind::HelloAgain
+            | Kind::Labels
+            | Kind::Peers
+            | Kind::Ping
+            | Kind::Pong
+            | Kind::Refuse
+            | Kind::Welcome => {
+                self.heard = None;
+                self.accept_system(now, route, sender, &envelope);
+            }
+        }
+    }
+
+    fn accept_system(
+        &mut self,
+        now: Time,
+        route: Route,
+        sender: Option<PublicKey>,
+        envelope: &Envelope,
+    ) {
+        let message = match System::decode(envelope.kind, &envelope.payload) {
+            Ok(message) => message,
+            Err(error) => {
+                self.counters.reject("system_payload");
+                self.refuse_log.note(now, route, &error);
+                if envelope.kind == Kind::Hello {
+                    let refusal = Refusal { reason: RefuseReason::Malformed };
+                    self.send_system(now, route, &System::Refuse(refusal));
+                }
+                return;
+            }
+        };
+        if !self.may_say(route, &message, envelope) {
+            return self.counters.reject("system_not_allowed");
+        }
+        if let System::Ping(ping) | System::Pong(ping) = message {
+            self.told(route, envelope.from, ping.ticks);
+        }
+        if let System::Hello(greeting) | System::Welcome(greeting) = &message {
+            self.greeter_features = system::features(&envelope.payload);
+            if envelope.kind == Kind::Hello {
+                self.greeter.clone_from(&greeting.address);
+            }
+        }
+        let Some(message) = self.authorized(now, route, sender, message) else { return };
+        let Some(message) = self.rightly_named(now, route, message) else { return };
+        match route {
+            Route::Upstream(link) => self.dialer_input(now, link, dialer::Input::System(message)),
+            Route::Downstream(route) => {
+                self.listener.handle(now, listener::Input::System { route, message });
+                self.drain_server(now);
+                self.forget_stranger(route);
+            }
+        }
+    }
+
+    /// A peer reports how many ticks it has sent so far: those that are not here are lost.
+    fn told(&mut self, route: Route, from: Incarnation, ticks: u64) {
+        if self.joined_as(route) != Some(from) {
+            return;
+        }
+        if let Some(link) = self.queues.link(route) {
+            let (before, lost) = link.tick_count.told(ticks);
+            // The number is only a claim of the peer, and is sent again with the next ping.
+            let count = &mut self.counters.ticks_lost;
+            *count = count.wrapping_add(lost).wrapping_sub(before);
+        }
+    }
+
+    /// Whether a system message may come by this route, from this incarnation.
+    fn may_say(&self, route: Route, message: &System, envelope: &Envelope) -> bool {
+        let from_client = matches!(route, Route::Downstream(_));
+        let joined = self.joined_as(route);
+        match message {
+            System::Hello(greeting) => from_client && greeting.incarnation == envelope.from,
+            System::Welcome(greeting) => !from_client && greeting.incarnation == envelope.from,
+            System::HelloAgain | System::Refuse(_) => !from_client,
+            // A peer that has not joined is asked to greet; one that has joined pings under its own name.
+            System::Ping(_) => from_client && joined.is_none_or(|joined| joined == envelope.from),
+            System::Pong(_) => !from_client && joined == Some(envelope.from),
+            System::Goodbye | System::Labels(_) | System::Peers(_) => joined == Some(envelope.from),
+        }
+    }
+
+    /// The incarnation that has joined by this route.
+    pub(super) fn joined_as(&self, route: Route) -> Option<Incarnation> {
+        let peer = self.queues.peek(route)?.peer.as_ref()?;
+        self.peers.incarnation(peer, route)
+    }
+
+    /// Whether an envelope is of the peer that has joined by its route, for which it is a sign of life then.
+    fn hears(&mut self, now: Time, route: Route, from: Incarnation) -> bool {
+        if self.heard != Some(from) && self.joined_as(route) == Some(from) {
+            self.heard = Some(from);
+            self.alive(now, route);
+        }
+        self.heard == Some(from)
+    }
+
+    fn accept_message(
+        &mut self,
+        now: Time,
+        route: Route,
+        envelope: Envelope,
+        headers: Headers,
+        lateness: Duration,
+    ) {
+        let for_us = envelope.to == self.settings.identity.incarnation;
+        if !for_us || !self.hears(now, route, envelope.from) {
+            return self.stranger(now, route, &envelope);
+        }
+        if !self.is_within_rate(now, route, &envelope) {
+            self.counters.over_rate += 1;
+            let message = "more messages in a second than a peer may send";
+            return self.refuse_request(now, route, &envelope, ErrorCode::Busy, message);
+        }
+        let deadline = envelope.time_left.map(|left| now + left.saturating_sub(lateness));
+        if deadline.is_some_and(|deadline| deadline <= now) {
+            self.counters.expired += 1;
+            return self.refuse_request(now, route, &envelope, ErrorCode::Expired, "too late");
+        }
+        let max = self.payload_bytes_max(envelope.subject.is_system());
+        if envelope.payload.len() > max {
+            self.counters.reject("payload_too_large");
+            let bytes = envelope.payload.len();
+            let message = format!("payload of {bytes} bytes is over the limit of {max}");
+            return self.refuse_request(
+                now,
+                route,
+                &envelope,
+                ErrorCode::PayloadTooLarge,
+                &message,
+            );
+        }
+        let Some(peer) = self.queues.peek(route).and_then(|link| link.peer.clone()) else { return };
+        let of_system = if envelope.subject.is_system() { envelope.subject.as_str() } else { "" };
+        match of_system {
+            FORWARD_SUBJECT => {
+                return self.accept_forwarded(now, route, &peer, envelope, headers, deadline);
+            }
+            SPREAD_SUBJECT if envelope.kind == Kind::Tick => {
+                return self.accept_spread(now, route, &peer, envelope.payload, &headers);
+            }
+            CANCEL_SUBJECT if self.takes_back(now, route, &envelope.payload) => return,
+            _ => {}
+        }
+        self.outputs.push_back(Output::Deliver(Delivery {
+            peer,
+            role: self.role(route),
+            route,
+            request: envelope.request,
+            subject: envelope.subject,
+            format: envelope.format,
+            payload: envelope.payload,
+            headers,
+            deadline,
+        }));
+    }
+
+    /// Whether a peer may send this message now. Messages between members of replicated services are also
+    /// sent on behalf of others, so they are not counted.
+    fn is_within_rate(&mut self, now: Time, route: Route, envelope: &Envelope) -> bool {
+        let Some(per_second) = self.settings.peer_rate else { return true };
+        let subject = &envelope.subject;
+        // A tick that waits for room is an application's, whatever it travels as.
+        let is_system = subject.is_system() && !subject.as_str().starts_with(PACED_PREFIX);
+        if is_system && self.role(route) == Role::Peer {
+            return true;
+        }
+        self.queues.link(route).is_none_or(|link| link.rate.take(now, per_second))
+    }
+
+    /// A request or a tick from a peer that has not joined, or for an earlier incarnation of this node.
+    fn stranger(&mut self, now: Time, route: Route, envelope: &Envelope) {
+        self.counters.reject("not_joined");
+        let message = "greet first";
+        self.refuse_request(now, route, envelope, ErrorCode::ProtocolNotReady, message);
+        // If another peer has joined by this route, the message is not a sign of life of that one.
+        if let Route::Downstream(unknown) = route
+            && self.joined_as(route).is_none()
+        {
+            self.listener.handle(now, listener::Input::Alive { route: unknown });
+            self.drain_server(now);
+        }
+    }
+
+    fn refuse_request(
+        &mut self,
+        now: Time,
+        route: Route,
+        envelope: &Envelope,
+        code: ErrorCode,
+        message: &str,
+    ) {
+        if envelope.kind == Kind::Request {
+            self.reply_error(now, route, envelope.request, code, message);
+        }
+    }
+
+    fn accept_reply(&mut self, now: Time, route: Route, envelope: Envelope) {
+        if !self.hears(now, route, envelope.from) && !reply_of_any_incarnation::is_planted() {
+            return self.counters.reject("not_joined");
+        }
+        let Some(waiting) = self.requests.complete(envelope.request, route) else { return };
+        self.request_ended(&waiting);
+        let Waiting { caller, peer, .. } = waiting;
+        let result = match envelope.kind == Kind::Error {
+            true => {
+                let code = ErrorCode::from_number(envelope.code);
+                let message = String::from_utf8_lossy(&envelope.payload).into_owned();
+                let answers = self.queues.peek(route).and_then(|link| link.peer.as_ref());
+                let (peer, message) = match answers.filter(|answers| **answers != peer) {
+                    Some(on_the_way) => forward::refused_by(on_the_way, &message),
+                    None => (peer, message),
+                };
+                Err(RequestError::Handler { peer, code, message })
+            }
+            false => Ok(Reply { peer, format: envelope.format, payload: envelope.payload }),
+        };
+        self.tell_caller(caller, result);
+    }
+
+    /// Any valid envelope of a joined peer is a sign of life.
+    fn alive(&mut self, now: Time, route: Route) {
+        match route {
+            Route::Upstream(link) => self.dialer_input(now, link, dialer::Input::Alive),
+            Route::Downstream(route) => self.listener.handle(now, listener::Input::Alive { route }),
+        }
+    }
+
+    /// A message takes its time. Whoever sends it hears nothing from us meanwhile, since its pings wait
+    /// behind the message, so it is told that we live.
+    pub(super) fn arriving(&mut self, now: Time, route: Route) {
+        if self.joined_as(route).is_none() {
+            return;
+        }
+        self.alive(now, route);
+        if let Route::Downstream(_) = route {
+            // It answers none of its pings, which have numbers from 1.
+            let revision = self.settings.identity.revision;
+            self.send_system(now, route, &System::Pong(Ping { number: 0, revision, ticks: 0 }));
+        }
+    }
+
+    pub(super) fn resolve(&mut self, waiting: Waiting<T>, result: Result<Reply, RequestError>) {
+        self.request_ended(&waiting);
+        self.tell_caller(waiting.caller, result);
+    }
+
+    fn tell_caller(&mut self, caller: Caller<T>, result: Result<Reply, RequestError>) {
+        let output = match caller {
+            Caller::Here(ticket) => Output::Resolve(ticket, result),
+            Caller::There(to) => {
+                self.forwarded.ended(to);
+                let answer = result.map(|reply| (reply.format, reply.payload));
+                Output::Answer(to, answer.map_err(|error| self.hand_back(error)))
+            }
+        };
+        self.outputs.push_back(output);
+    }
+
+    // ---- outgoing --------------------------------------------------------------------------
+
+    pub(crate) fn check(&self, message: Message<'_>) -> Result<(), InvalidMessage> {
+        let subject = || message.subject.to_owned();
+        if Subject::check(message.subject.as_bytes()).is_err() {
+            return Err(InvalidMessage::Subject(subject()));
+        }
+        if message.subject.starts_with('_') && !message.system {
+            return Err(InvalidMessage::SystemSubject(subject()));
+        }
+        let max = self.payload_bytes_max(message.system);
+        match message.payload.len() > max {
+            true => Err(InvalidMessage::TooLarge { bytes: message.payload.len(), max }),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the peer on this route understands headers.
+    pub(super) fn takes_headers(&self, route: Route) -> bool {
+        route == super::itself::ITSELF
+            || self.queues.peek(route).is_some_and(|link| link.takes_headers)
+    }
+
+    pub(super) fn has_room(&self, route: Route, message: Message<'_>) -> bool {
+        let headers = message.headers.as_bytes();
+        let bytes = message.payload.len() + message.subject.len() + headers.len();
+        self.queues.has_room(route, bytes, self.settings.queue)
+    }
+
+    /// Whether a linked peer can be sent a tick of so many bytes, as one of so many such ticks.
+    pub(crate) fn takes_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
+        let Ok(Some(way)) = self.way(to, Message::of_system("_", &[])) else {
+            return false;
+        };
+        // Twice as much leaves room for the headers of envelopes.
+        let (all, limits) = (2 * bytes * ticks, self.settings.queue);
+        self.queues.has_room(way.route, all, limits)
+            && all <= limits.total_bytes_max
+            && bytes <= self.payload_bytes_max(false)
+            && !self.stopped
+            && !self.peers.has_far()
+    }
+
+    /// Puts a request or a tick into the queue of its route.
+    pub(super) fn enqueue(
+        &mut self,
+        now: Time,
+        route: Route,
+        kind: Kind,
+        request: RequestId,
+        time_left: Option<Duration>,
+        message: Message<'_>,
+    ) {
+        let Some(link) = self.queues.link(route) else { return };
+        let to = link.peer.as_ref().and_then(|peer| self.peers.incarnation(peer, route));
+        let to = to.unwrap_or(Incarnation::UNKNOWN);
+        let outgoing = Outgoing {
+            kind,
+            format: message.format,
+            code: 0,
+            sequence: link.next_sequence(),
+            request,
+            from: self.settings.identity.incarnation,
+            to,
+            sent_ms: millis(now),
+            time_left,
+            subject: message.subject,
+            payload: message.payload,
+        };
+        let message = match link.takes_headers {
+            true => outgoing.encode_with(message.headers),
+            false => outgoing.encode(),
+        };
+        self.queues.push(route, Queued { message, request, kind });
+    }
+
+    /// Queues the answer to a request, unless the requester reads so little that it is full.
+    pub(super) fn answer(
+        &mut self,
+        now: Time,
+        route: Route,
+        kind: Kind,
+        request: RequestId,
+        code: u16,
+        message: Message<'_>,
+    ) {
+        if route == super::itself::ITSELF {
+            return self.answer_itself(kind, request, code, message);
+        }
+        let to = self.joined_as(route);
+        let joined = to.is_some();
+        if joined && !self.has_room(route, message) {
+            self.counters.replies_dropped_full += 1;
+            return;
+        }
+        let sequence =
+            self.queues.link(route).map_or(0, crate::link::send_queue::SendQueue::next_sequence);
+        let encoded = Outgoing {
+            kind,
+            format: message.format,
+            code,
+            sequence,
+            request,
+            from: self.settings.identity.incarnation,
+            to: to.unwrap_or(Incarnation::UNKNOWN),
+            sent_ms: millis(now),
+            time_left: None,
+            subject: "",
+            payload: message.payload,
+        }
+        .encode();
+        let queued = Queued::new(encoded, kind);
+        match joined {
+            true => self.queues.push(route, queued),
+            false => self.send_stray(route, queued),
+        }
+    }
+
+    /// Queues a system message, unless too many wait already: the peer reads none of them.
+    pub(super) fn send_system(&mut self, now: Time, route: Route, message: &System) {
+        let to = self.joined_as(route).unwrap_or(Incarnation::UNKNOWN);
+        let link = self.queues.link(route);
+        let (kind, payload) = match (message, &link) {
+            (System::Ping(ping), Some(link)) => {
+                System::Ping(Ping { ticks: link.tick_count.sent, ..*ping }).encode()
+            }
+            (System::Pong(ping), Some(link)) => {
+                System::Pong(Ping { ticks: link.tick_count.sent, ..*ping }).encode()
+            }
+            _ => message.encode(),
+        };
+        if link.as_ref().is_some_and(|link| !link.has_system_room()) {
+            self.counters.dropped_full += 1;
+            return;
+        }
+        let stray = link.is_none();
+        let encoded = Outgoing {
+            kind,
+            format: Default::default(),
+            code: 0,
+            sequence: link.map_or(0, crate::link::send_queue::SendQueue::next_sequence),
+            request: RequestId::NONE,
+            from: self.settings.identity.incarnation,
+            to,
+            sent_ms: millis(now),
+            time_left: None,
+            subject: "",
+            payload: &payload,
+        }
+        .encode();
+        let queued = Queued::new(encoded, kind);
+        match stray {
+            true => self.send_stray(route, queued),
+            false => self.queues.push(route, queued),
+        }
+    }
+
+    pub(super) fn send_stray(&mut self, route: Route, message: Queued) {
+        match self.stray_sends.len() < super::STRAY_SENDS_MAX {
+            true => self.stray_sends.push_back((route, message)),
+            false => self.counters.dropped_full += 1,
+        }
+    }
+
+    /// A message could not be sent: its caller hears at once, and the loss is counted.
+    pub(super) fn unsent(&mut self, queued: &Queued) {
+        match queued.is_system() {
+            true => self.counters.dropped_full += 1,
+            false => self.counters.dropped_not_connected += 1,
+        }
+        if let Some(waiting) = self.requests.cancel(queued.request) {
+            let error = RequestError::NotConnected { peer: waiting.peer.clone() };
+            self.resolve(waiting, Err(error));
+        }
+    }
+}
+
+/// How often the sender of a large message that arrives in parts is told that we live: as often as transports
+/// report one that arrives as a whole.
+const ARRIVING_ANSWER: Duration = Duration::from_millis(500);
+
+/// Milliseconds on our clock, wrapping after 49 days as the wire's field does.
+fn millis(now: Time) -> u32 {
+    let millis = now.since_start().as_millis() & u128::from(u32::MAX);
+    u32::try_from(millis).expect("masked to 32 bits")
+}
+
+zmesh_base::mutant! {
+    /// Accepts a reply from any incarnation of the peer.
+    pub(super) mod reply_of_any_incarnation
+}

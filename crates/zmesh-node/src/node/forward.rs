@@ -1,0 +1,209 @@
+//! Messages to nodes that are not linked, as they travel through nodes that are.
+//!
+//! Each goes by one subject of the system. In front of its payload stands who sent it, whom it is for, and which
+//! subject it has there. `docs/internals/sites.md` has the layout.
+//!
+//! Pure.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::codec::{Malformed, Reader, Writer};
+use crate::id::{Incarnation, NodeId};
+use crate::protocol::envelope::Subject;
+
+/// The subject by which such messages travel.
+pub(crate) const FORWARD_SUBJECT: &str = "_site.forward";
+/// The subject of a tick for several nodes, which crosses each line once.
+pub(crate) const SPREAD_SUBJECT: &str = "_site.spread";
+/// The most nodes that pass a message on. So a message that goes round in a circle comes to an end.
+pub(crate) const HOPS_MAX: u8 = 8;
+
+/// A message on its way through other nodes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Forward {
+    /// How many more nodes may pass it on.
+    pub(crate) hops: u8,
+    /// The incarnation that it is for.
+    pub(crate) life: Incarnation,
+    pub(crate) from: NodeId,
+    pub(crate) to: NodeId,
+    pub(crate) subject: Subject,
+    pub(crate) payload: Bytes,
+}
+
+/// What stands in front of the payload, borrowed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header<'a> {
+    pub(crate) hops: u8,
+    pub(crate) life: Incarnation,
+    pub(crate) from: &'a NodeId,
+    pub(crate) to: &'a NodeId,
+    pub(crate) subject: &'a str,
+}
+
+impl Header<'_> {
+    /// The header and the payload behind it.
+    pub(crate) fn encode(&self, payload: &[u8]) -> Bytes {
+        let texts = [self.from.as_str(), self.to.as_str(), self.subject];
+        let bytes: usize = texts.iter().map(|text| 1 + text.len()).sum();
+        let mut out = BytesMut::with_capacity(FIXED_BYTES + bytes + payload.len());
+        out.put_u8(self.hops);
+        out.put_u64_le(self.life.0);
+        texts.iter().for_each(|text| out.put_name(text.as_bytes()));
+        out.put_slice(payload);
+        out.freeze()
+    }
+}
+
+impl Forward {
+    pub(crate) fn header(&self) -> Header<'_> {
+        let Self { hops, life, from, to, subject, payload: _ } = self;
+        Header { hops: *hops, life: *life, from, to, subject: subject.as_str() }
+    }
+
+    pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let (hops, life) = (input.u8()?, Incarnation(input.u64()?));
+        let mut node = || NodeId::new(&input.text()?).map_err(|_| Malformed);
+        let (from, to) = (node()?, node()?);
+        let subject = Subject::new(&input.text()?).map_err(|_| Malformed)?;
+        Ok(Self { hops, life, from, to, subject, payload: input })
+    }
+}
+
+/// Bytes before the texts.
+const FIXED_BYTES: usize = 1 + 8;
+
+/// A tick on its way to several nodes, whose payloads differ at the beginning only.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Spread {
+    /// How many more nodes may pass it on.
+    pub(crate) hops: u8,
+    pub(crate) from: NodeId,
+    pub(crate) subject: Subject,
+    pub(crate) to: Vec<Receiver>,
+    /// The end of each payload.
+    pub(crate) tail: Bytes,
+}
+
+/// One of several nodes that get a tick.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Receiver {
+    pub(crate) node: NodeId,
+    /// The incarnation that it is for.
+    pub(crate) life: Incarnation,
+    /// The beginning of its payload.
+    pub(crate) head: Bytes,
+}
+
+impl Spread {
+    pub(crate) fn encode(&self) -> Bytes {
+        let bytes = |to: &Receiver| RECEIVER_BYTES + to.node.as_str().len() + to.head.len();
+        let heads: usize = self.to.iter().map(bytes).sum();
+        let mut out = BytesMut::with_capacity(SPREAD_BYTES + heads + self.tail.len());
+        out.put_u8(self.hops);
+        out.put_name(self.from.as_str().as_bytes());
+        out.put_name(self.subject.as_str().as_bytes());
+        out.put_list(&self.to, |out, to| {
+            out.put_name(to.node.as_str().as_bytes());
+            out.put_u64_le(to.life.0);
+            out.put_value(&to.head);
+        });
+        out.put_slice(&self.tail);
+        out.freeze()
+    }
+
+    pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let node = |input: &mut Bytes| NodeId::new(&input.text()?).map_err(|_| Malformed);
+        let (hops, from) = (input.u8()?, node(&mut input)?);
+        let subject = Subject::new(&input.text()?).map_err(|_| Malformed)?;
+        let to = input.list(|input| {
+            Ok(Receiver {
+                node: node(input)?,
+                life: Incarnation(input.u64()?),
+                head: input.value()?,
+            })
+        })?;
+        Ok(Self { hops, from, subject, to, tail: input })
+    }
+
+    /// What one of them gets.
+    pub(crate) fn payload(&self, to: &Receiver) -> Bytes {
+        [&to.head[..], &self.tail].concat().into()
+    }
+}
+
+/// Bytes of a receiver without its name and its head, and at most those around all of them.
+const RECEIVER_BYTES: usize = 1 + 8 + 4;
+const SPREAD_BYTES: usize = 1 + 65 + 256 + 4;
+
+/// The text of an error that a node on the way hands back: it begins with who refused.
+pub(crate) fn refusal(by: &NodeId, message: &str) -> String {
+    format!("{by}\n{message}")
+}
+
+/// Who refused, and the text. Without a name it was the node that answers.
+pub(crate) fn refused_by(answers: &NodeId, text: &str) -> (NodeId, String) {
+    let named = text.split_once('\n').and_then(|(by, rest)| Some((NodeId::new(by).ok()?, rest)));
+    let (by, message) = named.unwrap_or_else(|| (answers.clone(), text));
+    (by, message.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn forward() -> Forward {
+        Forward {
+            hops: 7,
+            life: Incarnation(0x1122),
+            from: "ada".parse().unwrap(),
+            to: "bob".parse().unwrap(),
+            subject: Subject::new("a.b").unwrap(),
+            payload: Bytes::from_static(b"\xa2hi"),
+        }
+    }
+
+    /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with them.
+    #[test]
+    fn bytes_are_those_of_the_document() {
+        let whole = forward().header().encode(&forward().payload);
+        let hex: String = whole.iter().map(|byte| format!("{byte:02x}")).collect();
+        let row = format!("| `forward` | `{hex}` |");
+        let document = include_str!("../../../../docs/internals/sites.md");
+        assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
+        assert_eq!(Forward::decode(whole.clone()), Ok(forward()));
+        // The payload is all that remains, so only its header can end too early.
+        for end in 0..whole.len() - forward().payload.len() {
+            assert_eq!(Forward::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
+        }
+    }
+
+    #[test]
+    fn tick_for_several_is_that_of_the_document() {
+        let to = |node: &str, head: &'static [u8]| Receiver {
+            node: node.parse().unwrap(),
+            life: Incarnation(0x1122),
+            head: Bytes::from_static(head),
+        };
+        let Forward { hops, from, subject, payload, .. } = forward();
+        let to = vec![to("bob", b"\x01"), to("cy", b"\x02")];
+        let spread = Spread { hops, from, subject, to, tail: payload };
+        let whole = spread.encode();
+        let hex: String = whole.iter().map(|byte| format!("{byte:02x}")).collect();
+        let row = format!("| `spread` | `{hex}` |");
+        let document = include_str!("../../../../docs/internals/sites.md");
+        assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
+        assert_eq!(Spread::decode(whole.clone()), Ok(spread.clone()));
+        for end in 0..whole.len() - spread.tail.len() {
+            assert_eq!(Spread::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
+        }
+        assert_eq!(spread.payload(&spread.to[1])[..], b"\x02\xa2hi"[..]);
+    }
+
+    #[test]
+    fn errors_name_who_refused() {
+        let (hub, bob): (NodeId, NodeId) = ("hub".parse().unwrap(), "bob".parse().unwrap());
+        assert_eq!(refused_by(&hub, &refusal(&bob, "no\nway")), (bob, "no\nway".to_owned()));
+        assert_eq!(refused_by(&hub, "greet first"), (hub, "greet first".to_owned()));
+    }
+}

@@ -1,0 +1,172 @@
+//! Shell: A message on its way to its subscribers.
+
+use std::fmt;
+use std::future::IntoFuture;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Buf;
+
+use super::error::PublishError;
+use super::kept;
+use super::publisher::Offer;
+use super::service::Service;
+use super::wire::{Content, RELAY};
+use crate::id::NodeId;
+use crate::log::Topic;
+use crate::node::trace::Span;
+use crate::node::{Body, Encoded, InvalidMessage, Node, PUBLISH_LABEL, RequestError};
+use crate::protocol::envelope::Subject;
+
+/// A message that is sent when it is awaited. See [`Node::publish`].
+#[must_use = "a message is published when it is awaited"]
+pub struct Publish {
+    node: Node,
+    subject: Result<Subject, InvalidMessage>,
+    body: Encoded,
+    via: Option<Box<str>>,
+    topic: Option<Box<Topic>>,
+}
+
+impl Publish {
+    pub(super) fn new(node: Node, subject: &str, body: Encoded) -> Self {
+        let subject =
+            Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()));
+        Self { node, subject, body, via: None, topic: None }
+    }
+
+    /// Sends a header with the message, which subscribers find in [`Message::headers`](super::Message).
+    /// Those with an earlier release of zmesh get the message without headers.
+    ///
+    /// The rules and the error are those of [`Request::header`](crate::node::Request::header).
+    pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
+        self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
+        self
+    }
+
+    /// Lets a peer publish the message, to those that are linked to it. Two nodes that only dial are not
+    /// linked to each other, but may both be linked to one that listens.
+    ///
+    /// The message counts as one of this node: it does not come back, and subscribers see it as the sender.
+    pub fn via(mut self, peer: impl AsRef<str>) -> Self {
+        self.via = Some(peer.as_ref().into());
+        self
+    }
+
+    /// Appends the message to a topic of the log first, where those find it who subscribe with a
+    /// [`History`](super::History). They do not count among those that it is sent to.
+    pub fn keep(mut self, topic: &Topic) -> Self {
+        self.topic = Some(Box::new(topic.clone()));
+        self
+    }
+
+    async fn send(self) -> Result<usize, PublishError> {
+        let Self { node, subject, body, via, topic } = self;
+        let Body { format, payload, headers, .. } = body?;
+        let mut content = Content { format, subject: subject?, payload, headers };
+        let check = |content: &Content| node.check(content.subject.as_str(), &content.payload);
+        // What a message in a burst does not need is in boxes, so that it does not pay for its size.
+        if let Some(topic) = topic {
+            check(&content)?;
+            Box::pin(topic.append(kept::record(&node, &content))).await?;
+        }
+        let span = Span::publication(content.subject.as_str(), &mut content.headers);
+        if via.is_none()
+            && let Some((sent, messages)) = Service::of(&node).extend_burst(&node, &content)
+        {
+            // Four count as one operation, so the task yields after about one burst.
+            if messages % 4 == 0 {
+                tokio::task::consume_budget().await;
+            }
+            return Ok(sent);
+        }
+        check(&content)?;
+        let sending = Box::pin(async {
+            match via {
+                Some(via) => relay(&node, &via, &content).await,
+                None => publish(&node, node.id(), &content).await,
+            }
+        });
+        span.run(sending).await
+    }
+}
+
+/// Sends what a node has published to all that subscribe here.
+pub(super) async fn publish(
+    node: &Node,
+    from: &NodeId,
+    content: &Content,
+) -> Result<usize, PublishError> {
+    if node.is_stopped() {
+        return Err(PublishError::Stopped);
+    }
+    // Who publishes in a loop lets the node send from time to time.
+    tokio::task::consume_budget().await;
+    let service = Service::of(node);
+    let look = || service.offer(node, from, content);
+    let offer = match look() {
+        Ok(offer) => offer,
+        Err(_until) => service.wait(look).await,
+    };
+    let mut open = Open { service: &service, offer };
+    let offer = &mut open.offer;
+    let mut serve = || match service.serve(node, from, content, offer) {
+        Ok(Some(until)) => Err(until),
+        Ok(None) => Ok(Ok(())),
+        Err(error) => Ok(Err(error)),
+    };
+    match serve() {
+        Ok(served) => served?,
+        Err(_until) => service.wait(serve).await?,
+    }
+    let sent = open.offer.sent;
+    if sent == 0 && !node.labels().contains_key(PUBLISH_LABEL) {
+        return Err(PublishError::NoLabel);
+    }
+    Ok(sent)
+}
+
+/// Counts those that have not got the message if nobody waits for them any more.
+struct Open<'a> {
+    service: &'a Arc<Service>,
+    offer: Offer,
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        if !self.offer.is_done() {
+            self.service.abandon(&mut self.offer);
+        }
+    }
+}
+
+/// Asks a peer to publish for this node.
+async fn relay(node: &Node, via: &str, content: &Content) -> Result<usize, PublishError> {
+    let no_peer = || PublishError::Via(RequestError::NoPeer { peer: via.to_owned() });
+    let is_linked = node.peer(via).is_some();
+    let announced = match Service::of(node).announced(node, via) {
+        Some(announced) => announced,
+        None if is_linked => return Err(PublishError::TakesNoPart { peer: via.to_owned() }),
+        None => return Err(no_peer()),
+    };
+    let (bytes, headers) = (content.encode(), content.headers.clone());
+    let request = node.system_request_with(via, RELAY, bytes, headers).provided(Some(announced));
+    let mut reply = request.await.map_err(PublishError::Via)?;
+    let sent = reply.try_get_u64_le().unwrap_or(0);
+    Ok(usize::try_from(sent).unwrap_or(usize::MAX))
+}
+
+impl IntoFuture for Publish {
+    type Output = Result<usize, PublishError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
+impl fmt::Debug for Publish {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Publish").field("subject", &self.subject).finish_non_exhaustive()
+    }
+}

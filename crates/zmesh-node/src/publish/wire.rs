@@ -1,0 +1,459 @@
+//! What publishers and subscribers send each other, as bytes: `docs/internals/publish.md` describes them.
+//!
+//! Numbers are little endian. What follows the last field is skipped, so that later builds may add to it.
+//!
+//! Pure; reading never panics, and reserves nothing for what is only announced.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::codec::{Malformed, Reader, Writer};
+use crate::id::{Incarnation, NODE_ID_BYTES_MAX, NodeId};
+use crate::protocol::envelope::{Format, Subject};
+use crate::protocol::headers::Headers;
+
+/// The request by which a subscriber tells a publisher what it wants.
+pub(super) const INTEREST: &str = "_publish.interest";
+/// The request to publish a message for the sender.
+pub(super) const RELAY: &str = "_publish.relay";
+/// The tick that carries a published message.
+pub(super) const MESSAGE: &str = "_publish.message";
+/// The tick that carries several, for the same subscriptions.
+pub(super) const BURST: &str = "_publish.burst";
+
+/// What a node wants to hear, and how far it has come.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Interest {
+    /// The revision from which the differences count; 0 if this is everything.
+    pub(super) base: u64,
+    /// Counts the changes of the subscriptions of one incarnation.
+    pub(super) revision: u64,
+    pub(super) added: Vec<Wanted>,
+    pub(super) removed: Vec<u64>,
+    pub(super) progress: Vec<Progress>,
+    /// Whether the node understands [`BURST`].
+    pub(super) takes_bursts: bool,
+}
+
+/// One subscription.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Wanted {
+    /// Never used twice by one incarnation, and higher than those before.
+    pub(super) id: u64,
+    pub(super) pattern: Box<str>,
+    /// Empty if it belongs to no group.
+    pub(super) group: Box<str>,
+    /// Whether the node also wants what it has published itself.
+    pub(super) echo: bool,
+    /// How long the publisher waits for room; 0 if it never does.
+    pub(super) wait_ms: u32,
+    /// Messages that may be on their way or wait, if the publisher waits.
+    pub(super) messages_max: u32,
+    /// The same in bytes.
+    pub(super) bytes_max: u64,
+    /// What the subscriber knows already.
+    pub(super) counts: Counts,
+}
+
+/// The messages of one publisher for one subscription.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct Counts {
+    /// Those that were sent.
+    pub(super) sent: u64,
+    /// Those that the publisher had to drop.
+    pub(super) dropped: u64,
+}
+
+/// What has become of the messages that were sent for a subscription.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct Progress {
+    pub(super) id: u64,
+    /// Of those that were sent: how many do not wait any more.
+    pub(super) taken: u64,
+    /// Of these: how many the subscriber has never seen.
+    pub(super) lost: u64,
+}
+
+/// The answer to an [`Interest`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum Answer {
+    /// The publisher knows it now, and says how far it is with each subscription that was added.
+    Known(Vec<(u64, Counts)>),
+    /// The differences do not fit to what the publisher knows: it needs everything.
+    Unknown,
+}
+
+/// Published messages on their way to one node.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Envelope {
+    /// The incarnation that sends and counts it.
+    pub(super) origin: Incarnation,
+    /// The subscriptions that it is for, each with the counts that include the first message.
+    pub(super) targets: Vec<(u64, Counts)>,
+    /// The node that published it, if that is not the sender.
+    pub(super) from: Option<NodeId>,
+    pub(super) contents: Vec<Content>,
+}
+
+/// What is published.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Content {
+    pub(super) format: Format,
+    pub(super) subject: Subject,
+    pub(super) payload: Bytes,
+    /// They travel beside these bytes: in the envelope of the tick or request, or in the record.
+    pub(super) headers: Headers,
+}
+
+/// A message that is kept in a topic.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Kept {
+    /// The incarnation that published it.
+    pub(super) origin: Incarnation,
+    pub(super) from: NodeId,
+    pub(super) content: Content,
+}
+
+impl Interest {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u64_le(self.base);
+        out.put_u64_le(self.revision);
+        out.put_list(&self.added, |out, wanted| {
+            out.put_u64_le(wanted.id);
+            out.put_name(wanted.pattern.as_bytes());
+            out.put_name(wanted.group.as_bytes());
+            out.put_u8(u8::from(wanted.echo));
+            out.put_u32_le(wanted.wait_ms);
+            out.put_u32_le(wanted.messages_max);
+            out.put_u64_le(wanted.bytes_max);
+            put_counts(out, wanted.counts);
+        });
+        out.put_list(&self.removed, |out, id| out.put_u64_le(*id));
+        out.put_list(&self.progress, |out, progress| {
+            out.put_u64_le(progress.id);
+            out.put_u64_le(progress.taken);
+            out.put_u64_le(progress.lost);
+        });
+        if self.takes_bursts {
+            out.put_u8(1);
+        }
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let input = &mut input;
+        Ok(Self {
+            base: input.u64()?,
+            revision: input.u64()?,
+            added: input.list(|input| {
+                Ok(Wanted {
+                    id: input.u64()?,
+                    pattern: input.text()?.into(),
+                    group: input.text()?.into(),
+                    echo: input.flag()?,
+                    wait_ms: input.u32()?,
+                    messages_max: input.u32()?,
+                    bytes_max: input.u64()?,
+                    counts: counts(input)?,
+                })
+            })?,
+            removed: input.list(Reader::u64)?,
+            progress: input.list(|input| {
+                Ok(Progress { id: input.u64()?, taken: input.u64()?, lost: input.u64()? })
+            })?,
+            takes_bursts: input.first() == Some(&1),
+        })
+    }
+}
+
+impl Answer {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        match self {
+            Self::Known(counts) => {
+                out.put_u8(0);
+                put_targets(&mut out, counts);
+            }
+            Self::Unknown => out.put_u8(1),
+        }
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        match input.flag()? {
+            false => Ok(Self::Known(targets(&mut input)?)),
+            true => Ok(Self::Unknown),
+        }
+    }
+}
+
+impl Envelope {
+    /// Encodes a message whose parts are borrowed, so that the payload is copied once for each peer.
+    pub(super) fn encode(
+        origin: Incarnation,
+        targets: &[(u64, Counts)],
+        from: Option<&NodeId>,
+        content: &Content,
+    ) -> Bytes {
+        let mut out = Self::begin(origin, targets, from, content.len());
+        content.put(&mut out);
+        out.freeze()
+    }
+
+    /// What stands before the [content](Content::encode), which is the same for all nodes.
+    pub(super) fn head(
+        origin: Incarnation,
+        targets: &[(u64, Counts)],
+        from: Option<&NodeId>,
+    ) -> Bytes {
+        Self::begin(origin, targets, from, 0).freeze()
+    }
+
+    fn begin(
+        origin: Incarnation,
+        targets: &[(u64, Counts)],
+        from: Option<&NodeId>,
+        content_bytes: usize,
+    ) -> BytesMut {
+        let from = from.map_or("", NodeId::as_str);
+        let bytes = FIXED_BYTES + targets.len() * TARGET_BYTES + from.len() + content_bytes;
+        let mut out = BytesMut::with_capacity(bytes);
+        out.put_u64_le(origin.0);
+        put_targets(&mut out, targets);
+        out.put_name(from.as_bytes());
+        out
+    }
+
+    /// Reads a [`MESSAGE`].
+    pub(super) fn decode(input: Bytes, headers: &Headers) -> Result<Self, Malformed> {
+        Self::decode_with(input, |input| {
+            let mut content = Content { headers: headers.clone(), ..Content::decode(input)? };
+            if content.payload.len() <= COPIED_MAX {
+                content.payload = Bytes::copy_from_slice(&content.payload);
+            }
+            Ok(vec![content])
+        })
+    }
+
+    /// Reads a [`BURST`].
+    pub(super) fn decode_burst(input: Bytes) -> Result<Self, Malformed> {
+        Self::decode_with(input, |input| {
+            let (mut input, mut contents) = (&input[..], Vec::new());
+            while !input.is_empty() && contents.len() < BURST_MESSAGES_MAX {
+                contents
+                    .push(Content::read_of_burst(&mut input, contents.last()).ok_or(Malformed)?);
+            }
+            if input.is_empty() { Ok(contents) } else { Err(Malformed) }
+        })
+    }
+
+    fn decode_with(
+        mut input: Bytes,
+        contents: impl FnOnce(Bytes) -> Result<Vec<Content>, Malformed>,
+    ) -> Result<Self, Malformed> {
+        let origin = Incarnation(input.u64()?);
+        let targets = targets(&mut input)?;
+        let from = match &*input.text()? {
+            "" => None,
+            from => Some(NodeId::new(from).map_err(|_| Malformed)?),
+        };
+        let contents = contents(input)?;
+        if contents.len() > 1 && targets.len() > TARGETS_MAX {
+            return Err(Malformed);
+        }
+        Ok(Self { origin, targets, from, contents })
+    }
+}
+
+impl Content {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(self.len());
+        self.put(&mut out);
+        out.freeze()
+    }
+
+    fn put(&self, out: &mut BytesMut) {
+        out.put_u8(u8::from(self.format == Format::Raw));
+        out.put_name(self.subject.as_str().as_bytes());
+        out.put_slice(&self.payload);
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let format = if input.flag()? { Format::Raw } else { Format::MessagePack };
+        let subject = Subject::new(&input.text()?).map_err(|_| Malformed)?;
+        Ok(Self { format, subject, payload: input, headers: Headers::new() })
+    }
+
+    /// The bytes that it takes in a burst; none if it has to travel alone.
+    pub(super) fn bytes_in_burst(&self) -> Option<usize> {
+        (self.headers.is_empty() && self.payload.len() <= COPIED_MAX).then(|| self.len() + 2)
+    }
+
+    pub(super) fn put_in_burst(&self, out: &mut BytesMut) {
+        out.put_u8(u8::from(self.format == Format::Raw));
+        out.put_name(self.subject.as_bytes());
+        out.put_key(&self.payload);
+    }
+
+    fn read_of_burst(input: &mut &[u8], before: Option<&Self>) -> Option<Self> {
+        let (&[format, subject_bytes], rest) = input.split_first_chunk()?;
+        let (subject, rest) = rest.split_at_checked(subject_bytes.into())?;
+        let (payload_bytes, rest) = rest.split_first_chunk()?;
+        let (payload, rest) = rest.split_at_checked(u16::from_le_bytes(*payload_bytes).into())?;
+        *input = rest;
+        let format = *[Format::MessagePack, Format::Raw].get(usize::from(format))?;
+        let subject = match before.filter(|before| before.subject.as_bytes() == subject) {
+            Some(before) => before.subject.clone(),
+            None => Subject::new(str::from_utf8(subject).ok()?).ok()?,
+        };
+        Some(Self {
+            format,
+            subject,
+            payload: Bytes::copy_from_slice(payload),
+            headers: Headers::new(),
+        })
+    }
+
+    fn len(&self) -> usize {
+        2 + self.subject.as_bytes().len() + self.payload.len()
+    }
+}
+
+impl Kept {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(KEPT_BYTES + self.content.len());
+        out.put_u64_le(self.origin.0);
+        out.put_name(self.from.as_str().as_bytes());
+        self.content.put(&mut out);
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let origin = Incarnation(input.u64()?);
+        let from = NodeId::new(&input.text()?).map_err(|_| Malformed)?;
+        Ok(Self { origin, from, content: Content::decode(input)? })
+    }
+}
+
+/// Subscriptions that one message names at most; if a node has more of them, it gets several.
+pub(super) const TARGETS_MAX: usize = 1_000;
+/// The most messages of a burst.
+pub(super) const BURST_MESSAGES_MAX: usize = 512;
+/// Payloads up to this size are copied: they would keep the whole frame in memory in which they came.
+const COPIED_MAX: usize = 4_096;
+/// Bytes of a kept message without its content, at most.
+const KEPT_BYTES: usize = 8 + 1 + NODE_ID_BYTES_MAX;
+/// Bytes of a message without targets, publisher and content.
+const FIXED_BYTES: usize = 8 + 4 + 1;
+const TARGET_BYTES: usize = 24;
+
+fn put_counts(out: &mut BytesMut, counts: Counts) {
+    out.put_u64_le(counts.sent);
+    out.put_u64_le(counts.dropped);
+}
+
+fn counts(input: &mut Bytes) -> Result<Counts, Malformed> {
+    Ok(Counts { sent: input.u64()?, dropped: input.u64()? })
+}
+
+fn put_targets(out: &mut BytesMut, targets: &[(u64, Counts)]) {
+    out.put_list(targets, |out, (id, counts)| {
+        out.put_u64_le(*id);
+        put_counts(out, *counts);
+    });
+}
+
+fn targets(input: &mut Bytes) -> Result<Vec<(u64, Counts)>, Malformed> {
+    input.list(|input| Ok((input.u64()?, counts(input)?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hex(bytes: &[u8]) -> String {
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    fn interest() -> Interest {
+        Interest {
+            base: 1,
+            revision: 3,
+            added: vec![Wanted {
+                id: 3,
+                pattern: "a.*".into(),
+                group: "g".into(),
+                echo: true,
+                wait_ms: 1_000,
+                messages_max: 16,
+                bytes_max: 4_096,
+                counts: Counts { sent: 7, dropped: 2 },
+            }],
+            removed: vec![1],
+            progress: vec![Progress { id: 2, taken: 5, lost: 1 }],
+            takes_bursts: false,
+        }
+    }
+
+    /// `docs/internals/publish.md` shows these bytes: clients in other languages are tested with them.
+    #[test]
+    fn bytes_are_those_of_the_document() {
+        let document = include_str!("../../../../docs/internals/publish.md");
+        let content = Content {
+            format: Format::MessagePack,
+            subject: Subject::new("a.b").unwrap(),
+            payload: Bytes::from_static(b"\xa2hi"),
+            headers: Headers::new(),
+        };
+        let envelope = Envelope {
+            origin: Incarnation(0x1122),
+            targets: vec![(3, Counts { sent: 8, dropped: 2 })],
+            from: Some("ada".parse().unwrap()),
+            contents: vec![content.clone()],
+        };
+        let (origin, from) = (envelope.origin, envelope.from.as_ref());
+        let sent = Envelope::encode(origin, &envelope.targets, from, &content);
+        let mut burst = BytesMut::from(Envelope::head(origin, &envelope.targets, from));
+        (0..2).for_each(|_| content.put_in_burst(&mut burst));
+        let burst = burst.freeze();
+        assert_eq!(
+            Envelope::decode_burst(burst.clone()).unwrap().contents,
+            vec![content.clone(); 2]
+        );
+        assert_eq!(Envelope::decode_burst(burst.slice(..burst.len() - 1)), Err(Malformed));
+        let kept = Kept { origin, from: "ada".parse().unwrap(), content: content.clone() };
+        let known = Answer::Known(vec![(3, Counts { sent: 7, dropped: 2 })]);
+        for (name, bytes) in [
+            ("interest", interest().encode()),
+            ("known", known.encode()),
+            ("unknown", Answer::Unknown.encode()),
+            ("message", sent.clone()),
+            ("burst", burst),
+            ("relay", content.encode()),
+            ("kept", kept.encode()),
+        ] {
+            let row = format!("| `{name}` | `{}` |", hex(&bytes));
+            assert!(document.contains(&row), "docs/internals/publish.md lacks {row}");
+        }
+        assert_eq!(Interest::decode(interest().encode()), Ok(interest()));
+        assert_eq!(Answer::decode(known.encode()), Ok(known));
+        assert_eq!(Answer::decode(Answer::Unknown.encode()), Ok(Answer::Unknown));
+        assert_eq!(Envelope::decode(sent, &Headers::new()), Ok(envelope));
+        assert_eq!(Content::decode(content.encode()), Ok(content));
+        assert_eq!(Kept::decode(kept.encode()), Ok(kept));
+    }
+
+    /// Later builds may say more, and whatever ends too early is refused.
+    #[test]
+    fn more_is_skipped_and_less_is_refused() {
+        let whole = interest().encode();
+        for end in 0..whole.len() {
+            assert_eq!(Interest::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
+        }
+        let longer = [&whole[..], b"more"].concat();
+        assert_eq!(Interest::decode(longer.into()), Ok(interest()));
+        // A list of four billion subscriptions that are not there takes no memory.
+        let announced = [&[0; 16][..], &[0xff; 4]].concat();
+        assert_eq!(Interest::decode(announced.into()), Err(Malformed));
+    }
+}

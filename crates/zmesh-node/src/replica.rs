@@ -1,0 +1,149 @@
+//! A replica: consensus, a log on disk and a state machine, put together.
+//!
+//! [`Core`] decides and is pure; [`Store`] owns the disk. A driver repeats one turn:
+//!
+//! 1. hand in everything that has arrived: frames, proposals, reads;
+//! 2. [`Core::turn`] with the present time;
+//! 3. until there is nothing left: send [`Core::take_frames`], deliver [`Core::take_done`], and then either
+//!    call [`Core::apply`], or [`Store::persist`] what [`Core::take_persist`] returns and then call
+//!    [`Core::persisted`]. A leader applies first, since clients wait for that while its followers write; a
+//!    follower writes first, since the leader waits for that;
+//! 4. sleep until [`Core::poll_timeout`] or the next input.
+//!
+//! [`Replica`] is such a driver, on a [`Node`](crate::node::Node) and a real disk.
+//!
+//! [`settle`] is step 3 for a driver that writes on its own thread, with [`do_file_work`] for snapshots in
+//! between. [`Core::take_job`] returns work that should not hold up a turn; it may be done in another thread,
+//! and its result handed in with any later turn.
+
+mod ack;
+mod admin;
+mod client;
+mod error;
+mod labels;
+mod levels;
+mod operation;
+mod roster;
+mod submission;
+mod successor;
+
+#[cfg(not(feature = "replica"))]
+mod absent;
+#[cfg(feature = "replica")]
+mod announce;
+#[cfg(feature = "replica")]
+mod applied_log;
+#[cfg(feature = "replica")]
+mod bootstrap;
+#[cfg(feature = "replica")]
+mod core;
+#[cfg(feature = "replica")]
+mod disk;
+#[cfg(feature = "replica")]
+mod driver;
+#[cfg(feature = "replica")]
+mod handle;
+#[cfg(feature = "replica")]
+mod hashes;
+#[cfg(feature = "replica")]
+mod machine;
+#[cfg(feature = "replica")]
+mod members;
+#[cfg(feature = "replica")]
+mod options;
+#[cfg(feature = "replica")]
+mod rejoin;
+#[cfg(feature = "replica")]
+mod service;
+#[cfg(feature = "replica")]
+mod sessions;
+#[cfg(feature = "replica")]
+mod setup;
+#[cfg(feature = "replica")]
+mod shared;
+#[cfg(feature = "replica")]
+mod status;
+#[cfg(feature = "replica")]
+mod throttle;
+#[cfg(feature = "replica")]
+mod ticket;
+#[cfg(feature = "replica")]
+mod turn;
+
+pub use ack::{AckLevel, Acknowledged, Acks, Applied, InvalidAcks};
+pub use admin::Admin;
+pub use client::Client;
+pub use error::{ClientError, ReplicaError, StopCause, Stopped};
+pub use roster::{Divergence, HashAt, HashReport, Roster, RosterMember, RosterProgress};
+pub use submission::CommandId;
+
+pub use crate::member::{FollowerState, Role};
+pub(crate) use levels::{agreed, understood};
+
+#[cfg(not(feature = "replica"))]
+pub(crate) use absent::Replica;
+
+#[cfg(feature = "replica")]
+pub use self::core::{Core, Done, Event, MemberChange, Reply};
+#[cfg(feature = "replica")]
+pub use applied_log::{AppliedCommands, AppliedLog, AppliedLogError, NoAppliedLog};
+#[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use applied_log::{
+    AppliedCommands as PastCommands, AppliedLog as Past, AppliedLogError as PastError,
+    NoAppliedLog as NoPast,
+};
+#[cfg(feature = "replica")]
+pub use bootstrap::new_raft_id;
+#[cfg(feature = "replica")]
+pub use core::transfer::FileWork;
+#[cfg(feature = "replica")]
+pub use disk::StoreError;
+#[cfg(feature = "replica")]
+pub use disk::recover::{RecoverError, Recovered, recover};
+#[cfg(feature = "replica")]
+pub use disk::repair::{Action, RepairError, apply_repair, name_aside, plan_repair};
+#[cfg(feature = "replica")]
+pub use disk::snapshot::{Job, JobDone, SnapshotError, SnapshotFiles};
+#[cfg(feature = "replica")]
+pub use disk::store::{SharedLog, Store};
+#[cfg(feature = "replica")]
+pub use disk::unsynced_mark::Confidence;
+#[cfg(feature = "replica")]
+pub use disk::verify::{Report, VerifyError, verify};
+#[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use handle::WeakReplica;
+#[cfg(feature = "replica")]
+pub use handle::{Replica, block_on};
+#[cfg(feature = "replica")]
+pub use hashes::StateHash;
+#[cfg(feature = "replica")]
+pub use machine::{
+    Alarm, Effects, FEATURE_LEVEL, Image, InvalidSnapshot, Machine, image_bytes, understand_only,
+};
+#[cfg(feature = "replica")]
+pub use options::{Options, ReplicaSettings, SyncMode};
+#[cfg(feature = "replica")]
+pub use rejoin::{may_rejoin, prepare_rejoin};
+#[cfg(feature = "replica")]
+pub use sessions::Sessions;
+#[cfg(feature = "replica")]
+pub use setup::Setup;
+#[cfg(feature = "replica")]
+pub use shared::{Leadership, Progress};
+#[cfg(feature = "replica")]
+pub use status::{
+    Acknowledging, Hashes, InSync, Repair, Scrub, Snapshots, Status, Transfer, Waiting,
+};
+#[cfg(feature = "replica")]
+pub use turn::{do_file_work, settle};
+
+/// What makes a write safe to retry: the [submissions](session::Submission) of a session, and what becomes of them.
+pub mod session {
+    #[cfg(feature = "replica")]
+    pub use super::sessions::{SessionLimits, Sessions};
+    pub use super::submission::{
+        IDLE_MAX, IDLE_MIN, IdempotencyKey, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission,
+    };
+}

@@ -1,0 +1,107 @@
+//! Accepts commands, and proposes them to the consensus.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::{Core, Operation};
+use crate::consensus::{Log, ProposeError};
+use crate::replica::ack::Applied;
+use crate::replica::ack::{AckLevel, Acks};
+use crate::replica::error::ReplicaError;
+use crate::replica::machine::Machine;
+use crate::time::Time;
+
+impl<M: Machine, T, L: Log> Core<M, T, L> {
+    /// Accepts a command for the proposal of the next turn, or answers at once why not.
+    ///
+    /// An answer before `deadline` is certain: committed, refused, or replaced by another leader's entry. At
+    /// the deadline it is [`ReplicaError::QuorumFailed`], and the command may still be committed.
+    pub fn propose(&mut self, command: Bytes, deadline: Time, ticket: T) {
+        self.propose_with(command, Acks::Quorum, deadline, ticket);
+    }
+
+    /// As [`propose`](Self::propose), but answered when `acks` is reached. For [`None`](Acks::None) that is
+    /// at once; a write for [`All`](Acks::All) that is committed but does not reach its level by the deadline
+    /// is answered with [`ReplicaError::NotOnAll`].
+    pub fn propose_with(&mut self, command: Bytes, acks: Acks, deadline: Time, ticket: T) {
+        if let Err(error) = self.may_propose(&command).and_then(|()| self.may_acknowledge(acks)) {
+            return self.answer(ticket, Err(error));
+        }
+        let id = self.machine.command_id(&command);
+        let mut operation = Operation { id, acks, ..Operation::new(command, deadline, ticket) };
+        self.command_bytes += operation.size;
+        self.expire_at(deadline);
+        if acks == Acks::None {
+            let (term, response) = (self.consensus.term(), Bytes::new());
+            let applied = Applied { index: 0, term, level: AckLevel::None, response };
+            self.answer(operation.ticket.take(), Ok(applied));
+        }
+        self.queued.push(operation);
+    }
+
+    pub(super) fn may_propose(&self, command: &Bytes) -> Result<(), ReplicaError> {
+        self.leads()?;
+        let (bytes, bytes_max) = (command.len(), self.options.command_bytes_max);
+        if bytes == 0 {
+            return Err(ReplicaError::CommandEmpty);
+        }
+        if bytes > bytes_max {
+            return Err(ReplicaError::CommandTooLarge { bytes, bytes_max });
+        }
+        if !self.quorum_has_room() && !self.looks_for_room() {
+            return Err(ReplicaError::NoSpace);
+        }
+        let proposals = self.queued.len() + self.proposed.len();
+        let full = proposals >= self.options.proposals_max
+            || self.consensus.is_disk_behind()
+            || self.command_bytes + bytes > self.options.proposal_bytes_max.max(bytes);
+        if full { Err(ReplicaError::ProposalsFull) } else { Ok(()) }
+    }
+
+    pub(super) fn propose_queued(&mut self) {
+        // A leader accepts no proposals during a transfer. Either the next leader does, or this one goes on.
+        if self.queued.is_empty() || self.consensus.is_transferring() || self.looks_for_room() {
+            return;
+        }
+        let queued = std::mem::take(&mut self.queued);
+        if self.is_leader() && !self.has_room {
+            for operation in queued {
+                self.command_bytes -= operation.size;
+                self.answer(operation.ticket, Err(ReplicaError::NoSpace));
+            }
+            return;
+        }
+        let commands = queued.iter().map(|operation| operation.bytes.clone()).collect();
+        match self.consensus.propose(commands) {
+            Ok((first, term)) => {
+                for (index, mut operation) in (first..).zip(queued) {
+                    operation.bytes = Bytes::new();
+                    match operation.acks {
+                        Acks::All { .. } => self.consensus.send_to_all(),
+                        Acks::Leader => self.await_leader((index, term)),
+                        Acks::None | Acks::Quorum => {}
+                    }
+                    self.proposed.insert((index, term), operation);
+                }
+            }
+            Err(error) => {
+                for operation in queued {
+                    self.command_bytes -= operation.size;
+                    let error = match error == ProposeError::NotLeader { true => self.not_leader(), false => ReplicaError::ProposalsFull };
+                    self.answer(operation.ticket, Err(error));
+                }
+            }
+        }
+    }
+
+    /// Proposes the commands of alarms that are due. No caller waits for them; lost ones are proposed again.
+    pub(super) fn propose_alarms(&mut self) {
+        while let Some(command) = self.alarms.poll(self.now) {
+            if self.may_propose(&command).is_ok() {
+                // A refused proposal is repeated like a lost one.
+                let _ = self.consensus.propose(vec![command]);
+            }
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! What sites say to each other, as bytes. `docs/internals/sites.md` describes them for other languages.
+//!
+//! Pure.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::table::{Offer, Page, Seen};
+use crate::codec::{Malformed, Reader, Writer};
+use crate::id::{Incarnation, NodeId};
+use crate::link::greeting::labels_within_limits;
+use crate::protocol::system::Labels;
+use crate::transport::Address;
+
+/// The request of a node that wants this one for its hub.
+pub(super) const JOIN: &str = "_site.join";
+/// The request for the nodes that this one leads to.
+pub(super) const NODES: &str = "_site.nodes";
+/// The most other hubs that an answer names.
+pub(super) const HUBS_MAX: usize = 16;
+
+/// Who wants to join.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Join {
+    /// Where others could dial it, if it may be their hub.
+    pub(super) address: Option<Address>,
+}
+
+/// What a hub says to that.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Joined {
+    /// Why not, if it refuses.
+    pub(super) refusal: Option<(Reason, String)>,
+    /// Other hubs, in the order in which they are to be tried when this one is lost or refuses.
+    pub(super) hubs: Vec<Address>,
+}
+
+/// Why a node is not let in.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Reason {
+    /// There is a way to it already: a second one would be a loop.
+    Loop,
+    /// The hub has as many as it may.
+    Full,
+    /// The hub does not take such nodes.
+    Rule,
+}
+
+impl Reason {
+    const ALL: [Self; 3] = [Self::Loop, Self::Full, Self::Rule];
+
+    const fn number(self) -> u8 {
+        match self {
+            Self::Loop => 1,
+            Self::Full => 2,
+            Self::Rule => 3,
+        }
+    }
+}
+
+impl Join {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        let address = self.address.as_ref().map(Address::to_string).unwrap_or_default();
+        out.put_key(address.as_bytes());
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let text = input.key()?;
+        Ok(Self { address: if text.is_empty() { None } else { Some(address(&text)?) } })
+    }
+}
+
+impl Joined {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        let (number, text) = match &self.refusal {
+            Some((reason, text)) => (reason.number(), text.as_str()),
+            None => (0, ""),
+        };
+        out.put_u8(number);
+        out.put_key(text.as_bytes());
+        out.put_list(&self.hubs, |out, hub| out.put_key(hub.to_string().as_bytes()));
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let number = input.u8()?;
+        let text = String::from_utf8(input.key()?.into()).map_err(|_| Malformed)?;
+        let refusal = match number {
+            0 => None,
+            // Later builds may have other reasons.
+            number => {
+                let reason = Reason::ALL.into_iter().find(|reason| reason.number() == number);
+                Some((reason.unwrap_or(Reason::Rule), text))
+            }
+        };
+        let hubs = input.list(|input| address(&input.key()?))?;
+        Ok(Self { refusal, hubs })
+    }
+}
+
+impl Seen {
+    pub(super) fn encode(self) -> Bytes {
+        let mut out = BytesMut::with_capacity(16);
+        out.put_u64_le(self.revision);
+        out.put_u64_le(self.began);
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        Ok(Self { revision: input.u64()?, began: input.u64()? })
+    }
+}
+
+impl Page {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u8(u8::from(self.anew));
+        out.put_u64_le(self.revision);
+        out.put_u64_le(self.last);
+        out.put_list(&self.nodes, |out, (node, offer)| {
+            out.put_name(node.as_str().as_bytes());
+            out.put_u8(u8::from(offer.is_some()));
+            let Some(offer) = offer else { return };
+            out.put_u64_le(offer.life.0);
+            out.put_list(&offer.path, |out, on_the_way| {
+                out.put_name(on_the_way.as_str().as_bytes());
+            });
+            let labels: Vec<_> = offer.labels.iter().collect();
+            out.put_list(&labels, |out, (name, value)| {
+                out.put_key(name.as_bytes());
+                out.put_key(value.as_bytes());
+            });
+        });
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let (anew, revision, last) = (input.flag()?, input.u64()?, input.u64()?);
+        let nodes = input.list(|input| {
+            let node = name(input)?;
+            Ok((node, if input.flag()? { Some(offer(input)?) } else { None }))
+        })?;
+        Ok(Self { anew, revision, last, nodes })
+    }
+}
+
+fn offer(input: &mut Bytes) -> Result<Offer, Malformed> {
+    let life = Incarnation(input.u64()?);
+    let path = input.list(name)?;
+    let text = |input: &mut Bytes| String::from_utf8(input.key()?.into()).map_err(|_| Malformed);
+    let labels = input.list(|input| Ok((text(input)?, text(input)?)))?;
+    let labels: Labels = labels.into_iter().collect();
+    match labels_within_limits(&labels) {
+        true => Ok(Offer { life, path, labels: Arc::new(labels) }),
+        false => Err(Malformed),
+    }
+}
+
+fn name(input: &mut Bytes) -> Result<NodeId, Malformed> {
+    NodeId::new(&input.text()?).map_err(|_| Malformed)
+}
+
+fn address(text: &[u8]) -> Result<Address, Malformed> {
+    std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Malformed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page() -> Page {
+        let labels: Labels = [("zone".to_owned(), "b".to_owned())].into_iter().collect();
+        let path = vec!["hub".parse().unwrap()];
+        let offer = Offer { life: Incarnation(0x1122), path, labels: Arc::new(labels) };
+        let nodes = vec![("ada".parse().unwrap(), Some(offer)), ("bob".parse().unwrap(), None)];
+        Page { anew: true, revision: 3, last: 4, nodes }
+    }
+
+    /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with them.
+    #[test]
+    fn bytes_are_those_of_the_document() {
+        let document = include_str!("../../../../docs/internals/sites.md");
+        let hub: Address = "tcp://hub:7700".parse().unwrap();
+        let join = Join { address: Some(hub.clone()) };
+        let joined = Joined { refusal: None, hubs: vec![hub.clone()] };
+        let refused = Joined { refusal: Some((Reason::Full, "full".into())), hubs: vec![hub] };
+        let seen = Seen { revision: 3, began: 2 };
+        for (name, bytes) in [
+            ("join", join.encode()),
+            ("joined", joined.encode()),
+            ("refused", refused.encode()),
+            ("seen", seen.encode()),
+            ("nodes", page().encode()),
+        ] {
+            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let row = format!("| `{name}` | `{hex}` |");
+            assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
+        }
+        assert_eq!(Join::decode(join.encode()), Ok(join));
+        assert_eq!(Joined::decode(joined.encode()), Ok(joined));
+        assert_eq!(Joined::decode(refused.encode()), Ok(refused));
+        assert_eq!(Seen::decode(seen.encode()), Ok(seen));
+        assert_eq!(Page::decode(page().encode()), Ok(page()));
+    }
+
+    /// Later builds may say more, and whatever ends too early is refused.
+    #[test]
+    fn more_is_skipped_and_less_is_refused() {
+        let whole = page().encode();
+        for end in 0..whole.len() {
+            assert_eq!(Page::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
+        }
+        assert_eq!(Page::decode([&whole[..], b"more"].concat().into()), Ok(page()));
+        // A list of four billion nodes that are not there takes no memory.
+        let announced = [&[0; 17][..], &[0xff; 4]].concat();
+        assert_eq!(Page::decode(announced.into()), Err(Malformed));
+    }
+}

@@ -1,0 +1,174 @@
+//! Shell: What every node answers to whoever asks for its status: its peers, queues, drops and missing links.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Build, Latency, Overview, Peer, ReplicaStatus, SUBJECT, Status};
+use crate::error::ErrorCode;
+use crate::keys;
+use crate::node::{HandlerError, Node, NodeStatus, PeerView, RegisterError};
+use crate::time::histogram::Durations;
+use crate::transport::Kind;
+
+/// Requests for a status that are answered at once.
+pub(super) const ANSWERS_MAX: usize = 64;
+/// Less specific than [`SUBJECT`], so a program that has more to say about itself is asked first.
+const PATTERN: &str = "_mesh.*";
+
+/// Answers `_mesh.status` on a node that has just started.
+pub(crate) fn introduce(node: &Node, transport: Kind) -> Result<(), RegisterError> {
+    let weak = node.downgrade();
+    let on = node.on_system(PATTERN, keys::Role::Client).concurrent(ANSWERS_MAX);
+    on.request_raw(move |call| {
+        let subject = call.peer.subject().to_owned();
+        let answer = match weak.upgrade() {
+            Some(_) if subject != SUBJECT => {
+                Err(HandlerError::new(ErrorCode::NoHandler, format!("no handler for {subject}")))
+            }
+            Some(node) => {
+                let status = node.status();
+                let build = Build::of(&status, transport);
+                encode(&Overview::new(&node, Status::new(status, None, Vec::new(), build)))
+            }
+            None => Err(gone()),
+        };
+        std::future::ready(answer)
+    })?;
+    Ok(())
+}
+
+impl Overview {
+    pub(super) fn new(node: &Node, status: Status) -> Self {
+        let mut overview = Self { status, unlinked: node.unlinked(), latencies: BTreeMap::new() };
+        overview.count("handler", &node.handled());
+        overview
+    }
+
+    pub(super) fn count(&mut self, work: &str, durations: &Durations) {
+        let Latency { count, seconds } = self.latencies.entry(work.to_owned()).or_default();
+        *count += durations.counts.iter().sum::<u64>();
+        *seconds += durations.sum;
+    }
+}
+
+pub(super) fn encode(overview: &Overview) -> Result<Bytes, HandlerError> {
+    match serde_json::to_vec(overview) {
+        Ok(json) => Ok(Bytes::from(json)),
+        Err(error) => Err(HandlerError::failed(error.to_string())),
+    }
+}
+
+pub(super) fn gone() -> HandlerError {
+    HandlerError::new(ErrorCode::ShuttingDown, "the node is stopping")
+}
+
+impl Build {
+    /// What the library knows by itself about a node without replicas.
+    fn of(node: &NodeStatus, transport: Kind) -> Self {
+        #[cfg(feature = "libzmq")]
+        let (libzmq, curve) = crate::transport::libzmq::version();
+        #[cfg(not(feature = "libzmq"))]
+        let (libzmq, curve) = ("none".to_owned(), false);
+        // It would not listen there if it had not been allowed to.
+        let insecure = !node.encrypted && node.address.as_ref().is_some_and(|it| !it.is_local());
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        Self { version, libzmq, curve, insecure, transport, read_leases: false, sync: None }
+    }
+}
+
+impl Status {
+    pub(super) fn new(
+        node: NodeStatus,
+        replica: Option<ReplicaStatus>,
+        log: Vec<ReplicaStatus>,
+        build: Build,
+    ) -> Self {
+        let drops = drops(&node);
+        Self {
+            node: node.node,
+            incarnation: node.incarnation.to_string(),
+            cluster: node.cluster,
+            address: node.address,
+            labels: node.labels,
+            uptime_seconds: node.uptime_seconds,
+            encrypted: node.encrypted,
+            build,
+            replica,
+            log,
+            peers: node.peers.into_iter().map(Peer::from).collect(),
+            in_flight: node.in_flight,
+            received: node.counters.received,
+            sent: node.counters.sent,
+            drops,
+        }
+    }
+}
+
+/// The counters of everything that went wrong, under the names of their fields.
+fn drops(node: &NodeStatus) -> BTreeMap<String, u64> {
+    let mut drops = BTreeMap::new();
+    let of_node = serde_json::to_value(&node.counters);
+    let of_transport = serde_json::to_value(node.transport);
+    for value in [of_node, of_transport] {
+        let fields = value.expect("counters are numbers under names");
+        for (name, value) in fields.as_object().into_iter().flatten() {
+            // What went well is not a drop.
+            if !["received", "sent", "accepted"].contains(&name.as_str()) {
+                collect(&mut drops, name, value);
+            }
+        }
+    }
+    drops
+}
+
+/// A counter, or one for each reason.
+fn collect(drops: &mut BTreeMap<String, u64>, name: &str, value: &serde_json::Value) {
+    if let Some(count) = value.as_u64() {
+        drops.insert(name.to_owned(), count);
+    }
+    for (reason, count) in value.as_object().into_iter().flatten() {
+        collect(drops, &format!("{name}.{reason}"), count);
+    }
+}
+
+impl From<PeerView> for Peer {
+    fn from(view: PeerView) -> Self {
+        Self {
+            node: view.node,
+            incarnation: view.incarnation.to_string(),
+            address: view.address,
+            directions: view.directions,
+            labels: view.labels,
+            in_flight: view.in_flight,
+            queued: view.queued,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::node::route::Filter;
+    use crate::status::overview;
+
+    /// `zmesh status` answers for any program with a node, whatever else the program does.
+    #[tokio::test]
+    async fn every_node_tells_its_status() {
+        let timeout = Duration::from_secs(20);
+        let plain = Node::builder("plain").bind("tcp://127.0.0.1:0").start().unwrap();
+        let asker = Node::builder("asker").connect(plain.address().unwrap()).start().unwrap();
+        asker.wait_for_peers(&Filter::any(), 1, timeout).await.unwrap();
+
+        let told = overview(&asker, plain.id(), timeout).await.unwrap().status;
+        let peers: Vec<_> = told.peers.iter().map(|peer| peer.node.as_str()).collect();
+        assert_eq!((told.node.as_str(), peers), ("plain", vec!["asker"]));
+        assert_eq!((told.build.version.as_str(), told.replica), (env!("CARGO_PKG_VERSION"), None));
+
+        let other = asker.system_request(plain.id(), "_mesh.other", Bytes::new());
+        let refused = other.timeout(timeout).await.unwrap_err();
+        assert_eq!(refused.code(), ErrorCode::NoHandler);
+    }
+}

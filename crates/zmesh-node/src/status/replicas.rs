@@ -1,0 +1,144 @@
+//! Shell: The status of a node with replicas, and of these.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::answer::{ANSWERS_MAX, encode, gone};
+use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status};
+use crate::id::NodeId;
+use crate::keys;
+use crate::node::{Node, RegisterError};
+use crate::replica::{self, Progress};
+
+/// Answers `_mesh.status` on `node` from here on. Keeps neither the node nor the replica running.
+///
+/// # Errors
+///
+/// [`RegisterError::Taken`]: the node answers already.
+pub fn serve(
+    node: &Node,
+    replica: Option<&replica::Replica>,
+    log: &[replica::Replica],
+    build: Build,
+) -> Result<(), RegisterError> {
+    let (weak, replica) = (node.downgrade(), replica.map(replica::Replica::downgrade));
+    let log: Arc<[_]> = log.iter().map(replica::Replica::downgrade).collect();
+    node.on_system(SUBJECT, keys::Role::Client).concurrent(ANSWERS_MAX).request_raw(
+        move |_call| {
+            let (weak, replica, build) = (weak.clone(), replica.clone(), build.clone());
+            let log = Arc::clone(&log);
+            async move {
+                let node = weak.upgrade().ok_or_else(gone)?;
+                let replica = replica.and_then(|replica| replica.upgrade());
+                let log: Vec<_> = log.iter().filter_map(|replica| replica.upgrade()).collect();
+                encode(&Overview::of(&node, replica.as_ref(), &log, build).await)
+            }
+        },
+    )?;
+    Ok(())
+}
+
+impl Overview {
+    /// As [`Status::of`].
+    #[doc(hidden)]
+    pub async fn of(
+        node: &Node,
+        replica: Option<&replica::Replica>,
+        log: &[replica::Replica],
+        build: Build,
+    ) -> Self {
+        let mut overview = Self::new(node, Status::of(node, replica, log, build).await);
+        for [commits, syncs, _] in replica.into_iter().chain(log).map(replica::Replica::durations) {
+            overview.count("commit", &commits);
+            overview.count("sync", &syncs);
+        }
+        overview
+    }
+}
+
+impl Status {
+    /// The status of `node`, of its replica of the store and of those of the log.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn of(
+        node: &Node,
+        replica: Option<&replica::Replica>,
+        log: &[replica::Replica],
+        build: Build,
+    ) -> Self {
+        let replica = match replica {
+            Some(replica) => Some(replica.status().await.into()),
+            None => None,
+        };
+        let mut groups = Vec::with_capacity(log.len());
+        for group in log {
+            groups.push(group.status().await.into());
+        }
+        Self::new(node.status(), replica, groups, build)
+    }
+}
+
+impl From<Progress> for ReplicaStatus {
+    fn from(progress: Progress) -> Self {
+        match progress {
+            Progress::Doubtful => Self::Doubtful,
+            Progress::Forming { missing } => Self::Forming { missing },
+            Progress::Running(status) => Self::Running(Box::new((*status).into())),
+            Progress::Stopped(stopped) => Self::Stopped(stopped),
+        }
+    }
+}
+
+impl From<replica::Status> for Running {
+    fn from(status: replica::Status) -> Self {
+        let names: BTreeMap<u64, NodeId> =
+            status.members.iter().map(|member| (member.raft_id, member.node.clone())).collect();
+        let named = |voter| {
+            let members = status.members.iter().filter(move |member| member.voter == voter);
+            let mut nodes: Vec<NodeId> = members.map(|member| member.node.clone()).collect();
+            nodes.sort();
+            nodes
+        };
+        let followers = status.followers.iter().filter_map(|follower| {
+            Some(Follower {
+                node: names.get(&follower.raft_id)?.clone(),
+                matched: follower.matched,
+                lag: follower.lag,
+                state: follower.state,
+                active: follower.active,
+            })
+        });
+        let mut followers: Vec<Follower> = followers.collect();
+        followers.sort_by(|a, b| a.node.cmp(&b.node));
+        Self {
+            role: status.role,
+            term: status.term,
+            leader: status.leader.clone(),
+            first_index: status.first_index,
+            last_index: status.last_index,
+            entries: (status.last_index + 1).saturating_sub(status.first_index),
+            commit: status.commit,
+            applied: status.applied,
+            voters: named(true),
+            learners: named(false),
+            followers,
+            under_replicated: status.acks.in_sync.is_under_replicated(),
+            in_sync: status.acks.in_sync.members,
+            under_replicated_ms: status.acks.under_replicated_ms,
+            in_sync_shrinks: status.acks.shrinks,
+            snapshot_index: status.snapshots.index,
+            snapshot_bytes: status.snapshots.bytes,
+            snapshot_writing: status.snapshots.writing,
+            snapshots_taken: status.snapshots.taken,
+            in_sync_grows: status.acks.grows,
+            unanswered_dropped: status.acks.unanswered_dropped,
+            proposals_waiting: status.waiting.proposals,
+            reads_waiting: status.waiting.reads,
+            has_room: status.has_room,
+            divergence: status.hashes.divergence.clone().map(Box::new),
+            damage: status.scrub.damage.map(String::into_boxed_str),
+        }
+    }
+}

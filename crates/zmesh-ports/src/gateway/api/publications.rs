@@ -1,0 +1,123 @@
+//! Publish and subscribe.
+
+use hyper::{Method, Response, StatusCode};
+use serde_json::json;
+
+use super::events::{self, Out, event, last_event_id, named};
+use super::idempotency;
+use super::messages::payload;
+use super::topics::beginning;
+use crate::error::Effect;
+use crate::gateway::mesh::Mesh;
+use crate::gateway::problem::Problem;
+use crate::gateway::request::{Request, text_of};
+use crate::gateway::response::{self, Body};
+use crate::log::Topic;
+use crate::publish::{History, Loss, Subscribe, SubscribeError, Subscription};
+
+/// Messages, and their bytes, that may wait for one client; then the oldest are dropped.
+const WAITING_MAX: (usize, usize) = (1_000, 256 << 10);
+/// The id of events that nobody keeps. Whoever comes back with it may have missed some.
+const LIVE: &str = "live";
+
+/// Publishes a message, or subscribes to those whose subject matches.
+pub(super) async fn subject(
+    mesh: &Mesh,
+    request: &Request,
+    subject: &str,
+) -> Result<Response<Body>, Problem> {
+    match request.method {
+        Method::GET | Method::HEAD => subscribe(mesh, request, &text_of(subject)?).await,
+        Method::POST => publish(mesh, request, &text_of(subject)?).await,
+        _ => Err(Problem::method("GET, HEAD, POST")),
+    }
+}
+
+async fn publish(mesh: &Mesh, request: &Request, subject: &str) -> Result<Response<Body>, Problem> {
+    idempotency::refuse(request)?;
+    let node = mesh.node.with_headers(request.passed_headers()?);
+    let mut message = match request.is_bytes() {
+        true => node.publish_raw(subject, request.body.clone()),
+        false => node.publish(subject, &payload(request)?),
+    };
+    if let Some(topic) = request.parameters(&["topic"])?.get("topic")? {
+        message = message.keep(&mesh.log.topic(topic));
+    }
+    Ok(response::json(StatusCode::OK, &json!({ "subscribers": message.await? })))
+}
+
+async fn subscribe(
+    mesh: &Mesh,
+    request: &Request,
+    pattern: &str,
+) -> Result<Response<Body>, Problem> {
+    let parameters = request.parameters(&["group", "topic", "from"])?;
+    // All clients of this gateway publish as this node, and are to hear each other.
+    let subscribe = mesh.node.subscribe(pattern).echo();
+    let resumed = last_event_id(request);
+    match (parameters.get("group")?, parameters.get("topic")?, parameters.get("from")?) {
+        (group, None, None) => {
+            let subscribe = subscribe.queue(WAITING_MAX.0, WAITING_MAX.1);
+            let messages =
+                group.into_iter().fold(subscribe, Subscribe::group).await.map_err(refused)?;
+            let was_cut = resumed.is_some();
+            events::answer(mesh, &mesh.streams, request, async move |out| {
+                if !was_cut || out.put(named("missed", &json!({ "count": null }))).await {
+                    follow(messages, None, LIVE.to_owned(), out).await;
+                }
+            })
+        }
+        (None, Some(topic), from) => {
+            let topic = mesh.log.topic(topic);
+            let (history, id) = match resumed.or(from).unwrap_or("end") {
+                "latest" => (History::Latest, "latest".to_owned()),
+                from => match beginning(&topic, from).await? {
+                    Some(begin) => (History::Offset(begin.offset()), begin.to_string()),
+                    None => (History::First, "0".to_owned()),
+                },
+            };
+            let messages = subscribe.history(&topic, history).await.map_err(refused)?;
+            events::answer(mesh, &mesh.tails, request, |out| follow(messages, Some(topic), id, out))
+        }
+        _ => Err(Problem::invalid("\"from\" needs a \"topic\", and \"group\" goes with neither")),
+    }
+}
+
+async fn follow(mut messages: Subscription, topic: Option<Topic>, mut id: String, out: Out) {
+    while out.pulse(&id).await {
+        while let Some(next) = out.wait(messages.next()).await {
+            let text = match next {
+                Ok(Some(message)) => {
+                    if let Some((topic, next)) = topic.as_ref().zip(message.offset.map(|it| it + 1))
+                    {
+                        id = topic
+                            .bookmark(next)
+                            .map_or_else(|| next.to_string(), |it| it.to_string());
+                    }
+                    event(Some(&id), message.to_json())
+                }
+                Ok(None) => return,
+                Err(Loss::Missed { count, .. } | Loss::Removed { count }) => {
+                    named("missed", &json!({ "count": count }))
+                }
+                // Whoever waits does not give up.
+                Err(Loss::Log(error)) if error.is_retryable() => {
+                    out.rest().await;
+                    break;
+                }
+                Err(loss) => {
+                    return out
+                        .fail(&Problem::new(loss.code(), Effect::None, loss.to_string()))
+                        .await;
+                }
+            };
+            if !out.put(text).await {
+                return;
+            }
+        }
+    }
+}
+
+fn refused(error: SubscribeError) -> Problem {
+    Problem::new(error.code(), Effect::None, error.to_string())
+}

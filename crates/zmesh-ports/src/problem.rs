@@ -1,0 +1,102 @@
+//! The error that every port reports: a code, a message, and whether the request may have taken effect.
+//!
+//! Pure.
+
+use std::fmt;
+
+use crate::error::{Effect, ErrorCode};
+use crate::node::{RequestError, TickError};
+use crate::publish::PublishError;
+use crate::{kv, log};
+
+/// An error of the mesh, in words for clients that know none of its codes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Problem {
+    pub(crate) code: ErrorCode,
+    pub(crate) effect: Effect,
+    pub(crate) message: String,
+}
+
+impl Problem {
+    pub(crate) fn new(code: ErrorCode, effect: Effect, message: impl Into<String>) -> Self {
+        let message = message.into();
+        // The code is said anyway.
+        let message = match message.strip_prefix(&format!("{code}: ")) {
+            Some(rest) => rest.to_owned(),
+            None => message,
+        };
+        Self { code, effect, message }
+    }
+
+    /// Something has reached a limit. Nothing was done.
+    pub(crate) fn busy(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Busy, Effect::None, message)
+    }
+
+    /// The request itself is wrong. Nothing was done.
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::InvalidPayload, Effect::None, message)
+    }
+
+    /// As an error of something of which a part was done before.
+    pub(crate) fn in_part(self) -> Self {
+        Self { effect: Effect::Unknown, ..self }
+    }
+
+    /// As an error of something that changes nothing, whatever became of it.
+    pub(crate) fn of_read(self) -> Self {
+        Self { effect: Effect::None, ..self }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { code, effect, message } = self;
+        let known = match effect {
+            _ if code.is_applied() => "it was done",
+            Effect::None => "nothing was done",
+            Effect::Unknown => "it may have been done",
+        };
+        write!(f, "{code}: {message} ({known})")
+    }
+}
+
+macro_rules! from_errors {
+    ($($error:ty),+) => {
+        $(impl From<$error> for Problem {
+            fn from(error: $error) -> Self {
+                Self::new(error.code(), error.effect(), error.to_string())
+            }
+        })+
+    };
+}
+
+from_errors!(kv::Error, log::Error, log::groups::GroupError, PublishError);
+
+impl From<RequestError> for Problem {
+    fn from(error: RequestError) -> Self {
+        let (code, effect) = (error.code(), error.effect());
+        if let RequestError::Handler { peer, message, .. } = &error {
+ return Self::new(code, effect, format!("{peer}: {message}"));
+}
+Self::new(code, effect, error.to_string())
+    }
+}
+
+impl From<TickError> for Problem {
+    fn from(error: TickError) -> Self {
+        // A tick that was refused to the caller was not sent.
+        Self::new(error.code(), Effect::None, error.to_string())
+    }
+}
+
+impl From<Problem> for kv::redis::reply::Error {
+    fn from(problem: Problem) -> Self {
+        let kind = match problem.effect {
+            Effect::Unknown => "UNCERTAIN",
+            Effect::None if problem.code.is_retryable() => "TRYAGAIN",
+            Effect::None => "ERR",
+        };
+        format!("{kind} {problem}").into()
+    }
+}

@@ -1,0 +1,148 @@
+//! Reads and writes the fields of commands, answers and snapshots.
+//!
+//! Numbers are little endian. Bytes are preceded by their length: names by one byte, keys by two, values by
+//! four. Pure; reading never panics, copies nothing out of [`Bytes`], and allocates nothing for data that are
+//! announced but missing.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+
+/// The bytes end too early, go on after their end, or are not what they should be.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Malformed;
+
+impl From<TryGetError> for Malformed {
+    fn from(_: TryGetError) -> Self {
+        Self
+    }
+}
+
+/// Reads fields from the front.
+pub trait Reader: Buf + Sized {
+    fn u8(&mut self) -> Result<u8, Malformed> {
+        Ok(self.try_get_u8()?)
+    }
+
+    fn u32(&mut self) -> Result<u32, Malformed> {
+        Ok(self.try_get_u32_le()?)
+    }
+
+    fn u64(&mut self) -> Result<u64, Malformed> {
+        Ok(self.try_get_u64_le()?)
+    }
+
+    fn i64(&mut self) -> Result<i64, Malformed> {
+        Ok(self.try_get_i64_le()?)
+    }
+
+    fn flag(&mut self) -> Result<bool, Malformed> {
+        match self.u8()? {
+            0 => Ok(false),
+            1 => Ok(true),
+            _ => Err(Malformed),
+        }
+    }
+
+    fn name(&mut self) -> Result<Bytes, Malformed> {
+        let bytes = self.u8()?;
+        self.front(usize::from(bytes))
+    }
+
+    fn text(&mut self) -> Result<String, Malformed> {
+        String::from_utf8(self.name()?.into()).map_err(|_| Malformed)
+    }
+
+    fn key(&mut self) -> Result<Bytes, Malformed> {
+        let bytes = self.try_get_u16_le()?;
+        self.front(usize::from(bytes))
+    }
+
+    fn value(&mut self) -> Result<Bytes, Malformed> {
+        let bytes = self.u32()?;
+        self.front(usize::try_from(bytes).map_err(|_| Malformed)?)
+    }
+
+    /// The next bytes.
+    fn front(&mut self, bytes: usize) -> Result<Bytes, Malformed> {
+        if bytes > self.remaining() { Err(Malformed) } else { Ok(self.copy_to_bytes(bytes)) }
+    }
+
+    /// A count and as many items. Nothing is reserved on the word of the count.
+    fn list<T>(
+        &mut self,
+        mut item: impl FnMut(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<Vec<T>, Malformed> {
+        let count = self.u32()?;
+        let mut items = Vec::new();
+        for _ in 0..count {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    /// Nothing may be left.
+    fn end(&self) -> Result<(), Malformed> {
+        if self.has_remaining() { Err(Malformed) } else { Ok(()) }
+    }
+}
+
+impl<B: Buf> Reader for B {}
+
+/// Writes fields behind what is there.
+pub trait Writer {
+    /// At most 255 bytes.
+    fn put_name(&mut self, name: &[u8]);
+    /// At most 65,535 bytes.
+    fn put_key(&mut self, key: &[u8]);
+    /// Less than 4 GiB.
+    fn put_value(&mut self, value: &[u8]);
+    /// Less than 2^32 items.
+    fn put_list<T>(&mut self, items: &[T], item: impl Fn(&mut Self, &T));
+}
+
+impl Writer for BytesMut {
+    fn put_name(&mut self, name: &[u8]) {
+        self.put_u8(u8::try_from(name.len()).expect("names are checked"));
+        self.put_slice(name);
+    }
+
+    fn put_key(&mut self, key: &[u8]) {
+        self.put_u16_le(u16::try_from(key.len()).expect("keys and bounds are checked"));
+        self.put_slice(key);
+    }
+
+    fn put_value(&mut self, value: &[u8]) {
+        self.put_u32_le(u32::try_from(value.len()).expect("values are checked"));
+        self.put_slice(value);
+    }
+
+    fn put_list<T>(&mut self, items: &[T], item: impl Fn(&mut Self, &T)) {
+        self.put_u32_le(u32::try_from(items.len()).expect("lists are limited"));
+        items.iter().for_each(|each| item(self, each));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every field comes back, and no announced length takes what is not there.
+    #[test]
+    fn fields_are_read_as_written_and_never_beyond_the_end() {
+        let mut out = BytesMut::new();
+        out.put_name(b"n");
+        out.put_key(b"key");
+        out.put_value(b"value");
+        out.put_list(&[1_u8, 2], |out, item| out.put_u8(*item));
+        let whole = out.freeze();
+        let read = |mut input: Bytes| {
+            let fields = (input.text()?, input.key()?, input.value()?, input.list(Bytes::u8)?);
+            input.end().map(|()| fields)
+        };
+        let (name, key, value) = ("n".to_owned(), Bytes::from("key"), Bytes::from("value"));
+        assert_eq!(read(whole.clone()), Ok((name, key, value, vec![1, 2])));
+        for end in 0..whole.len() {
+            assert_eq!(read(whole.slice(..end)), Err(Malformed), "{end} bytes");
+        }
+        assert_eq!(read([&whole[..], b"x"].concat().into()), Err(Malformed));
+    }
+}

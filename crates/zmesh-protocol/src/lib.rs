@@ -1,0 +1,11 @@
+//! The zmesh wire protocol and the state machines of a link. Nothing here does I/O.
+//!
+//! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
+
+#[doc(hidden)]
+pub mod codec;
+pub mod link;
+pub mod protocol;
+
+use zmesh_base::{id, time};
+use zmesh_transport::{keys, transport};

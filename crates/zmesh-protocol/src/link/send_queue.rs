@@ -1,0 +1,745 @@
+//! The queues of messages to be sent, and how late arriving messages are.
+//!
+//! Every route has its own queue, limited in messages and in bytes, so a peer that does not read delays no
+//! other peer and costs a known amount of memory. Whoever asks for it gets a large message in
+//! [parts](crate::protocol::part); it stays in the queue until the last of them has left.
+//!
+//! Pure.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::assembly::{Added, Assembly};
+use super::rate::Rate;
+use super::tick_count::TickCount;
+use crate::id::{NodeId, RequestId};
+use crate::protocol::envelope::Kind;
+use crate::protocol::frame;
+use crate::protocol::part::{PART_BYTES_MAX, Part};
+use crate::time::Time;
+use crate::transport::Route;
+
+/// System messages that may wait in one queue.
+const SYSTEM_MESSAGES_MAX: usize = 64;
+
+/// Limits of one queue, and of all together.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct QueueLimits {
+    #[doc(hidden)]
+    pub messages_max: usize,
+    #[doc(hidden)]
+    pub bytes_max: usize,
+    #[doc(hidden)]
+    pub total_bytes_max: usize,
+}
+
+/// What is handed to the transport at once: one envelope, or several that share a frame.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct Outbound {
+    #[doc(hidden)]
+    pub route: Route,
+    #[doc(hidden)]
+    pub frame: Bytes,
+    content: Content,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Content {
+    /// One message, which is the frame and has left the queue.
+    One { request: RequestId, kind: Kind },
+    /// So many messages, which are at the front of the queue.
+    Many(usize),
+    /// A part of the first message, up to this byte of it.
+    Part { end: usize, is_last: bool },
+}
+
+impl Outbound {
+    #[doc(hidden)]
+    pub fn one(route: Route, queued: Queued) -> Self {
+        let Queued { message, request, kind } = queued;
+        Self { route, frame: message, content: Content::One { request, kind } }
+    }
+
+    /// How many envelopes it has, or ends.
+    #[doc(hidden)]
+    pub fn messages(&self) -> usize {
+        match self.content {
+            Content::One { .. } => 1,
+            Content::Many(count) => count,
+            Content::Part { is_last, .. } => usize::from(is_last),
+        }
+    }
+}
+
+/// One message that waits to be sent.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct Queued {
+    #[doc(hidden)]
+    pub message: Bytes,
+    /// The request in it, whose caller is told at once if it cannot be sent.
+    #[doc(hidden)]
+    pub request: RequestId,
+    #[doc(hidden)]
+    pub kind: Kind,
+}
+
+impl Queued {
+    /// A message without a caller that has to know the result.
+    #[doc(hidden)]
+    pub fn new(message: Bytes, kind: Kind) -> Self {
+        Self { message, request: RequestId::NONE, kind }
+    }
+
+    /// A system message still matters after the peer has left.
+    #[doc(hidden)]
+    pub fn is_system(&self) -> bool {
+        self.kind.is_system()
+    }
+
+    fn is_tick(&self) -> bool {
+        self.kind == Kind::Tick
+    }
+}
+
+/// One link: its queue and what was learnt about its timing.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct SendQueue {
+    /// Who is at the other end, once the handshake is done.
+    #[doc(hidden)]
+    pub peer: Option<NodeId>,
+    /// Whether that peer understands messages with headers.
+    #[doc(hidden)]
+    pub takes_headers: bool,
+    queue: VecDeque<Queued>,
+    queued_bytes: usize,
+    /// How many of the queue are system messages.
+    queued_system: usize,
+    /// The transport is full for this route; wait until it reports that there is room.
+    blocked: bool,
+    /// Whether the link stands in `SendQueues::ready`.
+    listed: bool,
+    /// Whether the peer asks for parts.
+    #[doc(hidden)]
+    pub takes_parts: bool,
+    /// Bytes of the first message that have left in parts.
+    parted: usize,
+    /// The large message that is arriving in parts.
+    assembly: Assembly,
+    sequence_out: u32,
+    sequence_in: Option<u32>,
+    #[doc(hidden)]
+    pub tick_count: TickCount,
+    /// What the peer may still say.
+    #[doc(hidden)]
+    pub rate: Rate,
+    lateness: Lateness,
+}
+
+impl SendQueue {
+    fn new() -> Self {
+        Self {
+            peer: None,
+            takes_headers: false,
+            queue: VecDeque::new(),
+            queued_bytes: 0,
+            queued_system: 0,
+            blocked: false,
+            listed: false,
+            takes_parts: false,
+            parted: 0,
+            assembly: Assembly::default(),
+            sequence_out: 0,
+            sequence_in: None,
+            tick_count: TickCount::default(),
+            rate: Rate::default(),
+            lateness: Lateness::default(),
+        }
+    }
+
+    /// The number of the next envelope on this link.
+    #[doc(hidden)]
+    pub fn next_sequence(&mut self) -> u32 {
+        let sequence = self.sequence_out;
+        self.sequence_out = sequence.wrapping_add(1);
+        sequence
+    }
+
+    /// Whether another message of `bytes` fits into the queue.
+    pub(crate) fn has_room(&self, bytes: usize, limits: QueueLimits) -> bool {
+        // An empty queue takes any message, or one larger than the byte limit could never be sent.
+        self.queue.is_empty()
+            || (self.queue.len() < limits.messages_max
+                && self.queued_bytes + bytes <= limits.bytes_max)
+    }
+
+    /// Whether another system message fits. They have room of their own, so that a queue full of
+    /// messages holds up no news, and a limit, or a peer that pings and never reads fills ours.
+    #[doc(hidden)]
+    pub fn has_system_room(&self) -> bool {
+        self.queued_system < SYSTEM_MESSAGES_MAX
+    }
+
+    /// Notes the number of an envelope that arrived; returns how many are missing before it.
+    #[doc(hidden)]
+    pub fn note_sequence(&mut self, sequence: u32) -> u32 {
+        let missing =
+            self.sequence_in.map_or(0, |last| sequence.wrapping_sub(last.wrapping_add(1)));
+        self.sequence_in = Some(sequence);
+        // A jump of more than half the range is a number from the past, not a hole.
+        if missing > u32::MAX / 2 { 0 } else { missing }
+    }
+
+    /// How long an envelope sent at `sent_ms` of the peer's clock was on its way.
+    #[doc(hidden)]
+    pub fn lateness(&mut self, now: Time, sent_ms: u32) -> Duration {
+        self.lateness.note(now, sent_ms)
+    }
+
+    /// Messages that wait.
+    #[doc(hidden)]
+    pub fn queued(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// What was counted with the peer, as it leaves: what still waits was not sent.
+    #[doc(hidden)]
+    pub fn end_tick_count(&mut self) -> TickCount {
+        let mut tick_count = std::mem::take(&mut self.tick_count);
+        let waiting = self.queue.iter().filter(|queued| queued.is_tick()).count() as u64;
+        tick_count.sent = tick_count.sent.saturating_sub(waiting);
+        tick_count
+    }
+
+    fn count(&mut self, queued: &Queued) {
+        self.queued_bytes += queued.message.len();
+        self.queued_system += usize::from(queued.is_system());
+    }
+
+    fn push_front(&mut self, queued: Queued) {
+        self.count(&queued);
+        self.queue.push_front(queued);
+    }
+
+    fn pop(&mut self) -> Option<Queued> {
+        let queued = self.queue.pop_front()?;
+        self.queued_bytes -= queued.message.len();
+        self.queued_system -= usize::from(queued.is_system());
+        Some(queued)
+    }
+
+    /// How many messages at the front of the queue fit into one frame.
+    fn shareable(&self) -> usize {
+        let mut bytes = 0;
+        let fits = |queued: &&Queued| {
+            let fits = frame::may_share(bytes, queued.message.len());
+            bytes += queued.message.len();
+            fits
+        };
+        self.queue.iter().take_while(fits).count()
+    }
+
+    /// The next part of the first message, if that is large and the peer asks for parts.
+    fn part(&self) -> Option<Part> {
+        let first = &self.queue.front()?.message;
+        let is_parted = self.takes_parts && first.len() > PART_BYTES_MAX;
+        is_parted.then(|| Part::of(first, self.parted))
+    }
+
+    fn join(&self, count: usize) -> Bytes {
+        let messages = || self.queue.iter().take(count).map(|queued| &queued.message);
+        let mut frame = Vec::with_capacity(messages().map(Bytes::len).sum());
+        messages().for_each(|message| frame.extend_from_slice(message));
+        frame.into()
+    }
+}
+
+/// The queues of a node and the order in which they take turns.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct SendQueues {
+    // Looked up several times for each message; routing ids are a stranger's choice, so that only
+    // a slow hash could be trusted, and comparing is quicker than that.
+    queues: BTreeMap<Route, SendQueue>,
+    ready: VecDeque<Route>,
+    /// Bytes that wait in all queues.
+    queued_bytes: usize,
+    /// Bytes of large messages that are arriving in parts.
+    arriving_bytes: usize,
+}
+
+impl SendQueues {
+    #[doc(hidden)]
+    pub fn open(&mut self, route: Route) -> &mut SendQueue {
+        self.queues.entry(route).or_insert_with(SendQueue::new)
+    }
+
+    /// Forgets a link and returns what waited on it.
+    #[doc(hidden)]
+    pub fn close(&mut self, route: Route) -> VecDeque<Queued> {
+        // Its entry in `ready`, if there is one, is skipped when its turn comes.
+        let Some(link) = self.queues.remove(&route) else { return VecDeque::new() };
+        self.queued_bytes -= link.queued_bytes;
+        self.arriving_bytes -= link.assembly.bytes();
+        link.queue
+    }
+
+    /// Takes a part of a message that arrives on a route. One larger than `bytes_max`, or for which all of them
+    /// together have no room, is refused.
+    #[doc(hidden)]
+    pub fn add_part(
+        &mut self,
+        now: Time,
+        route: Route,
+        part: &Part,
+        bytes_max: usize,
+        limits: QueueLimits,
+    ) -> Added {
+        let Some(link) = self.queues.get_mut(&route) else { return Added::Misplaced };
+        let others = self.arriving_bytes - link.assembly.bytes();
+        let fits = part.total <= bytes_max
+            && (others == 0 || others + part.end() <= limits.total_bytes_max);
+        let added = link.assembly.add(now, part, fits);
+        self.arriving_bytes = others + link.assembly.bytes();
+        added
+    }
+
+    /// Whether it is time to tell the sender of a large message that we live, after so long.
+    #[doc(hidden)]
+    pub fn is_answer_due(&mut self, now: Time, route: Route, after: Duration) -> bool {
+        self.queues.get_mut(&route).is_some_and(|link| link.assembly.is_due(now, after))
+    }
+
+    /// Whether another message of `bytes` for this route fits, among those for all others too.
+    #[doc(hidden)]
+    pub fn has_room(&self, route: Route, bytes: usize, limits: QueueLimits) -> bool {
+        let Some(link) = self.queues.get(&route) else { return false };
+        let all = self.queued_bytes;
+        // With nothing waiting anywhere, any message can be sent.
+        link.has_room(bytes, limits) && (all == 0 || all + bytes <= limits.total_bytes_max)
+    }
+
+    /// A dialed link lost its connection: nothing of the old one matters any more.
+    #[doc(hidden)]
+    pub fn reset(&mut self, route: Route) -> VecDeque<Queued> {
+        let queue = self.close(route);
+        self.open(route);
+        queue
+    }
+
+    #[doc(hidden)]
+    pub fn link(&mut self, route: Route) -> Option<&mut SendQueue> {
+        self.queues.get_mut(&route)
+    }
+
+    #[doc(hidden)]
+    pub fn peek(&self, route: Route) -> Option<&SendQueue> {
+        self.queues.get(&route)
+    }
+
+    /// Puts a message at the end of a queue. The caller has checked `has_room`.
+    #[doc(hidden)]
+    pub fn push(&mut self, route: Route, queued: Queued) {
+        let Some(link) = self.queues.get_mut(&route) else { return };
+        self.queued_bytes += queued.message.len();
+        link.count(&queued);
+        link.tick_count.sent += u64::from(queued.is_tick());
+        link.queue.push_back(queued);
+        if !link.blocked && !link.listed {
+            link.listed = true;
+            self.ready.push_back(route);
+        }
+    }
+
+    /// The next frame to send; routes take turns. The result has to be reported with [`sent`](Self::sent),
+    /// [`blocked`](Self::blocked) or [`unsent`](Self::unsent).
+    #[doc(hidden)]
+    pub fn next_frame(&mut self) -> Option<Outbound> {
+        while let Some(route) = self.ready.pop_front() {
+            let Some(link) = self.queues.get_mut(&route) else { continue };
+            link.listed = false;
+            if link.blocked {
+                continue;
+            }
+            let count = link.shareable();
+            if count > 1 {
+                let frame = link.join(count);
+                return Some(Outbound { route, frame, content: Content::Many(count) });
+            }
+            if let Some(part) = link.part() {
+                let content = Content::Part { end: part.end(), is_last: part.is_last() };
+                return Some(Outbound { route, frame: part.encode(), content });
+            }
+            if let Some(queued) = link.pop() {
+                self.queued_bytes -= queued.message.len();
+                return Some(Outbound::one(route, queued));
+            }
+        }
+        None
+    }
+
+    /// The transport took a frame.
+    #[doc(hidden)]
+    pub fn sent(&mut self, outbound: &Outbound) {
+        let Some(link) = self.queues.get_mut(&outbound.route) else { return };
+        let done = match outbound.content {
+            Content::One { .. } => 0,
+            Content::Many(count) => count,
+            Content::Part { end, is_last } => {
+                link.parted = if is_last { 0 } else { end };
+                usize::from(is_last)
+            }
+        };
+        let sent = (0..done).filter_map(|_| link.pop());
+        self.queued_bytes -= sent.map(|queued| queued.message.len()).sum::<usize>();
+        self.list(outbound.route);
+    }
+
+    /// The transport has no room for a frame: what it has stays at the front of the queue.
+    #[doc(hidden)]
+    pub fn blocked(&mut self, outbound: Outbound) {
+        let Some(link) = self.queues.get_mut(&outbound.route) else { return };
+        if let Content::One { request, kind } = outbound.content {
+            self.queued_bytes += outbound.frame.len();
+            link.push_front(Queued { message: outbound.frame, request, kind });
+        }
+        link.blocked = true;
+    }
+
+    /// The transport cannot send a frame at all: returns its messages, which are lost.
+    #[doc(hidden)]
+    pub fn unsent(&mut self, outbound: Outbound) -> Vec<Queued> {
+        let Outbound { route, frame, content } = outbound;
+        let lost = match content {
+            Content::One { request, kind } => vec![Queued { message: frame, request, kind }],
+            Content::Many(count) => self.lose(route, count),
+            Content::Part { .. } => self.lose(route, 1),
+        };
+        if let Some(link) = self.queues.get_mut(&route) {
+            let ticks = lost.iter().filter(|queued| queued.is_tick()).count() as u64;
+            link.tick_count.sent = link.tick_count.sent.saturating_sub(ticks);
+        }
+        self.list(route);
+        lost
+    }
+
+    fn lose(&mut self, route: Route, count: usize) -> Vec<Queued> {
+        let Some(link) = self.queues.get_mut(&route) else { return Vec::new() };
+        link.parted = 0;
+        let lost: Vec<Queued> = (0..count).filter_map(|_| link.pop()).collect();
+        self.queued_bytes -= lost.iter().map(|queued| queued.message.len()).sum::<usize>();
+        lost
+    }
+
+    /// Puts a route among those that have something to send, if it has.
+    fn list(&mut self, route: Route) {
+        let Some(link) = self.queues.get_mut(&route) else { return };
+        if !link.queue.is_empty() && !link.blocked && !link.listed {
+            link.listed = true;
+            self.ready.push_back(route);
+        }
+    }
+
+    /// The transport may have room again.
+    #[doc(hidden)]
+    pub fn writable(&mut self, route: Route) {
+        let Some(link) = self.queues.get_mut(&route) else { return };
+        link.blocked = false;
+        self.list(route);
+    }
+
+    /// Whether a message could be handed to the transport at once.
+    #[doc(hidden)]
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// How many queues there are, joined or not.
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.queues.len()
+    }
+
+    /// Whether every queue is empty.
+    #[doc(hidden)]
+    pub fn is_drained(&self) -> bool {
+        self.queues.values().all(|link| link.queue.is_empty())
+    }
+}
+
+/// Estimates how long envelopes of one link were in transit, without a common clock.
+///
+/// The smallest difference between the two clocks counts as an instant delivery. Anything above it is time
+/// spent in queues, in the network, or while one side was paused. Two windows follow the slow drift between
+/// the clocks of two machines: the drift of two minutes counts as lateness, 24 ms for 200 millionths.
+#[derive(Debug, Default)]
+struct Lateness {
+    window_end: Option<Time>,
+    current: Option<i64>,
+    previous: Option<i64>,
+}
+
+/// How long a smallest difference is believed.
+const LATENESS_WINDOW: Duration = Duration::from_secs(60);
+
+impl Lateness {
+    fn note(&mut self, now: Time, sent_ms: u32) -> Duration {
+        let now_ms = i64::try_from(now.since_start().as_millis()).unwrap_or(i64::MAX);
+        let mut difference = now_ms - i64::from(sent_ms);
+        // The peer's clock wraps every 49 days; so must the comparison.
+        if let Some(base) = self.base() {
+            let wrap = i64::from(u32::MAX) + 1;
+            difference -= wrap * ((difference - base + wrap / 2).div_euclid(wrap));
+        }
+        if self.window_end.is_none_or(|end| now >= end) {
+            self.window_end = Some(now + LATENESS_WINDOW);
+            self.previous = self.current.take();
+        }
+        let base = self.base().map_or(difference, |base| base.min(difference));
+        self.current = Some(self.current.map_or(difference, |current| current.min(difference)));
+        Duration::from_millis(u64::try_from(difference - base).unwrap_or(0))
+    }
+
+    fn base(&self) -> Option<i64> {
+        match (self.current, self.previous) {
+            (Some(current), Some(previous)) => Some(current.min(previous)),
+            (current, previous) => current.or(previous),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transport::LinkId;
+
+    const LIMITS: QueueLimits = QueueLimits { messages_max: 2, bytes_max: 10, total_bytes_max: 12 };
+
+    fn queued(bytes: usize) -> Queued {
+        Queued::new(Bytes::from(vec![0; bytes]), Kind::Ping)
+    }
+
+    fn route(number: u64) -> Route {
+        Route::Upstream(LinkId(number))
+    }
+
+    fn at(ms: u64) -> Time {
+        Time::from_start(Duration::from_millis(ms))
+    }
+
+    /// Both limits hold, and a single message over the byte limit can still be sent.
+    #[test]
+    fn queue_is_limited_in_messages_and_bytes() {
+        let mut queues = SendQueues::default();
+        assert!(queues.open(route(1)).has_room(11, LIMITS), "a first message always fits");
+        queues.push(route(1), queued(4));
+        assert!(queues.open(route(1)).has_room(6, LIMITS));
+        assert!(!queues.open(route(1)).has_room(7, LIMITS), "over the byte limit");
+        queues.push(route(1), queued(1));
+        assert!(!queues.open(route(1)).has_room(1, LIMITS), "over the message limit");
+    }
+
+    /// Many slow peers together do not cost more than is allowed, whatever becomes of what waits.
+    #[test]
+    fn all_queues_together_have_a_limit() {
+        let mut queues = SendQueues::default();
+        (1..=3).for_each(|number| drop(queues.open(route(number)).peer.take()));
+        queues.push(route(1), queued(9));
+        assert!(queues.has_room(route(2), 3, LIMITS));
+        assert!(!queues.has_room(route(2), 4, LIMITS));
+        // Sent, blocked and lost frames count as what they are.
+        let outbound = queues.next_frame().unwrap();
+        assert!(queues.has_room(route(2), 100, LIMITS), "nothing waits");
+        queues.blocked(outbound);
+        assert!(!queues.has_room(route(2), 4, LIMITS));
+        queues.push(route(2), queued(1));
+        queues.push(route(2), queued(1));
+        let outbound = queues.next_frame().unwrap();
+        assert_eq!(outbound.messages(), 2);
+        queues.sent(&outbound);
+        assert_eq!(queues.queued_bytes, 9);
+        queues.writable(route(1));
+        let outbound = queues.next_frame().unwrap();
+        assert_eq!(queues.unsent(outbound).len(), 1);
+        assert_eq!(queues.queued_bytes, 0);
+        queues.push(route(3), queued(7));
+        assert_eq!(queues.close(route(3)).len(), 1);
+        assert_eq!(queues.queued_bytes, 0);
+    }
+
+    /// A peer that pings and never reads must not fill our memory with answers; what waits for it
+    /// otherwise has no say in that.
+    #[test]
+    fn system_messages_have_a_limit_of_their_own() {
+        let mut queues = SendQueues::default();
+        queues.open(route(1));
+        queues.push(route(1), Queued::new(Bytes::new(), Kind::Tick));
+        for waiting in 0..SYSTEM_MESSAGES_MAX {
+            assert!(queues.open(route(1)).has_system_room(), "refused after {waiting}");
+            queues.push(route(1), queued(1));
+        }
+        assert!(!queues.open(route(1)).has_system_room());
+        let application = queues.next_frame().unwrap();
+        assert_eq!(application.messages(), 1 + SYSTEM_MESSAGES_MAX, "all fit into one frame");
+        queues.blocked(application.clone());
+        assert!(!queues.open(route(1)).has_system_room(), "nothing has left");
+        queues.writable(route(1));
+        let again = queues.next_frame().unwrap();
+        queues.sent(&again);
+        assert!(queues.open(route(1)).has_system_room());
+    }
+
+    /// One peer's thousand messages must not delay another peer's one.
+    #[test]
+    fn routes_take_turns() {
+        let mut queues = SendQueues::default();
+        for number in [1, 1, 1, 2] {
+            queues.open(route(number));
+            queues.push(route(number), queued(frame::SHARED_BYTES_MAX));
+        }
+        let order: Vec<Route> = std::iter::from_fn(|| {
+            let next = queues.next_frame()?;
+            queues.sent(&next);
+            Some(next.route)
+        })
+        .collect();
+        assert_eq!(order, [route(1), route(2), route(1), route(1)]);
+    }
+
+    /// A full route keeps its order and is left alone until it is writable.
+    #[test]
+    fn blocked_route_waits_and_keeps_its_order() {
+        for large in [0, frame::SHARED_BYTES_MAX] {
+            let mut queues = SendQueues::default();
+            queues.open(route(1));
+            queues.push(route(1), queued(1 + large));
+            queues.push(route(1), queued(2 + large));
+            let first = queues.next_frame().unwrap();
+            queues.blocked(first);
+            assert!(queues.next_frame().is_none(), "a blocked route was served");
+            queues.writable(route(1));
+            let sizes: Vec<usize> = std::iter::from_fn(|| {
+                let next = queues.next_frame()?;
+                queues.sent(&next);
+                Some(next.frame.len())
+            })
+            .collect();
+            match large {
+                0 => assert_eq!(sizes, [3], "small ones share a frame"),
+                _ => assert_eq!(sizes, [1 + large, 2 + large]),
+            }
+            assert!(queues.is_drained());
+        }
+    }
+
+    /// What waits with others and cannot be sent is lost one by one: each has its caller.
+    #[test]
+    fn messages_of_a_lost_frame_come_back_one_by_one() {
+        let mut queues = SendQueues::default();
+        queues.open(route(1));
+        for number in 1..=3 {
+            let (message, request) = (Bytes::from(vec![0; 10]), RequestId(number));
+            queues.push(route(1), Queued { message, request, kind: Kind::Request });
+        }
+        let outbound = queues.next_frame().unwrap();
+        queues.push(route(1), queued(1));
+        let lost: Vec<RequestId> =
+            queues.unsent(outbound).iter().map(|lost| lost.request).collect();
+        assert_eq!(lost, [RequestId(1), RequestId(2), RequestId(3)]);
+        assert_eq!(queues.next_frame().unwrap().frame.len(), 1, "what came later is still there");
+    }
+
+    /// Whoever asks for it gets a large message in parts: in order, and also after a full queue. One that could not
+    /// be sent to its end was not sent.
+    #[test]
+    fn large_message_leaves_in_parts() {
+        let mut queues = SendQueues::default();
+        queues.open(route(1)).takes_parts = true;
+        let large = Bytes::from(vec![7; 2 * PART_BYTES_MAX + 1]);
+        let request = RequestId(1);
+        let message = || Queued { message: large.clone(), request, kind: Kind::Request };
+        [queued(1), message(), queued(2)].into_iter().for_each(|it| queues.push(route(1), it));
+        let mut frames = Vec::new();
+        for turn in 0.. {
+            let Some(next) = queues.next_frame() else { break };
+            if turn % 2 == 0 {
+                queues.blocked(next);
+                queues.writable(route(1));
+                continue;
+            }
+            frames.push((next.frame.clone(), next.messages()));
+            queues.sent(&next);
+        }
+        let parts = [0, 1, 2].map(|number| Part::of(&large, number * PART_BYTES_MAX).encode());
+        let [first, second, third] = parts;
+        let one = |bytes: usize| (queued(bytes).message, 1);
+        assert!(frames == [one(1), (first.clone(), 0), (second, 0), (third, 1), one(2)]);
+        assert!(queues.is_drained());
+        assert_eq!(queues.queued_bytes, 0);
+
+        queues.push(route(1), message());
+        let begun = queues.next_frame().unwrap();
+        queues.sent(&begun);
+        let next = queues.next_frame().unwrap();
+        let lost: Vec<RequestId> = queues.unsent(next).iter().map(|it| it.request).collect();
+        assert_eq!(lost, [request]);
+        queues.push(route(1), message());
+        assert!(queues.next_frame().unwrap().frame == first, "the next one begins anew");
+    }
+
+    /// All that is arriving has a limit too, and what never arrives to its end takes no room for ever.
+    #[test]
+    fn arriving_messages_have_a_limit_together() {
+        let mut queues = SendQueues::default();
+        (1..=2).for_each(|number| drop(queues.open(route(number)).peer.take()));
+        let envelope = Bytes::from(vec![7; 2 * PART_BYTES_MAX]);
+        let part = Part::of(&envelope, 0);
+        let limits = QueueLimits { total_bytes_max: 2 * PART_BYTES_MAX - 1, ..LIMITS };
+        let add = |queues: &mut SendQueues, number, bytes_max| {
+            queues.add_part(at(0), route(number), &part, bytes_max, limits)
+        };
+        let refused = Added::Refused(part.bytes.clone());
+        assert!(add(&mut queues, 1, envelope.len() - 1) == refused, "too large");
+        assert_eq!(add(&mut queues, 1, envelope.len()), Added::More);
+        assert!(add(&mut queues, 2, envelope.len()) == refused, "no room beside the other");
+        assert_eq!(add(&mut queues, 1, envelope.len()), Added::More, "in place of its former one");
+        assert_eq!(queues.arriving_bytes, PART_BYTES_MAX);
+        queues.close(route(1));
+        assert_eq!(queues.arriving_bytes, 0);
+        assert_eq!(add(&mut queues, 2, envelope.len()), Added::More);
+    }
+
+    /// A hole is counted once, a wrap is no hole.
+    #[test]
+    fn holes_in_the_sequence_are_counted() {
+        let mut link = SendQueue::new();
+        assert_eq!(link.note_sequence(u32::MAX - 1), 0, "nothing to compare the first with");
+        assert_eq!(link.note_sequence(u32::MAX), 0);
+        assert_eq!(link.note_sequence(0), 0);
+        assert_eq!(link.note_sequence(4), 3);
+    }
+
+    /// The clocks differ by an hour; only the delay beyond the usual one counts.
+    #[test]
+    fn lateness_is_what_exceeds_the_quickest_delivery() {
+        let mut link = SendQueue::new();
+        assert_eq!(link.lateness(at(3_600_010), 0), Duration::ZERO);
+        assert_eq!(link.lateness(at(3_600_510), 500), Duration::ZERO);
+        assert_eq!(link.lateness(at(3_606_010), 1_000), Duration::from_secs(5));
+    }
+
+    /// The sender's milliseconds wrap after 49 days.
+    #[test]
+    fn lateness_survives_the_wrap_of_the_clock() {
+        let mut link = SendQueue::new();
+        let start = 7_000;
+        assert_eq!(link.lateness(at(start), u32::MAX), Duration::ZERO);
+        assert_eq!(link.lateness(at(start + 1), 0), Duration::ZERO);
+        assert_eq!(link.lateness(at(start + 103), 2), Duration::from_millis(100));
+    }
+}

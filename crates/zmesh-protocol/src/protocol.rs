@@ -1,0 +1,15 @@
+//! What nodes send each other: frames, envelopes, payloads; requests in flight, and handlers by subject.
+//!
+//! Pure throughout. `docs/internals/wire.md` describes the bytes for other languages.
+
+pub mod envelope;
+pub mod frame;
+pub mod handlers;
+pub mod headers;
+#[cfg(feature = "json")]
+pub mod json;
+#[doc(hidden)]
+pub mod part;
+pub mod payload;
+pub mod requests;
+pub mod system;

@@ -1,0 +1,8 @@
+//! The state machine of the key-value store. Commands and client are re-exported from `zmesh-node`.
+
+mod machine;
+pub(crate) mod mirror;
+pub mod script;
+
+pub use machine::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, redis};
+pub use zmesh_node::kv::*;

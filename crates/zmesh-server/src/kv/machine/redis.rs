@@ -1,0 +1,153 @@
+//! The commands of Redis, as commands and queries of the store.
+//!
+//! Every replica runs a [`Batch`] on a [`draft`] of the store, and commits the draft in one revision. All data
+//! are ordinary keys ([`keyspace`] has the layout), so snapshots, dumps, limits and history need nothing new.
+//!
+//! Pure and deterministic: the time and a random seed come with the batch. Whatever changes the effect or the
+//! reply of a command, its limits too, needs a new feature level.
+
+#[doc(hidden)]
+pub mod args;
+#[doc(hidden)]
+pub mod batch;
+#[doc(hidden)]
+pub mod commands;
+mod draft;
+#[doc(hidden)]
+pub mod glob;
+#[doc(hidden)]
+pub mod keyspace;
+#[doc(hidden)]
+pub mod reply;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::kv::command::VALUE_BYTES_MAX;
+use args::Args;
+use batch::{Batch, End, Outcome};
+pub(super) use draft::{Changes, Draft};
+use keyspace::Db;
+use reply::{Error, Reply};
+
+/// The [feature level](crate::replica::FEATURE_LEVEL) from which on the store runs batches.
+pub(crate) const LEVEL: u32 = 3;
+/// Bytes of replies after which the rest of a pipeline is left for another batch.
+const REPLIES_BYTES: usize = 128 << 10;
+/// Bytes that the replies of a batch may have: a value and a little more.
+const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
+const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
+
+/// Runs a batch. Unless it `may_write`, it ends before the first command that would change something.
+pub(super) fn run(draft: Draft<'_>, batch: &Batch, may_write: bool) -> (Changes, Outcome) {
+    let mut db = Db::new(draft, batch.now, batch.seed);
+    let mut replies = Replies { is_resp3: batch.is_resp3, ..Replies::default() };
+    let end = match &batch.watched {
+        None => pipeline(&mut db, &batch.commands, may_write, &mut replies),
+        Some(watched) => {
+            let end = transaction(&mut db, watched, &batch.commands, &mut replies);
+            let end = if may_write || db.draft.mark() == 0 { end } else { End::Writes };
+            if matches!(end, End::Failed(_) | End::Writes) {
+                db.draft.roll_back(0);
+                replies.all.clear();
+            }
+            end
+        }
+    };
+    (db.draft.into_changes(), Outcome { replies: replies.all, numbered: db.numbered, end })
+}
+
+/// Each command is done whole or not at all, and by itself.
+fn pipeline(
+    db: &mut Db<'_>,
+    commands: &[Vec<Bytes>],
+    may_write: bool,
+    replies: &mut Replies,
+) -> End {
+    for words in commands {
+        let mark = db.draft.mark();
+        let reply = call(db, words);
+        if !may_write && db.draft.mark() > mark {
+            db.draft.roll_back(mark);
+            return End::Writes;
+        }
+        if db.end == End::Again && reply.is_ok() {
+            return End::Again;
+        }
+        if let Err(limit) = reply.and_then(|reply| replies.push(&reply)) {
+            db.draft.roll_back(mark);
+            // Behind others it is tried again, with the limits of a batch to itself.
+            if replies.all.is_empty() {
+                let _fits = replies.push(&limit.into());
+            }
+            return End::Done;
+        }
+        if db.end != End::Done || replies.bytes > REPLIES_BYTES || db.draft.has_done_enough() {
+            break;
+        }
+    }
+    std::mem::take(&mut db.end)
+}
+
+/// As in Redis, an error of one command does not stop the others. Reaching a limit undoes all of them.
+fn transaction(
+    db: &mut Db<'_>,
+    watched: &[(u64, Bytes)],
+    commands: &[Vec<Bytes>],
+    replies: &mut Replies,
+) -> End {
+    let has_changed = watched.iter().any(|(version, key)| db.version(key) != *version);
+    let all = db.draft.check().and_then(|()| {
+        commands.iter().filter(|_| !has_changed).try_for_each(|words| {
+            replies.push(&call(db, words)?)?;
+            if db.end == End::Again { Err(draft::TOO_MUCH) } else { Ok(()) }
+        })
+    });
+    match all {
+        Ok(()) if has_changed => End::Conflict,
+        Ok(()) => End::Done,
+        Err(limit) => End::Failed(limit),
+    }
+}
+
+/// The reply of a command, which may be an error; or else the limit that it has reached.
+fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
+    let mark = db.draft.mark();
+    db.end = End::Done;
+    let reply = commands::find(words).and_then(|command| {
+        db.draft.spend(words.len() * draft::STEP);
+        (command.run)(db, &mut Args::new(words))
+    });
+    if reply.is_err() {
+        db.draft.roll_back(mark);
+    }
+    db.draft.check().map(|()| reply.unwrap_or_else(Reply::from))
+}
+
+/// The encoded replies of a batch.
+#[derive(Default)]
+struct Replies {
+    is_resp3: bool,
+    all: Vec<Bytes>,
+    bytes: usize,
+    buffer: BytesMut,
+}
+
+impl Replies {
+    fn push(&mut self, reply: &Reply) -> Result<(), Error> {
+        if self.buffer.capacity() < 256 {
+            self.buffer = BytesMut::with_capacity(4_096);
+        }
+        reply.write(self.is_resp3, &mut self.buffer);
+        let encoded = self.buffer.split().freeze();
+        let bytes = self.bytes + size_of::<u32>() + encoded.len();
+        if bytes > REPLIES_BYTES_MAX {
+            return Err(TOO_LARGE);
+        }
+        self.bytes = bytes;
+        self.all.push(encoded);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,177 @@
+//! The arguments of a command, read from the front.
+//!
+//! Pure.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::reply::{Answer, Error, require, shown};
+
+const NOT_INTEGER: Error = Error::new("ERR value is not an integer or out of range");
+
+/// The words of a command, and which of them are not read yet.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct Args<'a> {
+    pub(crate) all: &'a [Bytes],
+    rest: &'a [Bytes],
+}
+
+impl<'a> Args<'a> {
+    #[doc(hidden)]
+    pub fn new(all: &'a [Bytes]) -> Self {
+        Self { all, rest: all.get(1..).unwrap_or_default() }
+    }
+
+    /// The name of the command, in lower case.
+    pub(crate) fn name(&self) -> String {
+        self.all.first().map(|name| shown(name).to_ascii_lowercase()).unwrap_or_default()
+    }
+
+    /// Checks the number of words, the name included. A negative `arity` is a minimum.
+    #[doc(hidden)]
+    pub fn check_arity(&self, arity: i8) -> Answer<()> {
+        let wanted = usize::from(arity.unsigned_abs());
+        match self.all.len() == wanted || arity < 0 && self.all.len() > wanted {
+            true => Ok(()),
+            false => Err(self.wrong_number()),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn wrong_number(&self) -> Error {
+        format!("ERR wrong number of arguments for '{}' command", self.name()).into()
+    }
+
+    #[doc(hidden)]
+    pub fn unknown_subcommand(&self) -> Error {
+        let name = self.all.get(1).map(|name| shown(name)).unwrap_or_default();
+        format!("ERR unknown subcommand '{name}'. Try {} HELP.", self.name().to_ascii_uppercase())
+            .into()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    #[doc(hidden)]
+    pub fn len(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Nothing may be left.
+    #[doc(hidden)]
+    pub fn end(&self) -> Answer<()> {
+        require(self.is_empty(), Error::SYNTAX)
+    }
+
+    #[doc(hidden)]
+    pub fn word(&mut self) -> Answer<&'a Bytes> {
+        self.rest.split_off_first().ok_or(Error::SYNTAX)
+    }
+
+    #[doc(hidden)]
+    pub fn words(&mut self, count: usize) -> Answer<&'a [Bytes]> {
+        self.rest.split_off(..count).ok_or(Error::SYNTAX)
+    }
+
+    #[doc(hidden)]
+    pub fn rest(&mut self) -> &'a [Bytes] {
+        std::mem::take(&mut self.rest)
+    }
+
+    /// The rest, as one pair or more.
+    #[doc(hidden)]
+    pub fn pairs(&mut self) -> Answer<&'a [[Bytes; 2]]> {
+        match self.rest().as_chunks() {
+            (pairs @ [_, ..], []) => Ok(pairs),
+            _ => Err(self.wrong_number()),
+        }
+    }
+
+    /// Reads the next word if it is one of these, in any case.
+    #[doc(hidden)]
+    pub fn option(&mut self, names: &[&'static str]) -> Option<&'static str> {
+        let (next, rest) = self.rest.split_first()?;
+        let name = names.iter().find(|name| next.eq_ignore_ascii_case(name.as_bytes()))?;
+        self.rest = rest;
+        Some(name)
+    }
+
+    /// Reads the next word if it is this one.
+    #[doc(hidden)]
+    pub fn flag(&mut self, name: &'static str) -> bool {
+        self.option(&[name]).is_some()
+    }
+
+    /// Reads something unless nothing is left.
+    #[doc(hidden)]
+    pub fn optional<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Answer<T>,
+    ) -> Answer<Option<T>> {
+        (!self.is_empty()).then(|| read(self)).transpose()
+    }
+
+    #[doc(hidden)]
+    pub fn integer(&mut self) -> Answer<i64> {
+        integer(self.word()?)
+    }
+
+    /// An integer that is at least `least`.
+    pub(crate) fn at_least(&mut self, least: usize, error: &'static str) -> Answer<usize> {
+        let number = integer(self.word()?).ok().and_then(|it| usize::try_from(it).ok());
+        number.filter(|it| *it >= least).ok_or_else(|| error.into())
+    }
+
+    #[doc(hidden)]
+    pub fn count(&mut self) -> Answer<usize> {
+        self.at_least(0, "ERR value is out of range, must be positive")
+    }
+
+    /// A number of keys, and as many keys.
+    pub(crate) fn keys(&mut self) -> Answer<&'a [Bytes]> {
+        let count = self.at_least(1, "ERR numkeys should be greater than 0")?;
+        self.words(count)
+    }
+
+    /// A timeout in seconds, as milliseconds.
+    #[allow(clippy::cast_possible_truncation, reason = "the range is checked")]
+    pub(crate) fn timeout(&mut self) -> Answer<u64> {
+        let seconds =
+            float(self.word()?).map_err(|_| "ERR timeout is not a float or out of range")?;
+        require(seconds >= 0.0, "ERR timeout is negative")?;
+        require(seconds < 9e15, "ERR timeout is out of range")?;
+        Ok((seconds * 1e3).ceil() as u64)
+    }
+}
+
+/// A number in any form that Rust reads.
+#[doc(hidden)]
+pub fn parsed<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
+    str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// An integer in its only spelling: without a plus, spaces or leading zeros.
+#[doc(hidden)]
+pub fn integer(word: &[u8]) -> Answer<i64> {
+    let is_plain = matches!(word, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    parsed(word).filter(|_| is_plain).ok_or(NOT_INTEGER)
+}
+
+pub(super) fn float(word: &[u8]) -> Answer<f64> {
+    parsed(word)
+        .filter(|it: &f64| !it.is_nan())
+        .ok_or_else(|| "ERR value is not a valid float".into())
+}
+
+/// The positions from `first` to `last` among `length` items. Negative ones count from the end.
+pub(super) fn positions(first: i64, last: i64, length: usize) -> Range<usize> {
+    let place = |at: i64, beyond: i128| {
+        let at = i128::from(at) + beyond + if at < 0 { length as i128 } else { 0 };
+        usize::try_from(at.max(0)).map_or(length, |at| at.min(length))
+    };
+    let start = place(first, 0);
+    start..place(last, 1).max(start)
+}

@@ -1,0 +1,182 @@
+//! Batches of commands, and their outcomes, as bytes.
+//!
+//! ```text
+//! batch     10 | now u64 | seed u64 | RESP3 u8 | transaction u8 | if so: numbered | list of words
+//! outcome   11 | replies: words | numbered | end
+//! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
+//! words     list of values
+//! numbered  list of: u64 | value
+//! ```
+//!
+//! A list begins with its count (4 bytes), a value with its length (4 bytes). Pure.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::reply::Error;
+use crate::codec::{Malformed, Reader, Writer};
+
+/// The first byte of a batch, as a command and as a query.
+pub(crate) const BATCH: u8 = 10;
+const OUTCOME: u8 = 11;
+
+/// Commands of one connection, in their order.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[doc(hidden)]
+pub struct Batch {
+    /// Milliseconds since 1970.
+    #[doc(hidden)]
+    pub now: u64,
+    #[doc(hidden)]
+    pub seed: u64,
+    #[doc(hidden)]
+    pub is_resp3: bool,
+    /// In a transaction, the versions that keys must still have.
+    #[doc(hidden)]
+    pub watched: Option<Vec<(u64, Bytes)>>,
+    #[doc(hidden)]
+    pub commands: Vec<Vec<Bytes>>,
+}
+
+/// What came of a batch.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(hidden)]
+pub struct Outcome {
+    /// The replies to its first commands, in RESP. The others are still to be done.
+    #[doc(hidden)]
+    pub replies: Vec<Bytes>,
+    /// What the port has to remember: the versions of `WATCH`, or the cursors of `SCAN`, each with its key.
+    #[doc(hidden)]
+    pub numbered: Vec<(u64, Bytes)>,
+    #[doc(hidden)]
+    pub end: End,
+}
+
+/// Why a batch has ended.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[doc(hidden)]
+pub enum End {
+    /// All commands are done, or enough for one batch.
+    #[default]
+    Done,
+    /// The batch was a query, and the next command changes something.
+    Writes,
+    /// The next command is done in part, and goes on when it is sent again.
+    Again,
+    /// A watched key has changed.
+    Conflict,
+    /// The transaction has reached a limit, and nothing was done.
+    Failed(Error),
+    /// The last command has found nothing. Its reply is the one for a timeout.
+    Blocked(Blocked),
+}
+
+/// What a command waits for.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(hidden)]
+pub struct Blocked {
+    /// For how many milliseconds; 0 has no end.
+    #[doc(hidden)]
+    pub millis: u64,
+    #[doc(hidden)]
+    pub keys: Vec<Bytes>,
+    /// The command to try when one of the keys has changed.
+    #[doc(hidden)]
+    pub words: Vec<Bytes>,
+}
+
+impl Batch {
+    #[doc(hidden)]
+    pub fn encode(&self) -> Bytes {
+        let bytes: usize = self.commands.iter().map(|words| size(words)).sum();
+        let mut out = BytesMut::with_capacity(32 + bytes);
+        out.put_u8(BATCH);
+        out.put_u64_le(self.now);
+        out.put_u64_le(self.seed);
+        out.put_u8(self.is_resp3.into());
+        out.put_u8(self.watched.is_some().into());
+        self.watched.iter().for_each(|watched| put_numbered(&mut out, watched));
+        out.put_list(&self.commands, |out, words| put_words(out, words));
+        out.freeze()
+    }
+
+    pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let (BATCH, now @ 0..=0x7fff_ffff_ffff) = (input.u8()?, input.u64()?) else {
+            return Err(Malformed);
+        };
+        let (seed, is_resp3) = (input.u64()?, input.flag()?);
+        let watched = input.flag()?.then(|| numbered(&mut input)).transpose()?;
+        let commands = input.list(words)?;
+        input.end().map(|()| Self { now, seed, is_resp3, watched, commands })
+    }
+}
+
+impl Outcome {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(8 + size(&self.replies));
+        out.put_u8(OUTCOME);
+        put_words(&mut out, &self.replies);
+        put_numbered(&mut out, &self.numbered);
+        match &self.end {
+            End::Done => out.put_u8(0),
+            End::Writes => out.put_u8(1),
+            End::Again => out.put_u8(2),
+            End::Conflict => out.put_u8(3),
+            End::Failed(error) => {
+                out.put_u8(4);
+                out.put_value(error.text().as_bytes());
+            }
+            End::Blocked(Blocked { millis, keys, words }) => {
+                out.put_u8(5);
+                out.put_u64_le(*millis);
+                put_words(&mut out, keys);
+                put_words(&mut out, words);
+            }
+        }
+        out.freeze()
+    }
+
+    #[doc(hidden)]
+    pub fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let OUTCOME = input.u8()? else { return Err(Malformed) };
+        let (replies, numbered) = (words(&mut input)?, numbered(&mut input)?);
+        let end = match input.u8()? {
+            0 => End::Done,
+            1 => End::Writes,
+            2 => End::Again,
+            3 => End::Conflict,
+            4 => End::Failed(String::from_utf8_lossy(&input.value()?).into_owned().into()),
+            5 => End::Blocked(Blocked {
+                millis: input.u64()?,
+                keys: words(&mut input)?,
+                words: words(&mut input)?,
+            }),
+            _ => return Err(Malformed),
+        };
+        input.end().map(|()| Self { replies, numbered, end })
+    }
+}
+
+/// The bytes that words take in a batch.
+#[doc(hidden)]
+pub fn size(words: &[Bytes]) -> usize {
+    4 + words.iter().map(|word| 4 + word.len()).sum::<usize>()
+}
+
+pub(super) fn put_words(out: &mut BytesMut, words: &[Bytes]) {
+    out.put_list(words, |out, word| out.put_value(word));
+}
+
+pub(super) fn words(input: &mut Bytes) -> Result<Vec<Bytes>, Malformed> {
+    input.list(Reader::value)
+}
+
+fn put_numbered(out: &mut BytesMut, numbered: &[(u64, Bytes)]) {
+    out.put_list(numbered, |out, (number, key)| {
+        out.put_u64_le(*number);
+        out.put_value(key);
+    });
+}
+
+fn numbered(input: &mut Bytes) -> Result<Vec<(u64, Bytes)>, Malformed> {
+    input.list(|input| Ok((input.u64()?, input.value()?)))
+}

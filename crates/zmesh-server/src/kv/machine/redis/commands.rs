@@ -1,0 +1,76 @@
+//! The commands, one file for each type, and how one is found by its name.
+//!
+//! Pure.
+
+mod bits;
+mod command;
+mod expiry;
+mod groups;
+mod hashes;
+mod keys;
+mod lists;
+mod locks;
+mod members;
+mod pops;
+mod scores;
+mod sets;
+mod sorted_sets;
+#[doc(hidden)]
+pub mod stream_id;
+mod streams;
+mod strings;
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use super::args::Args;
+use super::reply::{Answer, Error, shown};
+pub(crate) use command::Command;
+
+/// Every command. Those whose name begins with `_` are the port's own.
+#[doc(hidden)]
+pub fn all() -> impl Iterator<Item = &'static Command> {
+    [
+        bits::COMMANDS,
+        expiry::COMMANDS,
+        groups::COMMANDS,
+        hashes::COMMANDS,
+        keys::COMMANDS,
+        lists::COMMANDS,
+        locks::COMMANDS,
+        sets::COMMANDS,
+        sorted_sets::COMMANDS,
+        streams::COMMANDS,
+        strings::COMMANDS,
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// The command of a name, in any case.
+pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
+    static BY_NAME: LazyLock<HashMap<&[u8], &Command>> =
+        LazyLock::new(|| all().map(|it| (it.name.as_bytes(), it)).collect());
+    let mut lower = [0; 24];
+    let lower = lower.get_mut(..name.len())?;
+    lower.copy_from_slice(name);
+    lower.make_ascii_lowercase();
+    BY_NAME.get(&*lower).copied()
+}
+
+/// The command that the words call, if their number suits it.
+#[doc(hidden)]
+pub fn find(words: &[Bytes]) -> Answer<&'static Command> {
+    let command = words.first().and_then(|name| named(name)).ok_or_else(|| unknown(words))?;
+    Args::new(words).check_arity(command.arity).map(|()| command)
+}
+
+#[doc(hidden)]
+pub fn unknown(words: &[Bytes]) -> Error {
+    let mut words = words.iter().map(|word| shown(word));
+    let name = words.next().unwrap_or_default();
+    let args: String = words.take(4).flat_map(|word| ["'".into(), word, "' ".into()]).collect();
+    format!("ERR unknown command '{name}', with args beginning with: {args}").into()
+}

@@ -1,0 +1,32 @@
+//! What is known of each command.
+//!
+//! Pure.
+
+use super::super::args::Args;
+use super::super::keyspace::Db;
+use super::super::reply::Answer;
+
+type Run = fn(&mut Db<'_>, &mut Args<'_>) -> Answer;
+
+/// A command. If it returns an error, its changes are undone.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Command {
+    #[doc(hidden)]
+    pub name: &'static str,
+    /// The number of its words; if negative, their minimum.
+    #[doc(hidden)]
+    pub arity: i8,
+    /// If not, it is tried as a query first.
+    #[doc(hidden)]
+    pub is_write: bool,
+    pub(crate) run: Run,
+}
+
+pub(super) const fn read(name: &'static str, arity: i8, run: Run) -> Command {
+    Command { name, arity, is_write: false, run }
+}
+
+pub(super) const fn write(name: &'static str, arity: i8, run: Run) -> Command {
+    Command { name, arity, is_write: true, run }
+}

@@ -1,0 +1,182 @@
+//! Replies and errors, and their bytes in RESP2 and RESP3.
+//!
+//! Errors have the words of Redis, because client libraries match them. Pure.
+
+use std::borrow::Cow;
+use std::fmt::{Display, Write};
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+#[doc(hidden)]
+pub const OK: Reply = Reply::Status("OK");
+
+/// What a command returns.
+#[doc(hidden)]
+pub type Answer<T = Reply> = Result<T, Error>;
+
+/// A reply, in the types of RESP3.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub enum Reply {
+    Status(&'static str),
+    Error(Error),
+    Integer(i64),
+    Double(f64),
+    Bulk(Bytes),
+    Null,
+    NullArray,
+    Array(Vec<Self>),
+    Set(Vec<Self>),
+    Push(Vec<Self>),
+    /// In RESP2 a flat array.
+    Map(Vec<(Self, Self)>),
+    /// An array of pairs; in RESP2 a flat array.
+    Pairs(Vec<(Self, Self)>),
+    /// A map; in RESP2 an array of pairs.
+    Streams(Vec<(Self, Self)>),
+    /// A reply that is in RESP already.
+    Encoded(Bytes),
+}
+
+/// An error: its kind in capitals, and a message.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(hidden)]
+pub struct Error(Cow<'static, str>);
+
+impl Error {
+    #[doc(hidden)]
+    pub const SYNTAX: Self = Self::new("ERR syntax error");
+    pub(crate) const NO_KEY: Self = Self::new("ERR no such key");
+
+    #[doc(hidden)]
+    pub const fn new(text: &'static str) -> Self {
+        Self(Cow::Borrowed(text))
+    }
+
+    #[doc(hidden)]
+    pub fn text(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Fails with an error unless a condition holds.
+#[doc(hidden)]
+pub fn require(holds: bool, error: impl Into<Error>) -> Answer<()> {
+    if holds { Ok(()) } else { Err(error.into()) }
+}
+
+/// The beginning of a client's word, for an error.
+#[doc(hidden)]
+pub fn shown(word: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&word[..word.len().min(128)])
+}
+
+impl Reply {
+    #[doc(hidden)]
+    pub fn array<T: Into<Self>>(items: impl IntoIterator<Item = T>) -> Self {
+        Self::Array(items.into_iter().map(Into::into).collect())
+    }
+
+    #[doc(hidden)]
+    pub fn pair(first: impl Into<Self>, second: impl Into<Self>) -> Self {
+        Self::Array(vec![first.into(), second.into()])
+    }
+
+    #[doc(hidden)]
+    pub fn map<'a>(fields: impl IntoIterator<Item = (&'a str, Self)>) -> Self {
+        Self::Map(fields.into_iter().map(|(name, value)| (name.into(), value)).collect())
+    }
+
+    #[doc(hidden)]
+    pub fn write(&self, is_resp3: bool, out: &mut BytesMut) {
+        let either = |resp2: u8, resp3: u8| if is_resp3 { resp3 } else { resp2 };
+        let all = |out: &mut BytesMut, kind: u8, items: &[Self]| {
+            line(out, kind, items.len());
+            items.iter().for_each(|item| item.write(is_resp3, out));
+        };
+        let pairs =
+            |out: &mut BytesMut, kind: u8, count: usize, before: &[u8], pairs: &[(Self, Self)]| {
+                line(out, kind, count);
+                for (first, second) in pairs {
+                    out.put_slice(before);
+                    first.write(is_resp3, out);
+                    second.write(is_resp3, out);
+                }
+            };
+        match (self, is_resp3) {
+            (Self::Status(text), _) => line(out, b'+', text),
+            // What a client has sent must not begin another reply.
+            (Self::Error(error), _) => line(out, b'-', error.0.replace(['\r', '\n'], " ")),
+            (Self::Integer(number), _) => line(out, b':', number),
+            (Self::Double(number), true) => line(out, b',', double(*number)),
+            (Self::Double(number), false) => Self::from(double(*number)).write(false, out),
+            (Self::Bulk(bytes), _) => {
+                out.reserve(bytes.len() + 16);
+                line(out, b'$', bytes.len());
+                out.put_slice(bytes);
+                out.put_slice(b"\r\n");
+            }
+            (Self::Null | Self::NullArray, true) => out.put_slice(b"_\r\n"),
+            (Self::Null, false) => out.put_slice(b"$-1\r\n"),
+            (Self::NullArray, false) => out.put_slice(b"*-1\r\n"),
+            (Self::Array(items), _) => all(out, b'*', items),
+            (Self::Set(items), _) => all(out, either(b'*', b'~'), items),
+            (Self::Push(items), _) => all(out, either(b'*', b'>'), items),
+            (Self::Map(it) | Self::Streams(it), true) => pairs(out, b'%', it.len(), b"", it),
+            (Self::Map(it) | Self::Pairs(it), false) => pairs(out, b'*', 2 * it.len(), b"", it),
+            (Self::Pairs(it), true) | (Self::Streams(it), false) => {
+                pairs(out, b'*', it.len(), b"*2\r\n", it)
+            }
+            (Self::Encoded(bytes), _) => out.put_slice(bytes),
+        }
+    }
+}
+
+fn line(out: &mut BytesMut, kind: u8, text: impl Display) {
+    out.put_u8(kind);
+    let _never_full = write!(out, "{text}\r\n");
+}
+
+/// The shortest text that is read as this number again.
+pub(super) fn double(number: f64) -> String {
+    match number.abs() {
+        0.0 | 1e-6..1e21 => number.to_string(),
+        1e21.. => format!("{number:e}").replace('e', "e+"),
+        _ => format!("{number:e}"),
+    }
+}
+
+macro_rules! from {
+    ($to:ty { $($it:ident: $from:ty => $made:expr,)* }) => {$(
+        impl From<$from> for $to {
+            fn from($it: $from) -> Self {
+                $made
+            }
+        }
+    )*};
+}
+
+from!(Error {
+    text: &'static str => Self::new(text),
+    text: String => Self(text.into()),
+});
+
+from!(Reply {
+    error: Error => Self::Error(error),
+    number: i64 => Self::Integer(number),
+    number: u64 => Self::Integer(number.try_into().unwrap_or(i64::MAX)),
+    number: usize => (number as u64).into(),
+    number: f64 => Self::Double(number),
+    holds: bool => Self::Integer(holds.into()),
+    bytes: Bytes => Self::Bulk(bytes),
+    bytes: &Bytes => Self::Bulk(bytes.clone()),
+    bytes: &[u8] => Self::Bulk(Bytes::copy_from_slice(bytes)),
+    text: &str => text.as_bytes().into(),
+    text: String => Self::Bulk(text.into()),
+});
+
+impl<T: Into<Self>> From<Option<T>> for Reply {
+    fn from(found: Option<T>) -> Self {
+        found.map_or(Self::Null, Into::into)
+    }
+}

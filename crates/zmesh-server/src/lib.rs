@@ -1,0 +1,17 @@
+//! The state machines of the zmesh store and log, and what hosts, dumps and mirrors them.
+//!
+//! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
+
+pub mod dump;
+pub mod host;
+pub mod kv;
+pub mod log;
+pub mod mirror;
+#[cfg(feature = "testing")]
+pub mod testing;
+
+use zmesh_base::{error, id, text};
+use zmesh_node::{node, replica};
+use zmesh_protocol::{codec, link, protocol};
+use zmesh_storage::{consensus, cow, wal};
+use zmesh_transport::transport;

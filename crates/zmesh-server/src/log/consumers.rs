@@ -1,0 +1,22 @@
+//! The replicated state of consumer groups, in which several consumers share the work of a topic.
+//!
+//! Each record is delivered to one consumer at a time. It is redelivered if it is not acknowledged
+//! in time, if its consumer leaves or times out, or if the consumer reports a failure; after too
+//! many attempts it becomes a dead letter. Delivery is therefore at least once, as with JetStream's
+//! pull consumers and Kafka's share groups.
+//!
+//! The log's state machine has one [`Groups`] per topic and passes it the consumer group commands.
+//! A consumer group stores only offsets, never records.
+//!
+//! Pure and deterministic: equal commands produce equal states and snapshots. Time enters through
+//! [timers](GroupAlarm); a consumer group has at most two, and only while it needs them.
+
+mod group;
+mod machine;
+mod snapshot;
+
+pub use machine::{AlarmChange, GroupAlarm, Groups};
+pub(crate) use zmesh_node::log::consumers::*;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,51 @@
+//! Shell: Appends records of another cluster to a topic that mirrors one there.
+
+use crate::log::batch::Batch;
+use crate::log::command::answer::Answer;
+use crate::log::copy::{Copy, LEVEL, MARK};
+use crate::log::record::{self, InvalidRecord, WithHeaders};
+use crate::log::{Cursor, Error, Stored, Topic, TopicView, answered, odd};
+use crate::protocol::headers::Headers;
+
+/// The cursor by which the topic is a mirror.
+pub(super) fn mark(topic: &Topic) -> Cursor {
+    topic.cursor(String::from_utf8_lossy(MARK))
+}
+
+/// Whether the members have agreed on a feature level with mirrors.
+pub(super) async fn may_mirror(topic: &Topic) -> Result<bool, Error> {
+    Ok(topic.client().await?.agreed_level() >= LEVEL)
+}
+
+/// Appends records with their offsets and timestamps to the topic that `view` shows, if it still ends at `next`.
+/// Returns where it ends then.
+pub(super) async fn copy(
+    topic: &Topic,
+    view: &TopicView,
+    next: u64,
+    records: &[(Stored, Headers)],
+) -> Result<u64, Error> {
+    let batches = batches(records)?;
+    let copy = Copy { topic: topic.name_bytes(), id: view.id, next, batches };
+    match answered(topic.client().await?.command(copy.encode()).await?)? {
+        (_, Answer::Appended { next, .. }) => Ok(next),
+        (node, _) => Err(odd(node)),
+    }
+}
+
+/// Records that follow each other and have the same time go together.
+fn batches(records: &[(Stored, Headers)]) -> Result<Vec<Batch>, InvalidRecord> {
+    let together = |(one, _): &(Stored, Headers), (next, _): &(Stored, Headers)| {
+        (one.offset + 1, one.timestamp) == (next.offset, next.timestamp)
+    };
+    let batch = |records: &[(Stored, Headers)]| {
+        let (base, timestamp) = (records[0].0.offset, records[0].0.timestamp);
+        let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
+        let whole = |(stored, headers): &(Stored, Headers)| {
+            stored.record.clone().with_headers(headers.clone())
+        };
+        let records: Vec<WithHeaders> = records.iter().map(whole).collect();
+        Ok(Batch { base, timestamp, count, records: record::encode(&records)? })
+    };
+    records.chunk_by(together).map(batch).collect()
+}

@@ -1,0 +1,150 @@
+//! The messages that are to be sent, and which of them may wait.
+//!
+//! A write or a read needs only a quorum. So a busy leader sends at once only to the followers that formed
+//! the last quorum. The others get what has gathered once in each [`INTERVAL`], which costs them one wake-up
+//! and one sync instead of many. If they answer first, they form the next quorum: a follower that stalls or
+//! dies delays operations by one interval. Paxos calls this "thrifty" (Moraru and others, 2013).
+//!
+//! To Raft it is a network that delays messages, so safety does not depend on it.
+//!
+//! Pure. Invariants: the messages for one replica stay in order; none waits longer than the interval.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft::prelude::{Message, MessageType};
+
+use super::wire::{self, Envelope};
+use super::{Consensus, Log, Role};
+use crate::time::Time;
+
+/// How often followers outside the quorum get messages. A leader that sends less often delays nothing.
+const INTERVAL: Duration = Duration::from_millis(2);
+/// So many bytes of commands are worth a sync of their own, and do not wait.
+const BYTES_MAX: usize = 128 * 1024;
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    is_thrifty: bool,
+    /// By raft id.
+    queues: BTreeMap<u64, Queue>,
+    /// From when on nothing waits. It is the same for all, so that they are asked about the same read round.
+    due: Time,
+    /// The commit index and the read round whose quorums were noted last.
+    commit: u64,
+    round: u64,
+}
+
+/// The messages for one replica.
+#[derive(Debug, Default)]
+struct Queue {
+    messages: Vec<Message>,
+    /// Bytes of the commands in them.
+    bytes: usize,
+    /// The newest read round that it has answered.
+    round: u64,
+    /// Whether the last commit, and the last read round, had a quorum without it.
+    missed_commit: bool,
+    missed_round: bool,
+}
+
+impl Queue {
+    fn may_wait(&self, messages_max: usize) -> bool {
+        let may_wait = |message: &Message| match message.get_msg_type() == MessageType::MsgAppend {
+            true => self.missed_commit,
+            false => self.missed_round && is_read_round(message),
+        };
+        self.bytes < BYTES_MAX
+            && self.messages.len() < messages_max
+            && self.messages.iter().all(may_wait)
+    }
+}
+
+fn is_read_round(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgHeartbeat && !message.context.is_empty()
+}
+
+impl Outbox {
+    pub(super) fn push(&mut self, message: Message) {
+        let queue = self.queues.entry(message.to).or_default();
+        if queue.missed_round && is_read_round(&message) {
+            // A quorum for one round confirms the rounds before it.
+            queue.messages.retain(|earlier| !is_read_round(earlier));
+        }
+        queue.bytes += message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        queue.messages.push(message);
+    }
+
+    /// Notes that a replica has answered a read round.
+    pub(super) fn answered(&mut self, from: u64, round: u64) {
+        self.queues.entry(from).and_modify(|queue| queue.round = queue.round.max(round));
+    }
+
+    /// When the messages that wait have to be sent.
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        let waits = self.is_thrifty && self.queues.values().any(|it| !it.messages.is_empty());
+        waits.then_some(self.due)
+    }
+}
+
+impl<L: Log> Consensus<L> {
+    /// Lets messages wait that no quorum needs. The owner has to keep to [`Self::poll_timeout`].
+    #[doc(hidden)]
+    pub fn be_thrifty(&mut self) {
+        self.outbox.is_thrifty = true;
+    }
+
+    /// Lets nothing wait at the next [`Self::take_frames`].
+    #[doc(hidden)]
+    pub fn send_to_all(&mut self) {
+        self.outbox.due = self.now;
+    }
+
+    /// Frames to send, each with the raft id of its receiver: one per receiver, unless there is
+    /// more than fits.
+    pub fn take_frames(&mut self) -> Vec<(u64, Bytes)> {
+        if self.failure().is_some() {
+            self.outbox.queues.clear();
+        }
+        let is_due = self.outbox.due <= self.now || self.is_transferring();
+        // Messages that wait count as in flight.
+        let messages_max = self.options.inflight_messages_max / 2;
+        let mut frames = Vec::new();
+        for (&to, queue) in self.outbox.queues.iter_mut().filter(|it| !it.1.messages.is_empty()) {
+            if queue.may_wait(messages_max) {
+                if !is_due {
+                    continue;
+                }
+                self.outbox.due = self.now + INTERVAL;
+            }
+            let envelope = Envelope { cluster: self.cluster, from: self.raft_id, to };
+            for frame in wire::encode(envelope, &queue.messages) {
+                frames.push((to, if self.synced { frame } else { wire::mark_unsynced(frame) }));
+            }
+            queue.messages.clear();
+            queue.bytes = 0;
+        }
+        frames
+    }
+
+    /// Notes who formed the quorum, if the last call of the crate has completed one.
+    pub(super) fn note_quorum(&mut self) {
+        if !self.outbox.is_thrifty || self.role() != Role::Leader {
+            return;
+        }
+        let (raft, commit) = (&self.node.raft, self.commit());
+        if std::mem::replace(&mut self.outbox.commit, commit) != commit {
+            for (raft_id, queue) in &mut self.outbox.queues {
+                queue.missed_commit =
+                    raft.prs().get(*raft_id).is_some_and(|it| it.matched < commit);
+            }
+        }
+        if let Some(round) = raft.read_states.last().and_then(|it| self.round_of(&it.request_ctx))
+            && std::mem::replace(&mut self.outbox.round, round) != round
+        {
+            self.outbox.queues.values_mut().for_each(|it| it.missed_round = it.round < round);
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The write-ahead log (WAL) and Raft consensus of zmesh. Nothing here uses the network.
+//!
+//! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
+
+pub mod consensus;
+#[doc(hidden)]
+pub mod cow;
+pub mod wal;
+
+use zmesh_base::{id, member, time};

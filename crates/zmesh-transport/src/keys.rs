@@ -1,0 +1,198 @@
+//! Keys: how a node proves its identity, and which other nodes it accepts.
+//!
+//! A node has a [`KeyPair`] of Curve25519. Its public half follows the `#` in its
+//! [`Address`](crate::transport::Address), so that a node that dials it knows which key to expect. An [`AllowList`] says
+//! which keys may connect, under which names and in which [`Role`]. With both, links use CURVE (ZeroMQ RFC
+//! 26/CurveZMQ): encrypted, authenticated in both directions, with fresh keys for every connection.
+//!
+//! Keys are written in hexadecimal, not in ZeroMQ's Z85, which has characters with a special meaning in
+//! shells, addresses and lists.
+
+use std::fmt;
+use std::str::FromStr;
+
+mod allow;
+mod file;
+#[cfg(feature = "write-keys")]
+mod write;
+
+pub use allow::{ALLOW_LIST_BYTES_MAX, AllowList, Allowed, InvalidAllowList, Role};
+pub use file::{KeyFileError, read_allow_list, read_key_pair, read_sound_allow_list};
+#[cfg(feature = "write-keys")]
+pub use write::{put_in_allow_list, write_key_pair};
+
+/// Bytes of a key, public or secret.
+pub const KEY_BYTES: usize = 32;
+
+/// The public half of a [`KeyPair`], by which others identify its owner.
+///
+/// # Examples
+///
+/// ```
+/// use zmesh::keys::{KeyPair, PublicKey};
+/// let public = KeyPair::generate()?.public();
+/// assert_eq!(public.to_string().parse::<PublicKey>()?, public);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct PublicKey([u8; KEY_BYTES]);
+
+impl PublicKey {
+    /// The key with these bytes.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidKey`]: there are not 32 bytes, all of them are zero, or the key is [weak](InvalidKey::Weak).
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, InvalidKey> {
+        let bytes = key_bytes(bytes)?;
+        if is_weak(&bytes) { Err(InvalidKey::Weak) } else { Ok(Self(bytes)) }
+    }
+
+    /// Its bytes.
+    pub const fn as_bytes(&self) -> &[u8; KEY_BYTES] {
+        &self.0
+    }
+}
+
+impl fmt::Display for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FromStr for PublicKey {
+    type Err = InvalidKey;
+
+    fn from_str(text: &str) -> Result<Self, InvalidKey> {
+        Self::from_bytes(&*from_hex(text)?)
+    }
+}
+
+impl serde::Serialize for PublicKey {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// A secret key and its public half. The secret is wiped from memory when the last clone is dropped, and
+/// never printed.
+#[derive(Clone)]
+pub struct KeyPair {
+    secret: crypto_box::SecretKey,
+    public: PublicKey,
+}
+
+impl KeyPair {
+    /// A new pair, from the system's source of randomness.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidKey::NoRandomness`]: the system has none.
+    pub fn generate() -> Result<Self, InvalidKey> {
+        let mut secret = zeroize::Zeroizing::new([0; KEY_BYTES]);
+        getrandom::fill(&mut *secret)
+            .map_err(|error| InvalidKey::NoRandomness(error.to_string()))?;
+        Self::from_secret(&*secret)
+    }
+
+    /// The pair of this secret key.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidKey`]: the bytes are not 32, or all of them are zero.
+    pub fn from_secret(secret: &[u8]) -> Result<Self, InvalidKey> {
+        let secret = crypto_box::SecretKey::from(key_bytes(secret)?);
+        let public = PublicKey(*secret.public_key().as_bytes());
+        Ok(Self { secret, public })
+    }
+
+    /// The public half.
+    pub const fn public(&self) -> PublicKey {
+        self.public
+    }
+
+    /// The secret half, for what encrypts with it.
+    pub(crate) const fn secret(&self) -> &crypto_box::SecretKey {
+        &self.secret
+    }
+}
+
+impl fmt::Debug for KeyPair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyPair").field("public", &self.public).finish_non_exhaustive()
+    }
+}
+
+/// Why something is no key.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidKey {
+    /// Not 64 hexadecimal digits.
+    #[error("a key has 64 hexadecimal digits")]
+    Digits,
+    /// The system gives no randomness to make a key of.
+    #[error("the system gives no randomness: {0}")]
+    NoRandomness(String),
+    /// What is encrypted for this key can be read by everybody: it is one of the few points of Curve25519 with a small
+    /// order, which no secret key has.
+    #[error("this key is nobody's, and would protect nothing")]
+    Weak,
+    /// All bytes are zero, which is not a valid key.
+    #[error("a key of zeros is nobody's")]
+    Zeros,
+}
+
+/// Whether a public key makes the same shared secret with every secret key, as libsodium tells it: its point has a
+/// small order.
+fn is_weak(public: &[u8; KEY_BYTES]) -> bool {
+    let mut point = *public;
+    // Curve25519 ignores the highest bit.
+    point[KEY_BYTES - 1] &= 0x7f;
+    let ends_in_ones = point[1..KEY_BYTES - 1].iter().all(|byte| *byte == 0xff);
+    // 0 and 1, and the prime less 1, the prime, and 1 more, which are the same numbers in other words.
+    let is_small = point[0] <= 1 && point[1..].iter().all(|byte| *byte == 0);
+    let is_prime =
+        (0xec..=0xee).contains(&point[0]) && ends_in_ones && point[KEY_BYTES - 1] == 0x7f;
+    is_small || is_prime || SMALL_ORDER.contains(&point)
+}
+
+/// The two points of order 8.
+const SMALL_ORDER: [[u8; KEY_BYTES]; 2] = [
+    [
+        0xe0, 0xeb, 0x7a, 0x7c, 0x3b, 0x41, 0xb8, 0xae, 0x16, 0x56, 0xe3, 0xfa, 0xf1, 0x9f, 0xc4,
+        0x6a, 0xda, 0x09, 0x8d, 0xeb, 0x9c, 0x32, 0xb1, 0xfd, 0x86, 0x62, 0x05, 0x16, 0x5f, 0x49,
+        0xb8, 0x00,
+    ],
+    [
+        0x5f, 0x9c, 0x95, 0xbc, 0xa3, 0x50, 0x8c, 0x24, 0xb1, 0xd0, 0xb1, 0x55, 0x9c, 0x83, 0xef,
+        0x5b, 0x04, 0x44, 0x5c, 0xc4, 0x58, 0x1c, 0x8e, 0x86, 0xd8, 0x22, 0x4e, 0xdd, 0xd0, 0x9f,
+        0x11, 0x57,
+    ],
+];
+
+fn key_bytes(bytes: &[u8]) -> Result<[u8; KEY_BYTES], InvalidKey> {
+    let bytes: [u8; KEY_BYTES] = bytes.try_into().map_err(|_| InvalidKey::Digits)?;
+    if bytes == [0; KEY_BYTES] { Err(InvalidKey::Zeros) } else { Ok(bytes) }
+}
+
+fn from_hex(text: &str) -> Result<zeroize::Zeroizing<[u8; KEY_BYTES]>, InvalidKey> {
+    let digits = text.as_bytes();
+    if digits.len() != 2 * KEY_BYTES || !digits.iter().all(u8::is_ascii_hexdigit) {
+        return Err(InvalidKey::Digits);
+    }
+    let mut bytes = zeroize::Zeroizing::new([0; KEY_BYTES]);
+    for (at, byte) in bytes.iter_mut().enumerate() {
+        *byte =
+            u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| InvalidKey::Digits)?;
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,9 +1,0 @@
-//! The client of consumer groups, whose members share the work on a topic.
-
-pub(in crate::log) mod delivery;
-pub(in crate::log) mod error;
-pub(in crate::log) mod group;
-pub(in crate::log) mod member;
-#[cfg(any(feature = "http", feature = "tcp"))]
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the gateway shows receipts"))]
-pub(in crate::log) mod receipt;
