@@ -1,33 +1,33 @@
-//! Modules and types under the names that they had in earlier releases.
+//! Deprecated aliases for modules and types that were renamed since earlier releases.
 
 /// The dialing side of a link.
-#[deprecated(note = "it is `zmesh::link::dialer` now")]
+#[deprecated(note = "renamed to `zmesh::link::dialer`")]
 pub mod client {
     pub use crate::link::dialer::*;
     pub use crate::link::dialer::{Dialer as Client, DialerEvent as ClientEvent};
 }
 
-/// What nodes tell each other about nodes.
-#[deprecated(note = "it is `zmesh::link::discovery` now")]
+/// Peer discovery by gossip.
+#[deprecated(note = "renamed to `zmesh::link::discovery`")]
 pub mod discovery {
     pub use crate::link::discovery::*;
 }
 
-/// What both sides of a link share.
-#[deprecated(note = "it is `zmesh::link::greeting` now")]
+/// Handshake types shared by both sides of a link.
+#[deprecated(note = "renamed to `zmesh::link::greeting`")]
 pub mod presence {
     pub use crate::link::greeting::*;
 }
 
 /// The listening side of links.
-#[deprecated(note = "it is `zmesh::link::listener` now")]
+#[deprecated(note = "renamed to `zmesh::link::listener`")]
 pub mod server {
     pub use crate::link::listener::*;
     pub use crate::link::listener::{Listener as Server, ListenerEvent as ServerEvent};
 }
 
-/// Whom a node dials.
-#[deprecated(note = "it is `zmesh::link::trust` now")]
+/// The policy for which addresses a node dials.
+#[deprecated(note = "renamed to `zmesh::link::trust`")]
 pub mod trust {
     pub use crate::link::trust::*;
 }

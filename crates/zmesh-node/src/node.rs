@@ -1,7 +1,6 @@
-//! Shell: A node: a member of the mesh that sends requests and ticks to its peers and handles theirs.
+//! Shell: A node: a participant in the mesh that sends requests and ticks to its peers and handles theirs.
 //!
-//! [`Node`] is a cheap handle; [`Builder`] starts one. `core` decides and is pure; `driver` and `dispatch`
-//! are the shell around it.
+//! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver` and `dispatch` are the shell around it.
 
 mod any;
 mod body;
@@ -19,25 +18,25 @@ mod drops;
 mod error;
 mod event;
 mod event_stream;
+mod failover;
 mod failure;
-mod far;
 mod forward;
 mod handler;
 mod handler_queue;
-mod in_hand;
-mod pace;
 mod peers;
 mod register;
 mod registry;
+mod remote;
 pub mod route;
-mod search;
 mod shared;
 pub(crate) mod shortcut;
 mod status;
 mod tick_wait;
 #[doc(hidden)]
 pub mod trace;
+mod unfinished;
 mod unlinked;
+mod window;
 
 use std::any::Any as AnyType;
 use std::fmt;
@@ -60,15 +59,15 @@ pub use self::error::{
 };
 pub use self::event::{Direction, Event, Source};
 pub use self::event_stream::{Events, Lagged};
-pub(crate) use self::far::for_other_sites;
 pub(crate) use self::forward::HOPS_MAX;
 pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
 pub use self::handler_queue::Keep;
 pub(crate) use self::peers::{
-    Announced, Far, PUBLISH_LABEL, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
+    Announced, PUBLISH_LABEL, Remote, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
 };
 pub use self::peers::{FarView, PeerView};
 pub use self::register::{HandlerId, On, RegisterError};
+pub(crate) use self::remote::for_other_sites;
 pub use self::status::{Counters, NodeStatus};
 pub use self::tick_wait::TickWait;
 pub use self::unlinked::Unlinked;
@@ -118,7 +117,7 @@ use crate::transport::Address;
 #[derive(Clone)]
 pub struct Node {
     handle: Arc<Handle>,
-    /// What every message has that is sent by this handle.
+    /// Headers added to every message sent through this handle.
     headers: Headers,
 }
 
@@ -131,7 +130,7 @@ struct Handle {
     wall: Wall,
     encrypted: bool,
     finished: watch::Receiver<bool>,
-    /// What the modules `site` and `publish` keep with the node.
+    /// The per-node state of the `site` and `publish` modules.
     attached: [OnceLock<Arc<dyn AnyType + Send + Sync>>; 2],
 }
 
@@ -147,7 +146,7 @@ impl Node {
         Builder::new(id.into())
     }
 
-    /// Its id.
+    /// The node's id.
     pub fn id(&self) -> &NodeId {
         &self.handle.node
     }
@@ -157,13 +156,12 @@ impl Node {
         self.handle.incarnation
     }
 
-    /// Where peers can dial it; none if it does not listen.
+    /// The address at which peers can dial the node; `None` if it does not listen.
     pub fn address(&self) -> Option<&Address> {
         self.handle.address.as_ref()
     }
 
-    /// Another handle to this node, which puts these headers on every request, tick and message that it sends or
-    /// publishes, in place of those that this one has. A single message gets more of them by [`Request::header`].
+    /// Returns another handle to this node, which adds `headers` instead of this handle's headers to every request, tick and published message. [`Request::header`] adds headers to a single message.
     ///
     /// Peers with an earlier release of zmesh get the messages without headers.
     ///
@@ -173,7 +171,7 @@ impl Node {
     /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RegisterError> {
     /// use zmesh::{HandlerError, Peer};
     ///
-    /// // Whoever is asked on behalf of a request sees its headers, such as `traceparent`.
+    /// // Propagate the request's headers, such as `traceparent`, to downstream calls.
     /// let asker = node.clone();
     /// node.serve("price", move |from: Peer, item: String| {
     ///     let node = asker.with_headers(from.headers().clone());
@@ -196,12 +194,11 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`RequestError`] says what happened; [`RequestError::effect`] whether the handler may have
-    /// run. A peer that has not joined, a full queue and an invalid payload fail at once.
+    /// [`RequestError`] describes the failure; [`RequestError::effect`] reports whether the handler may have run. The request fails immediately if the peer has not joined, the queue is full or the payload is invalid.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops the reply. The handler [is told](Peer::cancelled), and not stopped.
+    /// Dropping the future drops the reply. The handler [is notified](Peer::cancelled) but not stopped.
     pub fn request<P, R>(&self, to: impl AsRef<str>, subject: &str, payload: &P) -> Request<R>
     where
         P: Serialize + ?Sized,
@@ -211,7 +208,7 @@ impl Node {
         self.new_request(target, subject, self.message_pack(payload), calls::typed)
     }
 
-    /// As [`request`](Self::request), with a payload of raw bytes.
+    /// Like [`request`](Self::request), with a payload of raw bytes.
     pub fn request_raw(
         &self,
         to: impl AsRef<str>,
@@ -222,20 +219,18 @@ impl Node {
         self.new_request(target, subject, self.raw(payload), calls::bytes)
     }
 
-    /// Any one of the peers that match, for requests and ticks; [`Any::choose`] sets how it is picked.
+    /// Addresses any one matching peer, for requests and ticks; [`Any::choose`] sets how it is picked.
     pub fn any(&self, filter: Filter) -> Any {
         Any::new(self.clone(), filter)
     }
 
     /// Sends a request to one of the peers that match; [`Request::choose`] sets how it is picked.
     ///
-    /// If it has no effect there, since the peer is busy, has no handler, drains or is gone before the request was
-    /// sent, the next one that matches gets it, as long as there is time. This node itself counts if the filter is
-    /// [with it](Filter::with_self), or the choice is [sticky](Choice::Sticky).
+    /// If the request had no effect, because the peer is busy, has no handler, is draining or left before it was sent, it fails over to the next matching peer until the deadline. This node is a candidate if the filter [includes it](Filter::with_self), or the choice is [sticky](Choice::Sticky).
     ///
     /// # Errors
     ///
-    /// As [`request`](Self::request), that of the last peer that was asked; [`RequestError::NoNodesMatchFilter`].
+    /// The error from the last peer that was tried, as for [`request`](Self::request), or [`RequestError::NoNodesMatchFilter`].
     pub fn request_any<P, R>(&self, filter: &Filter, subject: &str, payload: &P) -> Request<R>
     where
         P: Serialize + ?Sized,
@@ -245,8 +240,7 @@ impl Node {
         self.new_request(target, subject, self.message_pack(payload), calls::typed)
     }
 
-    /// Sends a request to every peer that matches, and waits for all of them. This node is left out, unless the
-    /// filter is [with it](Filter::with_self).
+    /// Sends a request to every matching peer, and waits for all of them. This node is excluded, unless the filter [includes it](Filter::with_self).
     ///
     /// # Errors
     ///
@@ -265,7 +259,7 @@ impl Node {
         RequestAll { requests: nodes.into_iter().map(to_request).collect() }
     }
 
-    /// A request to a system subject, which no handler of the application ever sees.
+    /// A request to a system subject, which application handlers never see.
     pub(crate) fn system_request(
         &self,
         to: impl AsRef<str>,
@@ -275,7 +269,7 @@ impl Node {
         self.system_request_with(to, subject, payload, Headers::new())
     }
 
-    /// As [`system_request`](Self::system_request), with headers.
+    /// Like [`system_request`](Self::system_request), with headers.
     pub(crate) fn system_request_with(
         &self,
         to: impl AsRef<str>,
@@ -332,11 +326,11 @@ impl Node {
         self.send_tick(to.as_ref(), subject, &self.message_pack(payload), false)
     }
 
-    /// As [`tick`](Self::tick), with a payload of raw bytes.
+    /// Like [`tick`](Self::tick), with a payload of raw bytes.
     ///
     /// # Errors
     ///
-    /// As [`tick`](Self::tick).
+    /// The same as for [`tick`](Self::tick).
     pub fn tick_raw(
         &self,
         to: impl AsRef<str>,
@@ -346,12 +340,11 @@ impl Node {
         self.send_tick(to.as_ref(), subject, &self.raw(payload), false)
     }
 
-    /// Sends a one-way message to one of the peers that match, and returns which. If the queue to one is full, the
-    /// next one gets it.
+    /// Sends a one-way message to one matching peer, and returns its id. If a peer's queue is full, the next peer is tried.
     ///
     /// # Errors
     ///
-    /// As [`tick`](Self::tick), and [`TickError::NoNodesMatchFilter`].
+    /// The same as for [`tick`](Self::tick), and [`TickError::NoNodesMatchFilter`].
     pub fn tick_any<P>(
         &self,
         filter: &Filter,
@@ -413,8 +406,7 @@ impl Node {
         self.handle.shared.with(|core, now| core.choose_all(now, filter, with_self))
     }
 
-    /// Says that messages wait for something else in this process, which ends within `at_most`; zero when it has
-    /// ended. [Busy polling](Builder::busy_poll) does not count that time as idle.
+    /// Declares that messages are waiting on another local operation, which ends within `at_most`; pass zero when it has ended. [Busy polling](Builder::busy_poll) does not count that time as idle.
     #[cfg(feature = "replica")]
     pub(crate) fn expect_pause(&self, at_most: Duration) {
         self.handle.shared.lock().pause = Some(at_most);
@@ -430,8 +422,7 @@ impl Node {
         self.send_tick(to.as_ref(), subject, &Ok(Body::raw(payload, Headers::new())), true)
     }
 
-    /// As [`system_tick`](Self::system_tick), but only if the peer has this label at that moment; otherwise
-    /// the error is [`TickError::NoNodesMatchFilter`].
+    /// Like [`system_tick`](Self::system_tick), but only if the peer currently has this label; otherwise the error is [`TickError::NoNodesMatchFilter`].
     pub(crate) fn system_tick_provided(
         &self,
         to: &NodeId,
@@ -442,7 +433,7 @@ impl Node {
         self.system_tick_with(to, subject, payload, &Headers::new(), announced)
     }
 
-    /// As [`system_tick_provided`](Self::system_tick_provided), with headers.
+    /// Like [`system_tick_provided`](Self::system_tick_provided), with headers.
     pub(crate) fn system_tick_with(
         &self,
         to: &NodeId,
@@ -461,12 +452,12 @@ impl Node {
         })
     }
 
-    /// Sends a tick that may still grow; returns false, and sends nothing, unless all its peers can take it.
+    /// Starts a burst; returns false, and sends nothing, unless all its peers have queue capacity.
     pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
         self.handle.shared.begin_burst(burst)
     }
 
-    /// Lets `write` add so many bytes to the last burst; returns false if that is full or has left.
+    /// Lets `write` append `bytes` bytes to the last burst; returns false if that is full or already queued.
     pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         self.handle.shared.extend_burst(bytes, write)
     }
@@ -494,8 +485,7 @@ impl Node {
         self.handle.shared.with(|core, now| core.connect(now, address))
     }
 
-    /// Replaces the allow-list: only peers on the new one may connect. Peers that have joined with other keys
-    /// leave at once. This has no effect on a node without keys, or one that was started without a list.
+    /// Replaces the allow-list: only peers on the new list may connect. Peers that have joined with other keys are disconnected immediately. This has no effect on a node without keys, or one that was started without a list.
     pub fn allow(&self, allowed: AllowList) {
         self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
     }
@@ -505,10 +495,9 @@ impl Node {
         self.handle.shared.with(|core, now| core.disconnect(now, address));
     }
 
-    /// Replaces the labels that are announced to every peer, present and future.
+    /// Replaces the labels that are announced to all current and future peers.
     ///
-    /// Labels that begin with `_` belong to the system: those in `labels` are ignored, and the present ones
-    /// stay.
+    /// Labels that start with `_` are reserved for the system: those in `labels` are ignored, and the current ones are kept.
     ///
     /// # Errors
     ///
@@ -520,7 +509,7 @@ impl Node {
             all.retain(|name, _| of_system(name));
             all.extend(labels.into_iter().filter(|(name, _)| !of_system(name)));
             all.insert(PUBLISH_LABEL.to_owned(), self.incarnation().to_string());
-            // Without these the node only takes no part in publishing, and gets large messages whole.
+            // These are optional: without them the node has no pub/sub, and receives large messages unsplit.
             if all.len() > LABELS_MAX {
                 all.retain(|name, _| !name.starts_with(PUBLISH_LABEL) && name != PARTS_LABEL);
             }
@@ -532,13 +521,13 @@ impl Node {
         })
     }
 
-    /// Sets or removes one label of the system: for the program that runs the node.
+    /// Sets or removes one system label. For the program that runs the node.
     #[doc(hidden)]
     pub fn set_system_label(&self, name: &str, value: Option<String>) {
         self.change_system_label(name, |_| value);
     }
 
-    /// Changes a label of the system. `change` gets its value, or an empty text if there is none.
+    /// Changes a system label. `change` gets its current value, or an empty string if it is unset.
     pub(crate) fn change_system_label(
         &self,
         name: &str,
@@ -608,7 +597,7 @@ impl Node {
         wanted: usize,
         timeout: Duration,
     ) -> Result<Vec<NodeId>, WaitError> {
-        // Subscribed before the first look, so that no join falls between the two.
+        // Subscribe before the first check, so that no join is missed.
         let mut events = self.handle.shared.events.subscribe();
         let joined = || self.handle.shared.with(|core, _| core.matching(filter));
         let wait = async {
@@ -634,22 +623,20 @@ impl Node {
 
     // ---- the node itself -------------------------------------------------------------------
 
-    /// Events from now on, such as peers that join and leave, labels that change, and errors that no caller
-    /// waits for. A subscriber that does not keep up is told how many events it missed; it should start from
-    /// [`peers`](Self::peers) again.
+    /// Subscribes to future events, such as joins, leaves, label changes, and errors that are not returned to a caller. A lagging subscriber is notified of how many events it missed, and should resynchronize from [`peers`](Self::peers).
     pub fn events(&self) -> Events {
         let receiver = self.handle.shared.events.subscribe();
         Events::new(receiver, self.is_stopped())
     }
 
-    /// Keeps something with the node, for as long as it lives.
+    /// Stores a value for the lifetime of the node.
     pub(crate) fn attach(&self, kept: Arc<dyn AnyType + Send + Sync>) {
         let free = self.handle.attached.iter().find(|place| place.get().is_none());
         let is_kept = free.is_some_and(|place| place.set(kept).is_ok());
-        debug_assert!(is_kept, "each module attaches one thing, when the node starts");
+        debug_assert!(is_kept, "each module attaches one value, when the node starts");
     }
 
-    /// What was given to [`attach`](Self::attach).
+    /// The value of type `T` that was passed to [`attach`](Self::attach).
     pub(crate) fn attached<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         let kept = self.handle.attached.iter().filter_map(OnceLock::get);
         kept.filter(|kept| kept.is::<T>()).find_map(|kept| Arc::clone(kept).downcast().ok())
@@ -678,7 +665,7 @@ impl Node {
         &self.handle.wall
     }
 
-    /// The largest payload of a system message, in bytes.
+    /// The maximum payload size of a system message, in bytes.
     pub(crate) fn system_bytes_max(&self) -> usize {
         self.handle.shared.read(|core| core.payload_bytes_max(true))
     }
@@ -703,7 +690,7 @@ impl Node {
         })
     }
 
-    /// How long its handlers took for requests.
+    /// The histogram of request handler durations.
     #[doc(hidden)]
     pub fn handled(&self) -> Durations {
         self.handle.shared.handled.so_far()
@@ -714,10 +701,9 @@ impl Node {
         self.handle.shared.read(|core| core.is_stopped())
     }
 
-    /// Says goodbye to every peer, fails the requests in flight and closes every socket. What its handlers are
-    /// working on is not answered: [`drain`](Self::drain) finishes that first.
+    /// Sends a goodbye to every peer, fails the requests in flight and closes every socket. Requests that handlers are working on are not answered: use [`drain`](Self::drain) to finish them first.
     ///
-    /// Returns when all is closed, within 2 s whatever the peers do. Idempotent.
+    /// Returns when everything is closed, within 2 s regardless of the peers. Idempotent.
     ///
     /// # Cancel safety
     ///

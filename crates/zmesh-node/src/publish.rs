@@ -1,21 +1,14 @@
-//! Publish and subscribe: messages for whoever wants them, without a broker.
+//! Brokerless publish/subscribe.
 //!
-//! [`Node::subscribe`] says which subjects a node wants, and [`Node::publish`] sends a message to everybody
-//! who does.
+//! [`Node::subscribe`] subscribes a node to subjects, and [`Node::publish`] sends a message to all subscribers of its subject.
 //!
-//! - **No first message is lost.** A subscription is there when every linked publisher has confirmed it. A
-//!   node that joins later is told at once.
-//! - **A reconnect forgets nothing.** A publisher remembers a lost subscriber for five minutes, and says how
-//!   many messages it missed when it returns.
-//! - **Every loss is told** to the subscriber at its place in the stream ([`Loss`]), and counted at the
-//!   publisher ([`Node::subscribers`]).
-//! - Messages of one publisher arrive in order, each once. What a node publishes does not come back to it,
-//!   unless it asks for that: [`Subscribe::echo`].
-//! - **A slow subscriber chooses** what happens: [`OnSlow`]. Its queue has a limit.
+//! - **The first message is not lost.** A subscription is established when every linked publisher has confirmed it. A node that joins later is notified immediately.
+//! - **Subscriptions survive a reconnect.** A publisher remembers a disconnected subscriber for five minutes, and reports how many messages it missed when it returns.
+//! - **Every loss is reported** to the subscriber at its position in the stream ([`Loss`]), and counted at the publisher ([`Node::subscribers`]).
+//! - Messages of one publisher arrive in order, each once. A node does not receive its own messages, unless it opts in with [`Subscribe::echo`].
+//! - **A slow subscriber chooses** the overflow policy: [`OnSlow`]. Its queue is bounded.
 //!
-//! A message reaches those that subscribe when it is published. For those that come later it can be kept in a
-//! topic of the log: [`Publish::keep`], [`Subscribe::history`]. Nodes of earlier builds take no part, and are
-//! sent nothing.
+//! A message reaches the subscriptions that exist when it is published. For later subscribers it can be persisted in a topic of the log: [`Publish::keep`], [`Subscribe::history`]. Nodes of earlier builds do not support pub/sub, and are sent nothing.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -29,7 +22,7 @@
 //!
 //! let mut orders = mailer.subscribe("orders.*.created").await?;
 //! assert_eq!(shop.publish("orders.eu.created", "a book").await?, 1);
-//! assert_eq!(shop.publish("orders.eu.paid", "a book").await?, 0, "nobody wants to know");
+//! assert_eq!(shop.publish("orders.eu.paid", "a book").await?, 0, "no subscriber matches");
 //!
 //! let order = orders.next().await?.ok_or("the node has stopped")?;
 //! assert_eq!((order.subject(), order.decode::<String>()?), ("orders.eu.created", "a book".into()));
@@ -38,7 +31,7 @@
 //!
 //! # Limits
 //!
-//! A node has up to 10,000 subscriptions, and serves up to 250,000 of others.
+//! A node has up to 10,000 subscriptions, and serves up to 250,000 subscriptions of other nodes.
 
 mod error;
 mod inbox;
@@ -62,7 +55,7 @@ pub use kept::History;
 pub use message::{Loss, Message};
 pub use publisher::{SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_SERVED_MAX, SubscriberView};
 pub use sending::Publish;
-pub(crate) use start::take_part;
+pub(crate) use start::start_service;
 pub use subscription::{GROUP_BYTES_MAX, Subscribe, Subscription};
 
 use service::Service;
@@ -70,11 +63,9 @@ use service::Service;
 use crate::node::Node;
 
 impl Node {
-    /// Sends a message to everybody who subscribes to its subject; await it to get how many these are. Zero
-    /// is an answer, not an error.
+    /// Sends a message to all subscribers of its subject; await it to get their number. Zero is not an error.
     ///
-    /// A queue group counts as one. Those for whom there is no room are not counted, but the loss is. It only
-    /// waits for subscribers that asked for it with [`OnSlow::Block`].
+    /// A queue group counts as one. Subscribers whose queue is full are not included, but the loss is counted. Publishing waits only for subscribers that use [`OnSlow::Block`].
     ///
     /// # Errors
     ///
@@ -82,28 +73,26 @@ impl Node {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future gives up the subscribers that it waits for, and counts that as a loss.
+    /// Dropping the future skips the subscribers that it is still waiting for, and counts that as a loss.
     pub fn publish<P: Serialize + ?Sized>(&self, subject: &str, payload: &P) -> Publish {
         Publish::new(self.clone(), subject, self.message_pack(payload))
     }
 
-    /// As [`publish`](Self::publish), with a payload of raw bytes.
+    /// Like [`publish`](Self::publish), with a payload of raw bytes.
     pub fn publish_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Publish {
         Publish::new(self.clone(), subject, self.raw(payload))
     }
 
-    /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest, as
-    /// handlers have them. Await it to get the [`Subscription`]: then every linked publisher knows of it.
+    /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest, as for handlers. Await it to get the [`Subscription`], which every linked publisher has then confirmed.
     ///
     /// # Errors
     ///
-    /// [`SubscribeError`]: there is no subscription.
+    /// [`SubscribeError`]: no subscription was created.
     pub fn subscribe(&self, pattern: &str) -> Subscribe {
         Subscribe::new(self.clone(), pattern)
     }
 
-    /// The subscriptions of other nodes as this one knows them, with the messages that each was sent and has
-    /// lost; also its own with [`Subscribe::echo`].
+    /// The subscriptions that this node serves, with their counts of sent and lost messages. Includes its own subscriptions with [`Subscribe::echo`].
     pub fn subscribers(&self) -> Vec<SubscriberView> {
         Service::of(self).subscribers(self)
     }

@@ -1,5 +1,4 @@
-//! Shell: Starts a node, with what every node does from then on: it takes part in publishing and in what connects
-//! sites, and tells its status.
+//! Shell: Starts a node and its built-in services: pub/sub, inter-site routing and status.
 
 use crate::node::{Builder, Node, StartError};
 use crate::{publish, site, status};
@@ -7,7 +6,7 @@ use crate::{publish, site, status};
 impl Builder {
     /// Starts the node on the current tokio runtime.
     ///
-    /// Returns once it listens; links to peers come up in the background.
+    /// Returns once the node is listening; links to peers come up in the background.
     ///
     /// # Errors
     ///
@@ -19,10 +18,10 @@ impl Builder {
         let sites = std::mem::take(&mut builder.sites);
         let hubs = site::hubs(&builder, &sites)?;
         let node = builder.start_node()?;
-        let handled = site::take_part(&node, hubs, sites)
-            .and_then(|()| publish::take_part(&node))
-            .and_then(|()| status::introduce(&node, transport));
-        debug_assert!(handled.is_ok(), "nobody else handles these subjects");
+        let handled = site::start_service(&node, hubs, sites)
+            .and_then(|()| publish::start_service(&node))
+            .and_then(|()| status::serve_default(&node, transport));
+        debug_assert!(handled.is_ok(), "no other handler is registered for these subjects");
         Ok(node)
     }
 }

@@ -1,10 +1,8 @@
-//! What a node tells about itself: the answer to the system request `_mesh.status`.
+//! Node status: the response to the system request `_mesh.status`.
 //!
-//! The answer is JSON, so that a client in any language, or a person with a packet dump, reads it
-//! without our types. Its fields are a promise of their own, apart from the structs they are taken
-//! from: a field may be added, none is renamed, removed or given another meaning.
+//! The response is JSON, so that a client in any language, or a person with a packet dump, can read it without our types. Its fields are a stable interface, independent of the structs they are taken from: fields may be added, but none is renamed, removed or given another meaning.
 //!
-//! Pure apart from asking the node and the replica, which answer from memory.
+//! Pure apart from querying the node and the replica, which answer from memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,69 +20,66 @@ mod answer;
 #[cfg(feature = "replica")]
 mod replicas;
 
-pub(crate) use answer::introduce;
+pub(crate) use answer::serve_default;
 #[cfg(feature = "replica")]
 pub use replicas::serve;
 
 /// The subject of the request; its payload is ignored.
 pub const SUBJECT: &str = "_mesh.status";
 
-/// What only the program knows that runs the node.
+/// Build and configuration details supplied by the program that runs the node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Build {
     /// Version of zmesh.
     pub version: String,
     /// Version of libzmq as linked.
     pub libzmq: String,
-    /// Whether libzmq could encrypt links. Whether it does is [`Status::encrypted`].
+    /// Whether libzmq supports encryption. [`Status::encrypted`] reports whether it is in use.
     pub curve: bool,
     /// Whether the node was allowed to listen, unencrypted, where other machines can reach it.
     pub insecure: bool,
-    /// What moves its messages.
+    /// The transport in use.
     #[serde(default)]
     pub transport: Kind,
-    /// Whether it answers reads alone for a time when it leads, and trusts the members' clocks for
-    /// that.
+    /// Whether the node, as leader, serves reads locally under a read lease, which relies on the members' clocks.
     #[serde(default)]
     pub read_leases: bool,
-    /// When writes of the replica reach the disk: `always` is before they are acknowledged, with
-    /// `interval` and `never` a power cut may take acknowledged writes back. None without a
-    /// replica.
+    /// When the replica syncs writes to disk: `always` syncs before acknowledging; with `interval` and `never` a power failure may lose acknowledged writes. `None` without a replica.
     pub sync: Option<String>,
 }
 
-/// A node at one moment.
+/// A point-in-time status of a node.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Status {
-    /// Its name.
+    /// The node's name.
     pub node: NodeId,
-    /// Its incarnation, 16 hexadecimal digits; random at each start.
+    /// The node's incarnation, 16 hexadecimal digits; random at each start.
     pub incarnation: String,
-    /// The mesh it belongs to.
+    /// The name of the node's mesh.
     pub cluster: String,
-    /// Where it can be dialed, if it listens.
+    /// The node's address, if it listens.
     pub address: Option<Address>,
-    /// Its labels; names that begin with `_` belong to the system.
+    /// The node's labels; names that start with `_` are reserved for the system.
     pub labels: Labels,
-    /// Seconds since it started.
+    /// Seconds since the node started.
     pub uptime_seconds: f64,
     /// Whether links are encrypted.
     pub encrypted: bool,
-    /// What it is made of.
+    /// Build and configuration details.
     #[serde(flatten)]
     pub build: Build,
-    /// The replica of the key-value store; none if the node runs none.
+    /// The replica of the key-value store, if the node runs one.
     pub replica: Option<ReplicaStatus>,
-    /// The replicas of the log, by group; empty if the node runs none.
+    /// The replicas of the log, by Raft group; empty if the node runs none.
     #[serde(default)]
     pub log: Vec<ReplicaStatus>,
     /// Peers that have joined, in the order of their names.
     pub peers: Vec<Peer>,
-    /// Its requests that are not answered yet.
+    /// The number of outgoing requests in flight.
     pub in_flight: usize,
-    /// Envelopes received and understood.
+    /// Envelopes received and decoded.
     pub received: u64,
-    /// Envelopes handed to the transport.
+    /// Envelopes passed to the transport.
     pub sent: u64,
     /// Everything that was dropped, refused or lost since the start, by reason. The reasons are the
     /// fields of [`Counters`](crate::node::Counters) and of
@@ -92,135 +87,135 @@ pub struct Status {
     pub drops: BTreeMap<String, u64>,
 }
 
-/// Everything that a node tells: its [`Status`], and what was added later.
+/// Everything that a node reports: its [`Status`], and fields added in later releases.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Overview {
-    /// How it is.
+    /// The node's status.
     #[serde(flatten)]
     pub status: Status,
-    /// Addresses that it was given and has no link to, and why.
+    /// Configured addresses that have no link, with the reasons.
     #[serde(default)]
     pub unlinked: Vec<Unlinked>,
-    /// How long its work took since the start: `handler`, and with replicas `commit` and `sync`.
+    /// Cumulative latencies since the start: `handler`, and with replicas `commit` and `sync`.
     #[serde(default)]
     pub latencies: BTreeMap<String, Latency>,
 }
 
-/// How often something was done, and how long that took in all.
+/// The count and total duration of an operation.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Latency {
-    /// How often.
+    /// The number of operations.
     pub count: u64,
-    /// All times together.
+    /// Their total duration in seconds.
     pub seconds: f64,
 }
 
 /// One peer of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Peer {
-    /// Its name.
+    /// The peer's name.
     pub node: NodeId,
-    /// Its incarnation.
+    /// The peer's incarnation.
     pub incarnation: String,
-    /// Where it can be dialed, if it listens.
+    /// The peer's address, if it listens.
     pub address: Option<Address>,
     /// Which side has dialed; both if there are two links.
     pub directions: Vec<Direction>,
-    /// Its labels.
+    /// The peer's labels.
     pub labels: Labels,
-    /// Requests to it that it has not answered.
+    /// The number of requests in flight to the peer.
     pub in_flight: usize,
-    /// Messages that wait in the queue to it.
+    /// The number of messages queued for the peer.
     pub queued: usize,
 }
 
-/// A replica at one moment.
+/// A point-in-time status of a replica.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase", tag = "phase")]
 pub enum ReplicaStatus {
-    /// It may have lost writes that it had confirmed, and waits until the others have a leader.
+    /// The replica may have lost acknowledged writes, and waits until the other members have a leader.
     Doubtful,
-    /// It waits for the other initial members.
+    /// The replica is waiting for the other initial members.
     Forming {
         /// Members that have not been seen.
         missing: Vec<NodeId>,
     },
-    /// It takes part.
+    /// The replica participates in its Raft group.
     Running(Box<Running>),
-    /// It does not take part.
+    /// The replica has stopped participating.
     Stopped(Stopped),
 }
 
-/// A replica that takes part.
+/// The status of a running replica.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Running {
-    /// What it is.
+    /// The replica's Raft role.
     pub role: Role,
-    /// The present term.
+    /// The current term.
     pub term: u64,
-    /// The node that leads, if known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The first index that its log still has.
+    /// The first index retained in the Raft log.
     #[serde(default)]
     pub first_index: u64,
-    /// The last index of its log.
+    /// The last index in the Raft log.
     pub last_index: u64,
-    /// Entries that its log has.
+    /// The number of entries in the Raft log.
     #[serde(default)]
     pub entries: u64,
     /// The highest index known to be committed.
     pub commit: u64,
-    /// The highest index that the machine has seen.
+    /// The highest index applied to the state machine.
     pub applied: u64,
     /// Voting members, in the order of their names.
     pub voters: Vec<NodeId>,
-    /// Members that receive everything and decide nothing.
+    /// Members that receive all entries but do not vote.
     pub learners: Vec<NodeId>,
-    /// On a leader: how far the others are, in the order of their names. Empty elsewhere.
+    /// On a leader: the progress of the other members, in the order of their names. Empty elsewhere.
     pub followers: Vec<Follower>,
     /// On a leader: voters that are in sync, the leader among them, in the order of their names.
     /// Empty elsewhere.
     #[serde(default)]
     pub in_sync: Vec<NodeId>,
-    /// On a leader: whether there are voters that are not.
+    /// On a leader: whether any voter is out of sync.
     #[serde(default)]
     pub under_replicated: bool,
-    /// For how many milliseconds there have been such voters, without a break.
+    /// How long the Raft group has been continuously under-replicated, in milliseconds.
     #[serde(default)]
     pub under_replicated_ms: Option<u64>,
-    /// How often a voter fell out of sync while this replica led, since the start.
+    /// How often a voter fell out of sync while this replica was leader, since the start.
     #[serde(default)]
     pub in_sync_shrinks: u64,
-    /// How often one came into sync again.
+    /// How often a voter rejoined the in-sync set.
     #[serde(default)]
     pub in_sync_grows: u64,
-    /// Writes of the level `none` that came here and got no further, since the start.
+    /// Writes with acknowledgement level `none` that were dropped here, since the start.
     #[serde(default)]
     pub unanswered_dropped: u64,
-    /// Proposals that wait for the quorum.
+    /// Proposals waiting for a quorum.
     pub proposals_waiting: usize,
-    /// Reads that wait for the quorum.
+    /// Reads waiting for a quorum.
     pub reads_waiting: usize,
-    /// Whether the disk has room for more entries; without it, writes are refused.
+    /// Whether the disk has free space for more entries; if not, writes are refused.
     pub has_room: bool,
-    /// The last index in its newest snapshot, if it has one.
+    /// The last index in the newest snapshot, if there is one.
     #[serde(default)]
     pub snapshot_index: Option<u64>,
-    /// Bytes of that.
+    /// The size of that snapshot in bytes.
     #[serde(default)]
     pub snapshot_bytes: u64,
-    /// Whether one is being written.
+    /// Whether a snapshot is being written.
     #[serde(default)]
     pub snapshot_writing: bool,
-    /// How many were written since the start.
+    /// The number of snapshots written since the start.
     #[serde(default)]
     pub snapshots_taken: u64,
-    /// The newest difference between the states of the members that this one has found.
+    /// The latest state divergence between members that this replica has detected.
     #[serde(default)]
     pub divergence: Option<Box<replica::Divergence>>,
-    /// The first damage that reading its files again has found.
+    /// The first corruption that scrubbing the replica's files has found.
     #[serde(default)]
     pub damage: Option<Box<str>>,
 }
@@ -228,23 +223,23 @@ pub struct Running {
 /// A follower as its leader sees it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Follower {
-    /// Its name.
+    /// The follower's name.
     pub node: NodeId,
     /// The last index it is known to have on disk.
     pub matched: u64,
-    /// Entries it does not have.
+    /// The number of entries it is missing.
     pub lag: u64,
-    /// What is done about it.
+    /// The state of replication to it.
     pub state: FollowerState,
-    /// Whether it was heard of within the last election timeout.
+    /// Whether it was active within the last election timeout.
     pub active: bool,
 }
 
-/// Asks a peer for its status.
+/// Requests a peer's status.
 ///
 /// # Errors
 ///
-/// [`AskError`]; asking changes nothing.
+/// [`AskError`]; the request has no side effects.
 ///
 /// # Cancel safety
 ///
@@ -253,11 +248,11 @@ pub async fn ask(node: &Node, peer: &NodeId, within: Duration) -> Result<Status,
     Ok(overview(node, peer, within).await?.status)
 }
 
-/// Asks a peer for everything that it tells. A node of an earlier release tells less.
+/// Requests a peer's full overview. A node of an earlier release reports fewer fields.
 ///
 /// # Errors
 ///
-/// [`AskError`]; asking changes nothing.
+/// [`AskError`]; the request has no side effects.
 ///
 /// # Cancel safety
 ///
@@ -268,25 +263,25 @@ pub async fn overview(node: &Node, peer: &NodeId, within: Duration) -> Result<Ov
         .map_err(|error| AskError::Answer { peer: peer.clone(), reason: error.to_string() })
 }
 
-/// Why there is no status of a peer.
+/// Why a status request failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
-    /// What came back is no status.
-    #[error("the answer of {peer} is no status: {reason}")]
+    /// The response is not a valid status.
+    #[error("invalid status response from {peer}: {reason}")]
     Answer {
         /// The node that answered.
         peer: NodeId,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
-    /// No answer came back.
+    /// The request itself failed.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
 impl Status {
-    /// The replica of the store, if it takes part.
+    /// The replica of the store, if it is running.
     pub fn running(&self) -> Option<&Running> {
         self.replica.as_ref().and_then(ReplicaStatus::running)
     }
@@ -296,26 +291,24 @@ impl Status {
         replica::understood(&self.labels)
     }
 
-    /// The feature level that the members of the store have agreed on, by the account of this one: one
-    /// that all of them understand.
+    /// The feature level that the members of the store have agreed on, according to this node. All of them support it.
     pub fn agreed_level(&self) -> u32 {
         replica::agreed(&self.labels, crate::kv::SERVICE)
     }
 
-    /// The term in which it leads, if it does by its own account. Of several that claim to lead,
-    /// only the one with the highest term can still have anything committed.
+    /// The term in which the node claims to be leader, if it does. Of several nodes that claim leadership, only the one with the highest term can still commit.
     pub fn leads_in(&self) -> Option<u64> {
         self.running().filter(|running| running.role == Role::Leader).map(|running| running.term)
     }
 
-    /// Everything that was dropped, refused or lost, together.
+    /// The total of everything that was dropped, refused or lost.
     pub fn drops_total(&self) -> u64 {
         self.drops.values().sum()
     }
 }
 
 impl ReplicaStatus {
-    /// More about it, if it takes part.
+    /// The details of the replica, if it is running.
     pub fn running(&self) -> Option<&Running> {
         match self {
             Self::Running(running) => Some(running),

@@ -1,7 +1,6 @@
-//! One link between two nodes: who dials, who listens, when the other side is gone, and what is queued.
+//! Links between nodes: dialing, listening, failure detection and send queues.
 //!
-//! A node dials the addresses that [`discovery`] chooses, and is dialed by others. On either side a link is
-//! up from the [greeting] until goodbye, silence, or another incarnation of the peer.
+//! A node dials the addresses that [`discovery`] chooses, and is dialed by others. On either side a link is up from the [handshake](greeting) until a goodbye, a heartbeat timeout, or a new incarnation of the peer.
 //!
 //! Pure: time enters as `now`.
 
@@ -20,7 +19,7 @@ pub mod send_queue;
 pub mod tick_count;
 pub mod trust;
 
-/// Who dialed whom.
+/// Which side of a link dialed.
 #[derive(
     Clone, Copy, Debug, Eq, Hash, PartialEq, serde::Deserialize, serde::Serialize, Ord, PartialOrd,
 )]

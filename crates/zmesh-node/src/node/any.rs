@@ -11,7 +11,7 @@ use super::route::{Choice, Filter};
 use super::{Node, Request, TickError};
 use crate::id::NodeId;
 
-/// One of the peers that match a filter, made by [`Node::any`]. It is chosen anew for each message.
+/// Addresses one of the peers that match a filter; created by [`Node::any`]. A peer is chosen for each message.
 ///
 /// # Examples
 ///
@@ -36,14 +36,14 @@ impl Any {
         Self { node, filter, choice: Choice::default() }
     }
 
-    /// How the peer is chosen [default: the one with the fewest unanswered requests of this node].
+    /// How the peer is chosen [default: the one with the fewest requests in flight from this node].
     #[must_use]
     pub fn choose(mut self, by: Choice) -> Self {
         self.choice = by;
         self
     }
 
-    /// Sends a request to the peer that is chosen; see [`Node::request_any`].
+    /// Sends a request to the chosen peer; see [`Node::request_any`].
     pub fn request<P, R>(&self, subject: &str, payload: &P) -> Request<R>
     where
         P: Serialize + ?Sized,
@@ -52,17 +52,17 @@ impl Any {
         self.node.request_any(&self.filter, subject, payload).choose(self.choice.clone())
     }
 
-    /// As [`request`](Self::request), with a payload of raw bytes.
+    /// Like [`request`](Self::request), with a payload of raw bytes.
     pub fn request_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Request<Bytes> {
         let target = Target::Any(self.filter.clone(), self.choice.clone());
         self.node.new_request(target, subject, self.node.raw(payload), calls::bytes)
     }
 
-    /// Sends a one-way message to the peer that is chosen, and returns which; see [`Node::tick_any`].
+    /// Sends a one-way message to the chosen peer, and returns its id; see [`Node::tick_any`].
     ///
     /// # Errors
     ///
-    /// As [`Node::tick_any`].
+    /// The same as for [`Node::tick_any`].
     pub fn tick<P>(&self, subject: &str, payload: &P) -> Result<NodeId, TickError>
     where
         P: Serialize + ?Sized,

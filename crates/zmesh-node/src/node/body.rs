@@ -1,4 +1,4 @@
-//! What a message carries: its payload and its headers.
+//! The body of a message: its payload and its headers.
 
 use bytes::Bytes;
 
@@ -8,17 +8,17 @@ use crate::protocol::envelope::Format;
 use crate::protocol::headers::Headers;
 use crate::protocol::payload;
 
-/// See the [module](self).
+/// The encoded payload and the headers of an outgoing message.
 #[derive(Clone, Debug)]
 pub(crate) struct Body {
     pub(crate) format: Format,
     pub(crate) payload: Bytes,
     pub(crate) headers: Headers,
-    /// Whether it may only go to a node that understands headers.
+    /// Whether the message may only be sent to a node that supports headers.
     pub(crate) needs_headers: bool,
 }
 
-/// A body that can be sent, or why it cannot.
+/// A body that can be sent, or the reason why it is invalid.
 pub(crate) type Encoded = Result<Body, InvalidMessage>;
 
 impl Body {

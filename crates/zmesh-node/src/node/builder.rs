@@ -27,16 +27,16 @@ use crate::transport::libzmq::ZmqTransport;
 use crate::transport::native::NativeTransport;
 use crate::transport::{self, Address, InvalidAddress, Transport};
 
-/// The largest payload limit: one message must fit into memory, and its length into 4 bytes.
+/// The upper bound of the payload limit: one message must fit into memory, and its length into 4 bytes.
 const PAYLOAD_BYTES_MAX_MAX: usize = 1024 * 1024 * 1024;
 
 /// A value that can be converted to an [`Address`].
 pub trait IntoAddress {
-    /// Converts it to an address.
+    /// Converts the value to an address.
     ///
     /// # Errors
     ///
-    /// [`InvalidAddress`] says what is wrong with it.
+    /// [`InvalidAddress`]: the value is not a valid address.
     fn into_address(self) -> Result<Address, InvalidAddress>;
 }
 
@@ -64,19 +64,19 @@ impl IntoAddress for String {
     }
 }
 
-/// Cargo ignores the `[patch]` section of a dependency, so a program elsewhere gets the stock libzmq.
+/// Cargo ignores the `[patch]` section of a dependency, so a downstream program gets the stock libzmq.
 const NO_CURVE: &str = "this libzmq was built without encryption, so it would ignore the keys: use the \
                         native transport, or put zmq-sys = { git = \"URL of zmesh's repository\" } \
                         under [patch.crates-io] in the Cargo.toml of your program";
 
-/// What the module `site` has to know of a node that is started.
+/// The settings that the `site` module needs when a node starts.
 #[derive(Debug)]
 pub(crate) struct SiteSettings {
     /// Hubs in the order in which they are tried.
     pub(crate) uplinks: Vec<Result<Address, InvalidAddress>>,
-    /// The most nodes that may have this one for their hub.
+    /// Maximum number of nodes that may use this node as their hub.
     pub(crate) joined_max: usize,
-    /// Which nodes may.
+    /// Which nodes may use this node as their hub.
     pub(crate) admits: Filter,
 }
 
@@ -149,21 +149,19 @@ impl Builder {
         }
     }
 
-    /// The mesh that the node belongs to [default: `zmesh`]. Nodes of different clusters refuse each other.
+    /// The name of the node's mesh [default: `zmesh`]. Nodes with different cluster names refuse each other.
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.cluster = name.into();
         self
     }
 
-    /// The address to listen on, such as `tcp://127.0.0.1:7700` [default: do not listen]. Port 0
-    /// takes any free port.
+    /// The address to listen on, such as `tcp://127.0.0.1:7700` [default: do not listen]. Port 0 selects any free port.
     pub fn bind(mut self, address: impl IntoAddress) -> Self {
         self.bind = Some(address.into_address());
         self
     }
 
-    /// The address that peers are told to dial [default: the bound one]. Needed when the bound one
-    /// is a wildcard.
+    /// The address advertised to peers [default: the bound address]. Required when the bound address is a wildcard.
     pub fn advertise(mut self, address: impl IntoAddress) -> Self {
         self.advertise = Some(address.into_address());
         self
@@ -171,11 +169,9 @@ impl Builder {
 
     /// An address to dial. Through gossip, one is enough to find the whole mesh.
     ///
-    /// All nodes can be given the same list: each leaves out itself, however its address is spelled there.
+    /// All nodes can be given the same list: each skips its own address, even under an alias.
     ///
-    /// A node that only dials, without [`bind`](Self::bind), is reached by the nodes that it has dialed, and by no
-    /// others: two such nodes never meet, not even through a third. Let one of them listen; on one machine,
-    /// `bind("tcp://127.0.0.1:0")` is enough. [`Node::unlinked`] tells which addresses have no link, and why.
+    /// A node that only dials, without [`bind`](Self::bind), is reachable only from the nodes that it has dialed: two such nodes cannot reach each other, not even through a third. Let one of them listen; on one machine, `bind("tcp://127.0.0.1:0")` is enough. [`Node::unlinked`] reports which addresses have no link, and why.
     pub fn connect(mut self, address: impl IntoAddress) -> Self {
         self.seeds.push(address.into_address());
         self
@@ -187,75 +183,63 @@ impl Builder {
         self
     }
 
-    /// The heartbeat settings, which decide when a silent peer has left [default: [`Heartbeat::balanced`]].
+    /// The heartbeat settings, which determine when a silent peer is considered dead [default: [`Heartbeat::balanced`]].
     pub fn heartbeat(mut self, heartbeat: Heartbeat) -> Self {
         self.heartbeat = heartbeat;
         self
     }
 
-    /// How long a node that has nothing to do keeps polling before it sleeps [default: 200 µs with a
-    /// [native](transport::Kind::Native) transport, else zero, which means that it never polls].
+    /// How long an idle node keeps polling before it sleeps [default: 200 µs with a [native](transport::Kind::Native) transport, else zero, which disables busy polling].
     ///
-    /// It polls only on a current-thread runtime, where no other thread waits for its sockets, and only while
-    /// most messages come that soon; other tasks run in between. The time in which a replica of the node waits for a
-    /// quick disk does not count. Larger: slower answers still arrive without
-    /// a wake-up, but a node that waits for them keeps a processor busy.
+    /// The node polls only on a current-thread runtime, where no other thread waits on its sockets, and only while most messages arrive within the limit; other tasks run in between. Time that a replica of the node spends waiting for a fast disk does not count. Larger: slower replies still arrive without a wake-up, but a node that waits for them keeps a CPU busy.
     pub fn busy_poll(mut self, limit: Duration) -> Self {
         self.busy_poll = Some(limit);
         self
     }
 
-    /// How long a request waits for its reply, unless it has a timeout of its own [default: 5 s].
+    /// How long a request waits for its reply, unless it sets its own timeout [default: 5 s].
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// The largest payload, in both directions [default: 8 MiB; at most 1 GiB]. Larger: one message may block
-    /// a link for longer and costs more memory. Use the same limit on all nodes.
+    /// The maximum payload size, in both directions [default: 8 MiB; at most 1 GiB]. Larger: one message may block a link for longer and costs more memory. Use the same limit on all nodes.
     pub fn payload_bytes_max(mut self, bytes: usize) -> Self {
         self.payload_bytes_max = bytes;
         self
     }
 
-    /// The most messages and bytes that may wait to be sent to one peer, and the same again for messages of
-    /// that peer that wait for handlers here [default: 10,000 and 64 MiB]. Larger: a slow peer or handler
-    /// costs more memory. Smaller: bursts are refused sooner.
+    /// The maximum number of messages and bytes queued for sending to one peer [default: 10,000 and 64 MiB]. The same limits apply separately to that peer's messages queued for local handlers. Larger: a slow peer or handler costs more memory. Smaller: bursts are refused sooner.
     pub fn queue(mut self, messages_max: usize, bytes_max: usize) -> Self {
         self.queue = QueueLimits { messages_max, bytes_max, ..self.queue };
         self
     }
 
-    /// The most bytes that may wait to be sent to all peers together, and the same again for messages that
-    /// wait for handlers here [default: 1 GiB]. Larger: many slow peers cost more memory. Smaller: they
-    /// affect each other sooner.
+    /// The maximum number of bytes queued for sending to all peers together [default: 1 GiB]. The same limit applies separately to messages queued for local handlers. Larger: many slow peers cost more memory. Smaller: they affect each other sooner.
     pub fn queue_total(mut self, bytes_max: usize) -> Self {
         self.queue.total_bytes_max = bytes_max;
         self
     }
 
-    /// The most requests of this node that may wait for a reply [default: 65,536].
+    /// The maximum number of outgoing requests in flight [default: 65,536].
     pub fn in_flight_max(mut self, requests: usize) -> Self {
         self.in_flight_max = requests;
         self
     }
 
-    /// The most peers that may dial this node [default: 4,096]; more are refused.
+    /// The maximum number of peers that may dial this node [default: 4,096]; more are refused.
     pub fn peers_max(mut self, peers: usize) -> Self {
         self.peers_max = peers;
         self
     }
 
-    /// The most requests and ticks that a peer may send per second on one link, and also at once [default:
-    /// none, which is no limit]. Further requests are answered with `BUSY`; further ticks are dropped and
-    /// counted. Messages between members of replicated services have no limit.
+    /// The maximum number of requests and ticks that a peer may send per second on one link, which is also the burst size [default: no limit]. Further requests are answered with `BUSY`; further ticks are dropped and counted. Messages between members of replicated services have no limit.
     pub fn peer_rate(mut self, per_second: Option<NonZeroU32>) -> Self {
         self.peer_rate = per_second;
         self
     }
 
-    /// Whether to dial nodes that this node only hears of, from themselves or from its peers [default: yes].
-    /// Without it, the node dials only the addresses that it was given.
+    /// Whether to dial addresses that peers announce or gossip [default: yes]. If not, the node dials only the configured addresses.
     pub fn gossip(mut self, gossip: bool) -> Self {
         self.gossip = gossip;
         self
@@ -267,21 +251,19 @@ impl Builder {
         self
     }
 
-    /// The wall clock from which appended records get their timestamps [default: that of the system]. For
-    /// simulations.
+    /// The wall clock that timestamps appended records [default: the system clock]. For simulations.
     pub fn wall(mut self, wall: Wall) -> Self {
         self.wall = wall;
         self
     }
 
-    /// Which transport to use [default: native, or libzmq if an address given here is `inproc`]. Nodes with
-    /// different transports understand each other.
+    /// Which transport to use [default: native, or libzmq if an address given here is `inproc`]. Nodes with different transports interoperate.
     pub fn transport_kind(mut self, kind: transport::Kind) -> Self {
         self.transport_kind = Some(kind);
         self
     }
 
-    /// Uses this transport, whatever [`Builder::transport_kind`] says.
+    /// Uses this transport, overriding [`Builder::transport_kind`].
     pub fn transport(mut self, transport: impl Transport + 'static) -> Self {
         self.transport = Some(Box::new(transport));
         self
@@ -294,32 +276,28 @@ impl Builder {
         self
     }
 
-    /// Who may connect and what they may do, for a node with keys [default: nobody]. With a list, the node
-    /// dials only those on it that are peers; without one, the addresses that it was given and those that it
-    /// hears of there. [`Node::allow`] replaces the list.
+    /// Which keys may connect, and their roles, for a node with keys [default: none]. With a list, the node dials only keys that have the peer role; without one, it dials the configured addresses and those learned from them. [`Node::allow`] replaces the list.
     pub fn allow(mut self, allowed: AllowList) -> Self {
         self.allowed = Some(allowed);
         self
     }
 
-    /// Allows a node without keys to listen where other machines can reach it, and to dial them [default:
-    /// no]. Anybody on the network between them can then read, change and forge every message.
+    /// Allows a node without keys to listen where other machines can reach it, and to dial them [default: no]. Anyone on the network between them can then read, change and forge every message.
     pub fn insecure(mut self, insecure: bool) -> Self {
         self.insecure = insecure;
         self
     }
 
-    /// Starts the node itself. What programs call is `start`, in `src/start.rs`, which adds what every
-    /// node does from its start.
+    /// Starts the bare node. Programs call `start`, in `src/start.rs`, which adds the built-in services.
     pub(crate) fn start_node(mut self) -> Result<Node, StartError> {
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         let node = NodeId::new(&self.id).map_err(|error| StartError::Options(error.to_string()))?;
         self.check()?;
-        // Whether a transport of the application is secure is up to the application.
+        // The application is responsible for the security of its own transport.
         self.insecure |= self.transport.is_some();
         self.transport_kind = Some(self.kind());
         let seeds = std::mem::take(&mut self.seeds).into_iter().collect::<Result<Vec<_>, _>>()?;
-        // One list of peers serves all nodes. Nobody has to put his own key on his allow-list for that.
+        // All nodes can share one peer list without putting their own key on their allow-list.
         let own_key = self.keys.as_ref().map(KeyPair::public);
         let is_ours = |seed: &Address| own_key.is_some() && seed.key() == own_key;
         let seeds: Vec<Address> = seeds.into_iter().filter(|seed| !is_ours(seed)).collect();
@@ -331,8 +309,8 @@ impl Builder {
             Some(_) => Duration::ZERO,
             None => self.kind().busy_poll(),
         });
-        // libzmq does not show what has come of an unfinished message.
-        let asks_for_parts = self.transport.is_none() && self.kind() == transport::Kind::Libzmq;
+        // libzmq does not expose a partially received message.
+        let wants_parts = self.transport.is_none() && self.kind() == transport::Kind::Libzmq;
         let mut transport = match self.transport.take() {
             Some(transport) => transport,
             None => self.make_transport(options),
@@ -346,7 +324,7 @@ impl Builder {
         if identity.labels.len() < LABELS_MAX {
             identity.labels.insert(PUBLISH_LABEL.to_owned(), incarnation.to_string());
         }
-        if asks_for_parts && identity.labels.len() < LABELS_MAX {
+        if wants_parts && identity.labels.len() < LABELS_MAX {
             identity.labels.insert(PARTS_LABEL.to_owned(), "1".to_owned());
         }
         let clock = Clock::start();
@@ -373,10 +351,10 @@ impl Builder {
         Ok(Node { handle: Arc::new(handle), headers: Headers::new() })
     }
 
-    /// Whether the node will dial this address of another site.
+    /// Checks whether the node may dial this address of another site.
     pub(crate) fn may_dial_outside(&self, address: &Address) -> Result<(), StartError> {
         let is_dialed = match &self.transport {
-            // Whether a transport of the application is secure is up to the application.
+            // The application is responsible for the security of its own transport.
             Some(_) if self.keys.is_none() => Ok(()),
             _ => self.trust().may_dial_outside(address),
         };
@@ -435,7 +413,7 @@ impl Builder {
         }
         if self.queue.total_bytes_max < self.queue.bytes_max {
             return wrong(format!(
-                "the queues may have {} bytes together, and one of them {}",
+                "the total queue limit of {} bytes is less than the per-peer limit of {}",
                 self.queue.total_bytes_max, self.queue.bytes_max
             ));
         }
@@ -445,7 +423,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Whether keys and addresses fit each other, for a build that can encrypt or cannot.
+    /// Checks that keys and addresses are consistent, given whether this build can encrypt.
     fn check_keys(&self, can_encrypt: bool) -> Result<(), StartError> {
         let wrong = |text: &str| Err(StartError::Options(text.to_owned()));
         let bind = self.bind.as_ref().and_then(|bind| bind.as_ref().ok());
@@ -457,7 +435,7 @@ impl Builder {
                 Err(StartError::Insecure { bind: bind.clone() })
             }
             (None, _) => Ok(()),
-            (Some(_), _) if self.insecure => wrong("keys and insecure contradict each other"),
+            (Some(_), _) if self.insecure => wrong("keys and insecure are mutually exclusive"),
             (Some(_), _) if !can_encrypt => wrong(NO_CURVE),
             (Some(_), Some(_)) if self.allowed.is_none() => {
                 wrong("a node that listens with keys needs an allow-list")
@@ -474,7 +452,7 @@ impl Builder {
         true
     }
 
-    /// What will move its messages.
+    /// The kind of transport that the node will use.
     pub(crate) fn kind(&self) -> transport::Kind {
         let addresses = self.bind.iter().chain(&self.seeds).chain(&self.sites.uplinks).flatten();
         self.transport_kind.unwrap_or_else(|| transport::Kind::for_addresses(addresses))
@@ -532,10 +510,9 @@ impl std::fmt::Debug for Builder {
 mod tests {
     use super::*;
 
-    /// Without CURVE the keys would have no effect, and the links would not be encrypted. Our own builds
-    /// always have it, so the test says that this one has not.
+    /// Without CURVE the keys would have no effect, and the links would not be encrypted. Our own builds always have it, so the test simulates a build without it.
     #[test]
-    fn build_without_curve_takes_no_keys() {
+    fn build_without_curve_refuses_keys() {
         let builder = || Node::builder("a").bind("tcp://127.0.0.1:0");
         let keys = KeyPair::generate().unwrap();
         let keyed = builder().keys(keys).allow(AllowList::default());

@@ -1,7 +1,6 @@
-//! A tick to several peers whose payload grows until it has to leave.
+//! A burst: a tick to several peers whose payload can be appended to until it is sent.
 //!
-//! Whatever uses the core next, the driver included, queues the tick first. So it waits for nothing, nothing
-//! overtakes it, and its peers and the room in their queues are still those of its beginning.
+//! The next user of the core, including the driver, queues the tick first. So a burst adds no delay, nothing overtakes it, and its peers and their queue capacity are unchanged since it started.
 //!
 //! Pure.
 
@@ -12,27 +11,27 @@ use super::peers::Announced;
 use crate::id::NodeId;
 use crate::time::Time;
 
-/// The most bytes that all peers get alike.
+/// Maximum size of the payload part that all peers share.
 pub(super) const BURST_BYTES_MAX: usize = 48 << 10;
 
-/// See the [module](self).
+/// A tick to several peers that has not been queued yet.
 #[derive(Debug)]
 pub(crate) struct Burst {
-    /// A subject of the system.
+    /// A system subject.
     pub(crate) subject: &'static str,
-    /// Each peer, what it must announce, and how its payload begins.
+    /// Each peer, the label it must announce, and the start of its payload.
     pub(crate) heads: Vec<(NodeId, Announced, Bytes)>,
-    /// How the payloads of all go on.
+    /// The rest of the payload, shared by all peers.
     pub(crate) tail: BytesMut,
 }
 
 impl Burst {
-    /// Whether every peer is linked, and has room for it at its largest.
+    /// Whether every peer is linked and has queue capacity for a burst of the maximum size.
     pub(super) fn fits<T>(&self, core: &Core<T>) -> bool {
         self.heads.iter().all(|(peer, announced, head)| {
             let bytes = self.subject.len() + head.len() + BURST_BYTES_MAX;
             core.peers().announces(peer.as_str(), announced) == Some(true)
-                && core.takes_tick(peer.as_str(), bytes, self.heads.len())
+                && core.has_capacity_for_tick(peer.as_str(), bytes, self.heads.len())
         })
     }
 
@@ -40,7 +39,7 @@ impl Burst {
         for (peer, _, head) in &self.heads {
             let payload = [&head[..], &self.tail].concat();
             let sent = core.tick(now, peer.as_str(), Message::of_system(self.subject, &payload));
-            debug_assert!(sent.is_ok(), "it did fit, and the core is unchanged");
+            debug_assert!(sent.is_ok(), "the burst fitted, and the core has not changed since");
         }
     }
 }

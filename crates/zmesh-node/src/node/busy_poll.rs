@@ -1,10 +1,6 @@
-//! Whether a driver that has nothing to do keeps polling or sleeps.
+//! Adaptive busy polling: whether an idle driver keeps polling or sleeps.
 //!
-//! Waking up takes 30 to 60 µs on a small machine, more than anything else in a round trip. A driver that
-//! keeps polling, and lets others run in between, notices a quick answer within a few µs; if the answer is
-//! late, the processor has worked up to the limit for nothing. So it polls only while most of the recent
-//! messages came within the limit, whether it polled or slept then: a node that is asked a thousand times a
-//! second, or pinged, sleeps. The time in which a replica waits for a quick disk does not count.
+//! Waking up takes 30 to 60 µs on a small machine, more than anything else in a round trip. A driver that keeps polling, yielding in between, notices a fast reply within a few µs; if the reply is late, CPU time up to the limit is wasted. So it polls only while most recent messages arrived within the limit, whether it was polling or sleeping at the time: a node that gets a thousand requests per second, or only pings, sleeps. Time that a replica spends waiting for a fast disk does not count.
 //!
 //! Pure: time enters as `now`.
 
@@ -12,27 +8,27 @@ use std::time::{Duration, Instant};
 
 use super::contention::Contention;
 
-/// What one thing that came in time is worth, and what one that did not costs.
+/// The credit gained for an event within the limit, and lost for a late one.
 const GAIN: u8 = 1;
 const LOSS: u8 = 4;
-/// With this much credit it polls. More than the maximum is not saved.
-const ENOUGH: u8 = 4;
-const MOST: u8 = 8;
+/// The credit required for polling, and the maximum credit.
+const CREDIT_MIN: u8 = 4;
+const CREDIT_MAX: u8 = 8;
 
-/// A yield that is over this soon has found nobody else who wants the processor.
-const YIELD_IN_VAIN: Duration = Duration::from_micros(2);
-/// Polls without a yield after such a one. A yield takes as long as a poll, and a message may wait for it.
+/// A yield that returns within this time found no other thread that wanted the CPU.
+const UNCONTENDED_YIELD: Duration = Duration::from_micros(2);
+/// Polls without a yield after such a yield. A yield takes as long as a poll, and may delay a message.
 const POLLS_WITHOUT_YIELD: u8 = 12;
 
-/// See the [module](self).
+/// The busy-polling policy of one driver.
 #[derive(Debug)]
 pub(super) struct BusyPoll {
-    /// The longest it looks for; zero for never.
+    /// The maximum polling time; zero disables polling.
     limit: Duration,
     credit: u8,
-    /// Since when there has been nothing to do.
+    /// When the driver became idle.
     idle_since: Option<Instant>,
-    /// The end of the last pause that was expected.
+    /// The end of the last expected pause.
     pause_ends: Option<Instant>,
     contention: Contention,
     /// Polls that are left before the next yield.
@@ -51,26 +47,26 @@ impl BusyPoll {
         }
     }
 
-    /// Notes that there was something to do.
+    /// Records that the driver found work.
     pub(super) fn found(&mut self, now: impl FnOnce() -> Instant) {
         let Some(since) = self.idle_since.take() else { return };
         self.credit = match self.is_soon(since, now()) {
-            true => (self.credit + GAIN).min(MOST),
+            true => (self.credit + GAIN).min(CREDIT_MAX),
             false => self.credit.saturating_sub(LOSS),
         };
     }
 
-    /// Whether to keep polling, now that there is nothing to do.
-    pub(super) fn goes_on(&mut self, now: impl FnOnce() -> Instant) -> bool {
+    /// Whether the idle driver should keep polling.
+    pub(super) fn keeps_polling(&mut self, now: impl FnOnce() -> Instant) -> bool {
         if self.limit.is_zero() {
             return false;
         }
         let now = now();
         let since = *self.idle_since.get_or_insert(now);
-        self.credit >= ENOUGH && self.is_soon(since, now) && self.contention.allows_polling(now)
+        self.credit >= CREDIT_MIN && self.is_soon(since, now) && self.contention.allows_polling(now)
     }
 
-    /// Notes that nothing is to be expected for so long, in place of what was noted before.
+    /// Records that no event is expected for `length`, replacing any earlier pause.
     pub(super) fn expect_pause(&mut self, length: Duration, now: impl FnOnce() -> Instant) {
         if !self.limit.is_zero() {
             self.pause_ends = Some(now() + length);
@@ -82,16 +78,16 @@ impl BusyPoll {
             < self.limit
     }
 
-    /// Whether to let other processes run before the next poll.
+    /// Whether to yield to other processes before the next poll.
     pub(super) fn yields(&mut self) -> bool {
         let is_due = self.until_yield == 0;
         self.until_yield = self.until_yield.saturating_sub(1);
         is_due
     }
 
-    /// Notes from when to when others could have the processor.
+    /// Records the start and end of a yield.
     pub(super) fn yielded(&mut self, from: Instant, to: Instant) {
-        if to.duration_since(from) < YIELD_IN_VAIN {
+        if to.duration_since(from) < UNCONTENDED_YIELD {
             self.until_yield = POLLS_WITHOUT_YIELD;
         }
         self.contention.yielded(from, to);
@@ -104,16 +100,16 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_micros(200);
 
-    /// Lets something come after each of these gaps, and returns how long it looked for in vain.
+    /// Delivers an event after each gap, and returns the wasted polling time.
     fn wasted(poll: &mut BusyPoll, gaps: impl IntoIterator<Item = u64>) -> Duration {
-        #[expect(clippy::disallowed_methods, reason = "an instant to begin with")]
+        #[expect(clippy::disallowed_methods, reason = "the test needs a starting instant")]
         let mut now = Instant::now();
         let mut wasted = Duration::ZERO;
         for gap in gaps.into_iter().map(Duration::from_micros) {
-            let looks = poll.goes_on(|| now);
-            let until_limit = poll.goes_on(|| now + LIMIT);
+            let polls = poll.keeps_polling(|| now);
+            let until_limit = poll.keeps_polling(|| now + LIMIT);
             assert!(!until_limit, "beyond the limit");
-            if looks && gap >= LIMIT {
+            if polls && gap >= LIMIT {
                 wasted += LIMIT;
             }
             now += gap;
@@ -123,21 +119,21 @@ mod tests {
     }
 
     #[test]
-    fn looks_while_what_comes_comes_soon() {
+    fn polls_while_events_arrive_within_the_limit() {
         let mut poll = BusyPoll::new(LIMIT);
         assert_eq!(wasted(&mut poll, [50; 100]), Duration::ZERO);
-        assert!(poll.goes_on(instant));
+        assert!(poll.keeps_polling(instant));
     }
 
     #[test]
-    fn sleeps_when_what_comes_comes_late() {
+    fn sleeps_when_events_arrive_late() {
         let mut poll = BusyPoll::new(LIMIT);
         wasted(&mut poll, [50; 100]);
-        assert!(wasted(&mut poll, [1_000; 1_000]) <= LIMIT * 2, "it learns");
-        assert!(!poll.goes_on(instant));
+        assert!(wasted(&mut poll, [1_000; 1_000]) <= LIMIT * 2, "polling stops after late events");
+        assert!(!poll.keeps_polling(instant));
     }
 
-    /// A question and its answer, and then a pause: one in two comes soon, and it does not pay.
+    /// A request and its reply, then a pause: only every second event is fast, so polling does not pay.
     #[test]
     fn pairs_are_not_worth_it() {
         let mut poll = BusyPoll::new(LIMIT);
@@ -149,12 +145,12 @@ mod tests {
         let (mut poll, mut now, sync) = (BusyPoll::new(LIMIT), instant(), LIMIT * 2);
         let mut round = || {
             poll.expect_pause(sync * 2, || now);
-            let in_sync = poll.goes_on(|| now) & poll.goes_on(|| now + sync);
+            let in_sync = poll.keeps_polling(|| now) & poll.keeps_polling(|| now + sync);
             now += sync;
             poll.expect_pause(Duration::ZERO, || now);
             poll.found(|| now);
-            let afterwards = poll.goes_on(|| now);
-            assert!(!poll.goes_on(|| now + LIMIT), "the pause is over");
+            let afterwards = poll.keeps_polling(|| now);
+            assert!(!poll.keeps_polling(|| now + LIMIT), "the pause is over");
             now += between;
             poll.found(|| now);
             in_sync || afterwards
@@ -168,9 +164,9 @@ mod tests {
         assert!(!polls_through_syncs(LIMIT * 5));
     }
 
-    /// What is lost is never more than what comes in time is worth.
+    /// The wasted time is bounded by the credit earned from fast events.
     #[test]
-    fn waste_is_bounded_whatever_comes() {
+    fn waste_is_bounded_for_any_arrival_pattern() {
         let mut rng = fastrand::Rng::with_seed(7);
         let mut poll = BusyPoll::new(LIMIT);
         for share in 0..10 {
@@ -180,27 +176,27 @@ mod tests {
             }));
             let soon = gaps.iter().filter(|gap| **gap == 50).count();
             let limit = LIMIT * u32::try_from(soon / usize::from(LOSS) + 2).unwrap();
-            assert!(wasted(&mut poll, gaps) <= limit, "{share} of ten come late");
+            assert!(wasted(&mut poll, gaps) <= limit, "{share} of ten events are late");
         }
     }
 
     #[test]
-    fn yields_less_often_only_while_nobody_else_runs() {
+    fn yields_less_often_only_without_contention() {
         let (mut poll, now) = (BusyPoll::new(LIMIT), instant());
         let mut yields = |each_takes: Duration| {
             let yields =
                 |_: &u8| poll.yields().then(|| poll.yielded(now, now + each_takes)).is_some();
             (0..130).filter(yields).count()
         };
-        assert_eq!(yields(YIELD_IN_VAIN / 2), 10);
-        assert_eq!(yields(YIELD_IN_VAIN * 2), 130);
+        assert_eq!(yields(UNCONTENDED_YIELD / 2), 10);
+        assert_eq!(yields(UNCONTENDED_YIELD * 2), 130);
     }
 
     #[test]
-    fn never_without_a_limit() {
+    fn zero_limit_disables_polling() {
         let mut poll = BusyPoll::new(Duration::ZERO);
         wasted(&mut poll, [0; 100]);
-        assert!(!poll.goes_on(instant));
+        assert!(!poll.keeps_polling(instant));
     }
 
     #[expect(clippy::disallowed_methods, reason = "any instant will do")]

@@ -1,4 +1,4 @@
-//! Shell: Requests in flight: futures that end with a reply or with a typed error.
+//! Shell: Requests in flight: futures that resolve to a reply or a typed error.
 
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -14,16 +14,16 @@ use tokio::sync::oneshot;
 use super::body::{Body, Encoded};
 use super::core::Reply;
 use super::error::RequestError;
+use super::failover::Failover;
 use super::peers::Announced;
 use super::route::{Choice, Filter};
-use super::search::Search;
 use super::shared::{InFlight, Shared, Ticket};
 use super::trace::Span;
 use crate::id::NodeId;
 use crate::protocol::envelope::Format;
 use crate::protocol::payload::{self, PayloadError};
 
-/// Whom a request is for.
+/// The recipient of a request.
 pub(crate) enum Target {
     Any(Filter, Choice),
     Node(Box<str>),
@@ -45,7 +45,7 @@ pub struct Request<R> {
 impl<R> Request<R> {
     /// Waits for the reply at most this long [default: the node's request timeout].
     ///
-    /// The time left travels with the request: a node that receives it too late does not run it.
+    /// The remaining time is sent with the request: a node that receives it too late does not run it.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -55,8 +55,7 @@ impl<R> Request<R> {
     /// with an earlier release of zmesh gets the request without headers, unless they are
     /// [required](Self::require_headers).
     ///
-    /// A name that is malformed, a value with control characters, and more than 64 headers or 8 KiB are an
-    /// [error](RequestError::Invalid), and nothing is sent.
+    /// A malformed name, a value with control characters, or more than 64 headers or 8 KiB is an [error](RequestError::Invalid), and nothing is sent.
     ///
     /// ```
     /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RequestError> {
@@ -75,22 +74,19 @@ impl<R> Request<R> {
         self
     }
 
-    /// Takes the reply as it comes, whatever its format.
+    /// Returns the reply without decoding it, whatever its format.
     pub fn undecoded(self) -> Request<Undecoded> {
         let Self { shared, target, subject, body, timeout, system, provided, decode: _ } = self;
         Request { shared, target, subject, body, timeout, system, provided, decode: undecoded }
     }
 
-    /// Sends the request only if the peer has this label at that moment; otherwise the error is
-    /// [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse it, so nobody else gets it
-    /// either.
+    /// Sends the request only if the peer currently has this label; otherwise the error is [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so no other process gets it either.
     pub(crate) fn provided(mut self, announced: Option<Announced>) -> Self {
         self.provided = announced;
         self
     }
 
-    /// How one node is picked among those that match [default: the one with the fewest unanswered requests of this
-    /// node]. Without effect on a request to one node.
+    /// How one of the matching nodes is chosen [default: the one with the fewest requests in flight from this node]. Has no effect on a request to a specific node.
     pub fn choose(mut self, by: Choice) -> Self {
         if let Target::Any(_, choice) = &mut self.target {
             *choice = by;
@@ -105,7 +101,7 @@ impl<R> Request<R> {
             Ok(body) => body,
             Err(invalid) => {
                 let state = State::Failed(RequestError::Invalid(invalid));
-                return Response { decode, state, search: None, span: Span::default() };
+                return Response { decode, state, failover: None, span: Span::default() };
             }
         };
         let span = Span::request(&self.subject, &mut body.headers);
@@ -115,7 +111,7 @@ impl<R> Request<R> {
             Target::Any(filter, choice) => {
                 let (deadline, tried) = (shared.clock.now() + timeout, Vec::new());
                 let subject = self.subject;
-                let mut search = Box::new(Search {
+                let mut failover = Box::new(Failover {
                     filter,
                     choice,
                     subject,
@@ -125,8 +121,8 @@ impl<R> Request<R> {
                     deadline,
                     tried,
                 });
-                let state = search.send(&shared).map_or_else(State::Failed, State::Waiting);
-                return Response { decode, state, search: Some(search), span };
+                let state = failover.send(&shared).map_or_else(State::Failed, State::Waiting);
+                return Response { decode, state, failover: Some(failover), span };
             }
         };
         let message = body.message(&self.subject, system);
@@ -143,7 +139,7 @@ impl<R> Request<R> {
             Ok(request) => State::Waiting(InFlight { shared, request, receiver }),
             Err(error) => State::Failed(error),
         };
-        Response { decode, state, search: None, span }
+        Response { decode, state, failover: None, span }
     }
 }
 
@@ -166,14 +162,14 @@ impl<R> fmt::Debug for Request<R> {
 ///
 /// # Cancel safety
 ///
-/// Dropping it drops the reply. The handler [is told](crate::node::Peer::cancelled), and not stopped.
+/// Dropping it drops the reply. The handler [is notified](crate::node::Peer::cancelled) but not stopped.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Response<R> {
     decode: fn(Reply) -> Result<R, RequestError>,
     state: State,
-    /// For a request that others may take.
-    search: Option<Box<Search>>,
-    /// It ends with the reply.
+    /// Set if the request may fail over to other nodes.
+    failover: Option<Box<Failover>>,
+    /// The request's span, which ends with the reply.
     span: Span,
 }
 
@@ -198,10 +194,10 @@ impl<R> Future for Response<R> {
                 State::Failed(_) | State::Done => Err(RequestError::Stopped),
             };
             let ended = std::mem::replace(&mut self.state, State::Done);
-            let result = match (ended, result, &mut self.search) {
+            let result = match (ended, result, &mut self.failover) {
                 (State::Failed(error), _, _) => Err(error),
-                (State::Waiting(last), Err(error), Some(search)) => {
-                    match search.go_on(&last.shared, error) {
+                (State::Waiting(last), Err(error), Some(failover)) => {
+                    match failover.retry(&last.shared, error) {
                         Ok(next) => {
                             self.state = State::Waiting(next);
                             continue;
@@ -226,7 +222,7 @@ impl<R> fmt::Debug for Response<R> {
     }
 }
 
-/// A reply as it came. See [`Request::undecoded`].
+/// A reply that has not been decoded. See [`Request::undecoded`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Undecoded {
     /// The peer that replied.
@@ -241,7 +237,7 @@ fn undecoded(reply: Reply) -> Result<Undecoded, RequestError> {
     Ok(Undecoded { peer: reply.peer, format: reply.format, payload: reply.payload })
 }
 
-/// Reads a MessagePack reply.
+/// Decodes a MessagePack reply.
 pub(crate) fn typed<R: DeserializeOwned>(reply: Reply) -> Result<R, RequestError> {
     let decoded = match reply.format {
         Format::MessagePack => payload::decode(&reply.payload),
@@ -250,13 +246,12 @@ pub(crate) fn typed<R: DeserializeOwned>(reply: Reply) -> Result<R, RequestError
     decoded.map_err(|error| RequestError::InvalidReply { peer: reply.peer, error })
 }
 
-/// Takes the bytes of a reply, whatever they are.
+/// Returns the bytes of a reply, whatever its format.
 pub(crate) fn bytes(reply: Reply) -> Result<Bytes, RequestError> {
     Ok(reply.payload)
 }
 
-/// A request to every peer that matches; awaiting it gives one result for each, in the order of
-/// their ids. See [`Node::request_all`](super::Node::request_all).
+/// A request to every matching peer; awaiting it returns one result per peer, in the order of their ids. See [`Node::request_all`](super::Node::request_all).
 #[must_use = "requests are sent when they are awaited"]
 pub struct RequestAll<R> {
     pub(crate) requests: Vec<(NodeId, Request<R>)>,

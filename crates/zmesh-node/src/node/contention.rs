@@ -1,38 +1,36 @@
-//! Whether other programs want the processor, so that polling does harm.
+//! Detects CPU contention, under which busy polling is harmful.
 //!
-//! A thread that polls lets others run in between. One that computes then keeps the processor for a whole time
-//! slice, whereas a thread that sleeps is woken at once. So after a long yield there is no polling for a while,
-//! and for longer each time that it happens again at once.
+//! A polling thread yields between polls. A CPU-bound thread then keeps the CPU for a whole time slice, whereas a sleeping thread would be woken immediately. So polling backs off after a long yield, and for longer each time that another follows immediately.
 //!
 //! Pure: time enters as instants.
 
 use std::time::{Duration, Instant};
 
-/// A yield that takes this long has given a time slice to somebody.
-const LONG: Duration = Duration::from_millis(1);
-/// A long yield so soon after a rest has the same cause.
-const SOON: Duration = Duration::from_millis(10);
-const REST_MAX: Duration = Duration::from_secs(1);
+/// A yield that takes this long gave a time slice to another thread.
+const LONG_YIELD: Duration = Duration::from_millis(1);
+/// A long yield within this time after a backoff has the same cause.
+const RECURRENCE_WINDOW: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// See the [module](self).
+/// The backoff state of busy polling.
 #[derive(Debug, Default)]
 pub(crate) struct Contention {
-    /// The last time without polling: its end and its length.
-    rest: Option<(Instant, Duration)>,
+    /// The end and length of the last backoff.
+    backoff: Option<(Instant, Duration)>,
 }
 
 impl Contention {
     pub(crate) fn allows_polling(&self, now: Instant) -> bool {
-        self.rest.is_none_or(|(end, _)| end <= now)
+        self.backoff.is_none_or(|(end, _)| end <= now)
     }
 
-    /// Notes from when to when others had the processor.
+    /// Records the start and end of a yield.
     pub(crate) fn yielded(&mut self, from: Instant, to: Instant) {
         let took = to.duration_since(from);
-        if took >= LONG {
-            let again = self.rest.filter(|(end, _)| from < *end + SOON);
-            let length = again.map_or(took, |(_, length)| length * 4).min(REST_MAX);
-            self.rest = Some((to + length, length));
+        if took >= LONG_YIELD {
+            let again = self.backoff.filter(|(end, _)| from < *end + RECURRENCE_WINDOW);
+            let length = again.map_or(took, |(_, length)| length * 4).min(BACKOFF_MAX);
+            self.backoff = Some((to + length, length));
         }
     }
 }
@@ -60,15 +58,15 @@ mod tests {
             now += Duration::from_micros(100);
         }
         assert!(lost < Duration::from_millis(100), "{lost:?}");
-        assert!(contention.allows_polling(now + REST_MAX), "the machine may be idle again");
+        assert!(contention.allows_polling(now + BACKOFF_MAX), "the machine may be idle again");
     }
 
     #[test]
     fn rare_delays_stop_polling_for_no_longer_than_they_took() {
         let (mut contention, mut now) = (Contention::default(), instant());
         for _ in 0..10 {
-            contention.yielded(now, now + LONG / 2);
-            assert!(contention.allows_polling(now + LONG / 2));
+            contention.yielded(now, now + LONG_YIELD / 2);
+            assert!(contention.allows_polling(now + LONG_YIELD / 2));
             contention.yielded(now, now + SLICE);
             assert!(!contention.allows_polling(now + SLICE));
             assert!(contention.allows_polling(now + 2 * SLICE));

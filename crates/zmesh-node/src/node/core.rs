@@ -1,9 +1,7 @@
 //! The node as a state machine: one listener, many dialers, one table of peers, and the messages
 //! that travel between them and the application.
 //!
-//! Pure: time enters as `now`, messages as transport events, effects leave through [`Core::poll_output`] and
-//! [`Core::poll_send`]. The ticket `T` stands for the caller that waits for a reply: a channel in the real
-//! node, a number in a simulation.
+//! Pure: time enters as `now`, messages as transport events, effects leave through [`Core::poll_output`] and [`Core::poll_send`]. The ticket `T` identifies the caller that waits for a reply: a channel in the real node, a number in a simulation.
 //!
 //! Invariant: a peer is routable exactly while at least one of its links has joined and not left.
 
@@ -20,7 +18,7 @@ use super::event::{Event, Source};
 use super::peers::Peers;
 use super::route::Chooser;
 use super::status::Counters;
-use super::unlinked::Complaints;
+use super::unlinked::Failures;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId, RequestId};
 use crate::keys::{AllowList, PublicKey, Role};
@@ -38,7 +36,7 @@ use crate::protocol::system::Labels;
 use crate::time::{Time, earliest};
 use crate::transport::{self, Address, LinkId, Route, RoutingId, SendError};
 
-/// Everything about a node that is decided before it starts.
+/// The settings of a node, fixed before it starts.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) identity: Arc<Identity>,
@@ -47,23 +45,23 @@ pub(crate) struct Settings {
     pub(crate) payload_bytes_max: usize,
     pub(crate) in_flight_max: usize,
     pub(crate) peers_max: usize,
-    /// Messages that a peer may send in a second; none for no limit.
+    /// Messages that a peer may send per second; `None` for no limit.
     pub(crate) peer_rate: Option<NonZeroU32>,
     /// Whether there is a listener.
     pub(crate) listens: bool,
-    /// Whether to dial nodes that this one only hears of from peers.
+    /// Whether to dial addresses learned from peers.
     pub(crate) gossip: bool,
     pub(crate) trust: Trust,
 }
 
-/// What the shell has to do.
+/// An effect for the shell to perform.
 #[derive(Debug)]
 pub(crate) enum Output<T> {
     /// Only accept peers on this list.
     Allow(Arc<AllowList>),
-    /// Answer a request that was passed on.
+    /// Answer a forwarded request.
     Answer(ReplyTo, Result<(Format, Bytes), HandlerError>),
-    /// Hand a request or a tick to the handlers.
+    /// Dispatch a request or a tick to the handlers.
     Deliver(Delivery),
     /// Open a link.
     Dial { link: LinkId, address: Address, routing_id: RoutingId },
@@ -71,7 +69,7 @@ pub(crate) enum Output<T> {
     Event(Event),
     /// Close a link.
     HangUp(LinkId),
-    /// A request is over.
+    /// Complete a request.
     Resolve(T, Result<Reply, RequestError>),
 }
 
@@ -79,7 +77,7 @@ pub(crate) enum Output<T> {
 #[derive(Clone, Debug)]
 pub(crate) struct Delivery {
     pub(crate) peer: NodeId,
-    /// What the sender may ask for.
+    /// The sender's role.
     pub(crate) role: Role,
     pub(crate) route: Route,
     /// [`RequestId::NONE`] for a tick.
@@ -108,7 +106,7 @@ pub(crate) struct ReplyTo {
     system: bool,
 }
 
-/// What a handler on another node answered.
+/// The reply of a handler on another node.
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
     pub(crate) peer: NodeId,
@@ -116,7 +114,7 @@ pub(crate) struct Reply {
     pub(crate) payload: Bytes,
 }
 
-/// A message on its way out: what a request and a tick have in common.
+/// An outgoing message: the fields that requests and ticks share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'a> {
     pub(crate) subject: &'a str,
@@ -124,14 +122,14 @@ pub(crate) struct Message<'a> {
     pub(crate) payload: &'a [u8],
     /// Only sent to peers that understand them.
     pub(crate) headers: &'a Headers,
-    /// Whether nobody else may get the message.
+    /// Whether the message may only be sent to peers that support headers.
     pub(crate) needs_headers: bool,
-    /// Whether the caller belongs to the system and may use subjects that begin with `_`.
+    /// Whether the caller is system code, which may use subjects that start with `_`.
     pub(crate) system: bool,
 }
 
 impl<'a> Message<'a> {
-    /// Raw bytes from the system, without headers.
+    /// A system message of raw bytes, without headers.
     pub(crate) fn of_system(subject: &'a str, payload: &'a [u8]) -> Self {
         let (format, headers, needs_headers) = (Format::Raw, &NO_HEADERS, false);
         Self { subject, format, payload, headers, needs_headers, system: true }
@@ -140,8 +138,7 @@ impl<'a> Message<'a> {
 
 static NO_HEADERS: Headers = Headers::new();
 
-/// The most bytes of a payload of the system, whose messages carry those of applications with
-/// something around them, and which needs some room even where applications have little.
+/// The maximum size of a system payload. System messages wrap application payloads, and need a minimum size even if the application's limit is small.
 pub(crate) fn system_bytes_max(payload_bytes_max: usize) -> usize {
     payload_bytes_max.max(SYSTEM_BYTES_MIN) + SYSTEM_BYTES_EXTRA
 }
@@ -149,7 +146,7 @@ pub(crate) fn system_bytes_max(payload_bytes_max: usize) -> usize {
 const SYSTEM_BYTES_MIN: usize = 4 * 1024 * 1024;
 const SYSTEM_BYTES_EXTRA: usize = 64 * 1024;
 
-/// Answers to strangers that may wait to be sent.
+/// Maximum number of queued responses to routes that have not joined.
 const STRAY_SENDS_MAX: usize = 1_024;
 
 struct Dialed {
@@ -159,24 +156,24 @@ struct Dialed {
     connected: bool,
 }
 
-use forwarding::{Forwarded, Way};
-use names::Namesakes;
+use forwarding::{FirstHop, Forwarded};
+use names::NameConflicts;
 
-mod alone;
 mod authorization;
 mod forwarding;
 mod incoming;
-mod itself;
+mod isolation;
+mod loopback;
 mod names;
 mod outside;
-mod reach;
+mod recipients;
 mod unlinked;
 mod wiring;
 
 pub(crate) use outside::for_other_sites;
-pub(crate) use reach::DRAINING_LABEL;
+pub(crate) use recipients::DRAINING_LABEL;
 
-/// See the [module](self).
+/// The I/O-free state machine of a node.
 pub(crate) struct Core<T> {
     settings: Settings,
     listener: Listener,
@@ -184,53 +181,53 @@ pub(crate) struct Core<T> {
     dialer_timeouts: BTreeSet<(Time, LinkId)>,
     discovery: Discovery,
     queues: SendQueues,
-    /// The proven keys of peers that dialed us, if the node has keys.
+    /// The authenticated keys of peers that dialed us, if the node has keys.
     keys: BTreeMap<RoutingId, PublicKey>,
-    /// Answers to routes that have not joined: refusals and requests to greet again.
+    /// Responses to routes that have not joined: refusals and `HelloAgain`.
     stray_sends: VecDeque<(Route, Queued)>,
     peers: Peers,
-    itself: itself::Itself,
-    alone: alone::Alone,
+    loopback: loopback::Loopback,
+    isolation: isolation::Isolation,
     tick_counts: TickCounts,
     requests: Requests<Waiting<T>>,
     forwarded: Forwarded,
     chooser: Chooser,
     outputs: VecDeque<Output<T>>,
     counters: Counters,
-    /// Links that are closed once their goodbye has had its time.
+    /// Links to close once their goodbye grace period has passed.
     hang_ups: VecDeque<(Time, LinkId)>,
     next_link: u64,
     refuse_log: RefuseLog,
     /// Why there is no link to an address.
-    missing: Complaints<Address>,
-    /// Why nodes that greeted us were refused.
-    turned_away: Complaints<NodeId>,
-    namesakes: Namesakes,
-    /// When another process with our name was mentioned, and where it is.
-    namesake: Option<(Time, Address)>,
-    /// Where the node listens that greeted us last, if it does.
-    greeter: Option<Address>,
-    /// What the peer understands whose greeting is being taken.
-    greeter_features: u64,
+    missing: Failures<Address>,
+    /// Why the handshakes of other nodes were refused.
+    refused_nodes: Failures<NodeId>,
+    name_conflicts: NameConflicts,
+    /// When another process with our name was last gossiped, and its address.
+    name_conflict: Option<(Time, Address)>,
+    /// The listen address in the last `Hello` received, if any.
+    hello_address: Option<Address>,
+    /// The feature bits of the peer whose handshake is being processed.
+    handshake_features: u64,
     /// The sender of the frame that is being read, once it is known to have joined.
-    heard: Option<Incarnation>,
+    frame_sender: Option<Incarnation>,
     rng: fastrand::Rng,
     stopped: bool,
 }
 
-/// A caller that waits for a reply, and what its error depends on.
+/// A caller that waits for a reply, and the details needed to report an error.
 struct Waiting<T> {
     caller: Caller<T>,
     peer: NodeId,
     timeout: Duration,
 }
 
-/// Who waits for a reply.
+/// The origin of a request.
 enum Caller<T> {
-    /// Somebody on this node.
-    Here(T),
-    /// Another node, whose request was passed on.
-    There(ReplyTo),
+    /// A caller on this node.
+    Local(T),
+    /// Another node, whose request was forwarded.
+    Remote(ReplyTo),
 }
 
 impl<T> Core<T> {
@@ -251,8 +248,8 @@ impl<T> Core<T> {
             keys: BTreeMap::new(),
             stray_sends: VecDeque::new(),
             peers: Peers::default(),
-            itself: itself::Itself::default(),
-            alone: alone::Alone::new(now),
+            loopback: loopback::Loopback::default(),
+            isolation: isolation::Isolation::new(now),
             tick_counts: TickCounts::default(),
             requests: Requests::new(settings.in_flight_max, rng.u32(..)),
             forwarded: Forwarded::default(),
@@ -262,13 +259,13 @@ impl<T> Core<T> {
             hang_ups: VecDeque::new(),
             next_link: 1,
             refuse_log: RefuseLog::default(),
-            missing: Complaints::default(),
-            turned_away: Complaints::default(),
-            namesakes: Namesakes::default(),
-            namesake: None,
-            greeter: None,
-            greeter_features: 0,
-            heard: None,
+            missing: Failures::default(),
+            refused_nodes: Failures::default(),
+            name_conflicts: NameConflicts::default(),
+            name_conflict: None,
+            hello_address: None,
+            handshake_features: 0,
+            frame_sender: None,
             rng,
             stopped: false,
             settings,
@@ -282,7 +279,7 @@ impl<T> Core<T> {
         core
     }
 
-    // ---- what the application asks for ----------------------------------------------------
+    // ---- application calls -----------------------------------------------------------------
 
     /// Sends a request to the peer `to`.
     pub(crate) fn request(
@@ -296,41 +293,45 @@ impl<T> Core<T> {
         if self.is_itself(to) {
             return self.request_itself(now, message, timeout, ticket);
         }
-        let way = match self.find_way(to, message) {
-            Ok(way) => way,
+        let first_hop = match self.find_first_hop(to, message) {
+            Ok(first_hop) => first_hop,
             Err(error) => {
                 self.note_absence(now, message, matches!(error, RequestError::NoPeer { .. }));
                 return Err((ticket, error));
             }
         };
-        let waiting = Waiting { caller: Caller::Here(ticket), peer: way.peer.clone(), timeout };
-        let sent = self.enqueue_request(now, way.route, way.message(message), waiting);
+        let waiting =
+            Waiting { caller: Caller::Local(ticket), peer: first_hop.peer.clone(), timeout };
+        let sent = self.enqueue_request(now, first_hop.route, first_hop.message(message), waiting);
         sent.map_err(|(caller, error)| match caller {
-            Caller::Here(ticket) => (ticket, error),
-            Caller::There(_) => unreachable!("it was made here"),
+            Caller::Local(ticket) => (ticket, error),
+            Caller::Remote(_) => unreachable!("the caller is local"),
         })
     }
 
-    /// Looks for the reason if an application's message was for a peer that has not joined.
+    /// Diagnoses why an application message was addressed to a peer that has not joined.
     fn note_absence(&mut self, now: Time, message: Message<'_>, is_absent: bool) {
         if is_absent && !message.system {
-            self.found_nobody(now);
+            self.note_no_receiver(now);
         }
     }
 
-    fn find_way(&self, to: &str, message: Message<'_>) -> Result<Way, RequestError> {
+    fn find_first_hop(&self, to: &str, message: Message<'_>) -> Result<FirstHop, RequestError> {
         if self.stopped {
             return Err(RequestError::Stopped);
         }
         self.check(message).map_err(RequestError::Invalid)?;
         let no_peer = || RequestError::NoPeer { peer: to.to_owned() };
-        let way = self.way(to, message).map_err(RequestError::Invalid)?.ok_or_else(no_peer)?;
-        if message.needs_headers && !self.takes_headers(way.route) {
-            return Err(RequestError::NoHeaders { peer: way.peer });
+        let first_hop =
+            self.first_hop(to, message).map_err(RequestError::Invalid)?.ok_or_else(no_peer)?;
+        if message.needs_headers && !self.supports_headers(first_hop.route) {
+            return Err(RequestError::NoHeaders { peer: first_hop.peer });
         }
-        match self.has_room(way.route, way.message(message)) && self.requests.has_room() {
-            true => Ok(way),
-            false => Err(RequestError::Full { peer: way.peer }),
+        match self.has_capacity(first_hop.route, first_hop.message(message))
+            && self.requests.has_room()
+        {
+            true => Ok(first_hop),
+            false => Err(RequestError::Full { peer: first_hop.peer }),
         }
     }
 
@@ -370,19 +371,19 @@ impl<T> Core<T> {
             return self.tick_itself(message);
         }
         self.check(message).map_err(TickError::Invalid)?;
-        let Some(way) = self.way(to, message).map_err(TickError::Invalid)? else {
+        let Some(first_hop) = self.first_hop(to, message).map_err(TickError::Invalid)? else {
             self.note_absence(now, message, true);
             return Err(TickError::NoPeer { peer: to.to_owned() });
         };
-        if message.needs_headers && !self.takes_headers(way.route) {
-            return Err(TickError::NoHeaders { peer: way.peer });
+        if message.needs_headers && !self.supports_headers(first_hop.route) {
+            return Err(TickError::NoHeaders { peer: first_hop.peer });
         }
-        let message = way.message(message);
-        if !self.has_room(way.route, message) {
+        let message = first_hop.message(message);
+        if !self.has_capacity(first_hop.route, message) {
             self.counters.ticks_refused_full += 1;
-            return Err(TickError::Full { peer: way.peer });
+            return Err(TickError::Full { peer: first_hop.peer });
         }
-        self.enqueue(now, way.route, Kind::Tick, RequestId::NONE, None, message);
+        self.enqueue(now, first_hop.route, Kind::Tick, RequestId::NONE, None, message);
         Ok(())
     }
 
@@ -391,7 +392,7 @@ impl<T> Core<T> {
         let max = self.payload_bytes_max(to.system);
         let ReplyTo { route, request, .. } = to;
         if payload.len() > max {
-            // The handler has run, so this is not the error of a request that was too large.
+            // The handler has run, so `PayloadTooLarge`, which implies no effect, would be wrong.
             let message = format!("reply of {} bytes is over the limit of {max}", payload.len());
             return self.reply_error(now, route, request, ErrorCode::HandlerError, &message);
         }
@@ -408,32 +409,31 @@ impl<T> Core<T> {
         code: ErrorCode,
         message: &str,
     ) {
-        let text = cut(message, ERROR_MESSAGE_BYTES_MAX).as_bytes();
+        let text = truncate(message, ERROR_MESSAGE_BYTES_MAX).as_bytes();
         let message = Message::of_system("", text);
         self.answer(now, route, Kind::Error, request, code.number(), message);
     }
 
-    /// The handler of a tick failed. This is only logged, with a limit.
+    /// Records that a tick handler failed. The failure is only counted and logged, rate-limited.
     pub(crate) fn tick_failed(&mut self, now: Time, route: Route, error: &HandlerError) {
         self.counters.reject("tick_failed");
         self.refuse_log.note(now, route, error);
     }
 
-    /// The caller does not wait for this request any more. Whoever handles it is told: builds that do not
-    /// know this subject ignore it.
+    /// Cancels a request and notifies the node that handles it. Builds that do not know the cancel subject ignore it.
     pub(crate) fn cancel(&mut self, now: Time, request: RequestId) {
         let Some(route) = self.requests.route(request) else { return };
         let Some(waiting) = self.requests.cancel(request) else { return };
         self.request_ended(&waiting);
-        if let Caller::There(to) = waiting.caller {
+        if let Caller::Remote(to) = waiting.caller {
             self.forwarded.ended(to);
         }
         let id = request.0.to_le_bytes();
         let message = Message::of_system(CANCEL_SUBJECT, &id);
-        if route == itself::ITSELF {
-            // If there is no room for it, the deadline ends the handler's wait.
+        if route == loopback::LOOPBACK {
+            // If the queue is full, the handler's wait ends at the deadline instead.
             drop(self.tick_itself(message));
-        } else if self.has_room(route, message) {
+        } else if self.has_capacity(route, message) {
             self.enqueue(now, route, Kind::Tick, RequestId::NONE, None, message);
         }
     }
@@ -453,13 +453,13 @@ impl<T> Core<T> {
         self.rng.u64(1..)
     }
 
-    /// Gives up the link to `address`; its peer leaves.
+    /// Closes the link to `address`; its peer leaves.
     pub(crate) fn disconnect(&mut self, now: Time, address: &Address) {
         self.discovery.handle(now, discovery::Input::RemoveSeed { address: address.clone() });
         self.drain_discovery(now);
     }
 
-    /// Announces other labels.
+    /// Announces new labels.
     pub(crate) fn set_labels(&mut self, now: Time, labels: Labels) {
         Arc::make_mut(&mut self.settings.identity).set_labels(labels);
         let identity = Arc::clone(&self.settings.identity);
@@ -473,12 +473,12 @@ impl<T> Core<T> {
         }
     }
 
-    /// Says goodbye to every peer and fails all requests in flight. Idempotent.
+    /// Sends a goodbye to every peer and fails all requests in flight. Idempotent.
     pub(crate) fn stop(&mut self, now: Time) {
         if self.stopped {
             return;
         }
-        // Before the peers leave: their requests are lost because we stop, not because they do.
+        // Before the peers leave, so that the requests fail with `Stopped` and not `PeerLost`.
         for (_, waiting) in self.requests.drain() {
             self.resolve(waiting, Err(RequestError::Stopped));
         }
@@ -492,7 +492,7 @@ impl<T> Core<T> {
             self.forget_link(link);
         }
         if self.settings.listens {
-            let reason = "the node stops".to_owned();
+            let reason = "the node is stopping".to_owned();
             self.listener.handle(now, listener::Input::Closed { reason });
             self.drain_server(now);
             self.event(Event::TransportClosed(Source::Server));
@@ -501,9 +501,9 @@ impl<T> Core<T> {
         self.stopped = true;
     }
 
-    // ---- what the world reports ------------------------------------------------------------
+    // ---- transport events and timers -------------------------------------------------------
 
-    /// Takes one event of the transport.
+    /// Handles one transport event.
     pub(crate) fn handle_transport(&mut self, now: Time, event: transport::Event) {
         match event {
             transport::Event::Closed { link, reason } => {
@@ -549,7 +549,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) has something to do next.
+    /// When [`handle_timeout`](Self::handle_timeout) is next due.
     pub(crate) fn poll_timeout(&mut self) -> Option<Time> {
         if self.stopped {
             return None;
@@ -560,7 +560,7 @@ impl<T> Core<T> {
         earliest(earliest(presence, self.discovery.poll_timeout()), self.requests.next_deadline())
     }
 
-    /// Takes all effects, in exchange for an empty queue. They are large, and stay where they are.
+    /// Takes all effects by swapping in an empty queue, which avoids copying the large values.
     pub(crate) fn swap_outputs(&mut self, empty: &mut VecDeque<Output<T>>) {
         std::mem::swap(&mut self.outputs, empty);
     }
@@ -579,7 +579,7 @@ impl<T> Core<T> {
         self.queues.next_frame()
     }
 
-    /// What became of a frame of [`poll_send`](Self::poll_send).
+    /// Records the result of sending a frame from [`poll_send`](Self::poll_send).
     pub(crate) fn sent(&mut self, now: Time, outbound: Outbound, result: Result<(), SendError>) {
         let (route, messages) = (outbound.route, outbound.messages() as u64);
         match result {
@@ -602,17 +602,17 @@ impl<T> Core<T> {
         }
     }
 
-    /// Whether the shell has something to do at once, other than wait for a time.
+    /// Whether the shell has work to do immediately, apart from timers.
     pub(crate) fn has_work(&self) -> bool {
         !self.outputs.is_empty() || !self.stray_sends.is_empty() || self.queues.has_ready()
     }
 
-    /// Whether everything was handed to the transport.
+    /// Whether all queued messages were passed to the transport.
     pub(crate) fn is_drained(&self) -> bool {
         self.stray_sends.is_empty() && self.queues.is_drained()
     }
 
-    /// The most bytes of a payload, of an application or of the system.
+    /// The maximum size of an application or system payload.
     pub(crate) fn payload_bytes_max(&self, system: bool) -> usize {
         match system {
             true => system_bytes_max(self.settings.payload_bytes_max),
@@ -640,7 +640,7 @@ impl<T> Core<T> {
         self.requests.len()
     }
 
-    /// Requests in flight that this node has passed on for others.
+    /// The number of requests in flight that this node forwarded for others.
     pub(crate) fn forwarded(&self) -> usize {
         self.forwarded.len()
     }
@@ -660,19 +660,19 @@ impl<T> Core<T> {
     }
 }
 
-/// The tick that takes a request back; its payload is the id, as 8 bytes, little-endian.
+/// The subject of the tick that cancels a request; its payload is the id, as 8 bytes, little-endian.
 pub(crate) const CANCEL_SUBJECT: &str = "_cancel";
 
-/// What stands in front of the subject of a tick that waits for room, and travels as a request.
-pub(crate) const PACED_PREFIX: &str = "_tick.";
+/// The subject prefix of a flow-controlled tick, which is sent as a request.
+pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
 
-/// How long a goodbye has to leave before its link is closed.
+/// How long a goodbye has to be sent before its link is closed.
 const GOODBYE_GRACE: Duration = Duration::from_millis(50);
-/// The most bytes of the message in an error reply.
+/// Maximum size of the message in an error reply.
 const ERROR_MESSAGE_BYTES_MAX: usize = 1_024;
 
 /// The longest prefix of `text` that has at most `bytes_max` bytes.
-fn cut(text: &str, bytes_max: usize) -> &str {
+fn truncate(text: &str, bytes_max: usize) -> &str {
     let end = (0..=bytes_max.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
     &text[..end.unwrap_or(0)]
 }

@@ -1,8 +1,6 @@
-//! Shell: Runs handlers, each message when its [queue](super::handler_queue) lets it.
+//! Shell: Dispatches messages to handlers, as their [queues](super::handler_queue) permit.
 //!
-//! A handler's future is polled once when its message arrives, and becomes a task only if it has to wait.
-//! That saves a task for every handler that answers at once, which is most of them. A handler that panics
-//! fails only its own request.
+//! A handler's future is polled once when its message arrives, and becomes a task only if it has to wait. That saves a task for every handler that completes immediately, which most do. A handler that panics fails only its own request.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -15,17 +13,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::core::{CANCEL_SUBJECT, Core, Delivery, PACED_PREFIX, ReplyTo};
+use super::core::{CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, ReplyTo};
 use super::drops::{self, DROPPED_SUBJECT, Drops};
 use super::error::HandlerError;
 use super::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
 use super::handler_queue::{HandlerQueue, Held, Limits, Payloads, Pushed, Waiting};
-use super::in_hand::Hold;
 use super::registry::{Handler, Order, SHARED_QUEUE};
 use super::shared::{Shared, Ticket};
 use super::shortcut::{self, Finish};
-use super::tick_wait::PACED_SUBJECT;
+use super::tick_wait::FLOW_CONTROL_SUBJECT;
 use super::trace::Span;
+use super::unfinished::Hold;
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
 use crate::link::send_queue::QueueLimits;
@@ -33,30 +31,30 @@ use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::handlers::Verb;
 use crate::time::Time;
 
-/// Time between two looks at a queue in which different subjects wait.
+/// Time between two checks of a queue that holds messages of different subjects.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two warnings about the queue of one peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A message on its way to one handler.
+/// A message for one handler.
 struct Job {
     handler: HandlerFn,
     call: Call,
     middleware: Option<Arc<[Arc<dyn Middleware>]>>,
     reply_to: ReplyTo,
     deadline: Option<Time>,
-    /// Told when the handler is started, or when it never will be.
+    /// Dropped when the handler starts, or when it never will.
     receipt: Option<Arc<Receipt>>,
 }
 
-/// A message that waits for its handler. The fields are let go in this order.
+/// A message that waits for its handler. The order of the fields is their drop order.
 struct Queued {
     job: Job,
     held: Held,
     hold: Hold,
 }
 
-/// A handler that waits for something.
+/// A handler that has started and is pending.
 struct Started {
     future: Running,
     reply_to: ReplyTo,
@@ -64,26 +62,26 @@ struct Started {
     hold: Hold,
 }
 
-/// The queues of a handler by its number and, if each peer has one, by peer.
+/// Identifies a queue by its number and, for per-peer queues, by peer.
 type QueueId = (u64, Option<NodeId>);
 
 /// A queue with its id.
 type Queue = (QueueId, Arc<HandlerQueue<Queued>>);
 
-/// See the [module](self).
+/// Routes incoming messages to handlers and collects their outcomes.
 pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
     finish: Finish,
     queues: BTreeMap<QueueId, Arc<HandlerQueue<Queued>>>,
-    /// The queue that was used last. The next message is likely to be for the same, and saves the search.
+    /// The queue that was used last. The next message probably uses it too, which saves a lookup.
     recent: Option<Queue>,
     payloads: Payloads,
     drops: Arc<Drops>,
-    /// Outcomes of handlers that finished at once, not yet handed to the core.
+    /// Outcomes of handlers that completed immediately, not yet passed to the core.
     outcomes: Vec<(ReplyTo, Outcome)>,
     /// Reused for the handlers of one message.
     found: Vec<Handler>,
-    /// When the last request of this turn ended, and so the next begins. It saves reading the clock.
+    /// When the last request of this turn ended, used as the next one's start time to save a clock read.
     ended: Option<Time>,
 }
 
@@ -112,18 +110,20 @@ impl Dispatcher {
         };
         let mut receipt = None;
         if delivery.subject.is_system() {
-            if self.is_news(&delivery) {
+            if self.handle_control(&delivery) {
                 return;
             }
-            if let Some(subject) = paced_subject(&delivery) {
+            if let Some(subject) = flow_controlled_subject(&delivery) {
                 let (shared, dropped) = (Arc::clone(&self.shared), AtomicBool::new(false));
                 receipt = Some(Arc::new(Receipt { shared, reply_to, dropped }));
                 (delivery.subject, delivery.request, verb) = (subject, RequestId::NONE, Verb::Tick);
                 delivery.deadline = None;
             }
         } else if verb == Verb::Request && self.shared.refuses(&delivery.peer) {
-            let error =
-                HandlerError::new(ErrorCode::ShuttingDown, "the node takes no more requests");
+            let error = HandlerError::new(
+                ErrorCode::ShuttingDown,
+                "the node is draining and accepts no new requests",
+            );
             return self.outcomes.push((reply_to, Err(error)));
         }
         let reply_to = delivery.reply_to();
@@ -142,7 +142,7 @@ impl Dispatcher {
             return;
         }
         let deadline = delivery.deadline;
-        let call = Call::new(self.shared.clock, verb, delivery, &self.shared.in_hand);
+        let call = Call::new(self.shared.clock, verb, delivery, &self.shared.unfinished);
         let mut found = std::mem::take(&mut self.found);
         for Handler { call: handler, order, .. } in found.drain(..) {
             let (call, middleware) = (call.clone(), middleware.clone());
@@ -154,26 +154,27 @@ impl Dispatcher {
         self.submit(last.order, Job { handler, call, middleware, reply_to, deadline, receipt });
     }
 
-    /// Answers a request that another node has handled.
-    pub(crate) fn pass_back(&mut self, to: ReplyTo, outcome: Outcome) {
+    /// Answers a forwarded request with the outcome from the remote node.
+    pub(crate) fn answer_forwarded(&mut self, to: ReplyTo, outcome: Outcome) {
         self.outcomes.push((to, outcome));
     }
 
-    /// Takes what nodes tell each other about messages of applications.
-    fn is_news(&mut self, delivery: &Delivery) -> bool {
+    /// Handles control messages about application messages; returns whether this was one.
+    fn handle_control(&mut self, delivery: &Delivery) -> bool {
         match delivery.subject.as_str() {
             CANCEL_SUBJECT => {
                 if let Ok(id) = <[u8; 8]>::try_from(&delivery.payload[..]) {
                     let request = RequestId(u64::from_le_bytes(id));
-                    self.shared.in_hand.give_up(delivery.route, request);
+                    self.shared.unfinished.cancel(delivery.route, request);
                 }
             }
             DROPPED_SUBJECT => {
-                if let Some(event) = drops::told(delivery.peer.clone(), &delivery.payload) {
+                if let Some(event) = drops::decode_report(delivery.peer.clone(), &delivery.payload)
+                {
                     drop(self.shared.events.send(event));
                 }
             }
-            PACED_SUBJECT if delivery.request != RequestId::NONE => {
+            FLOW_CONTROL_SUBJECT if delivery.request != RequestId::NONE => {
                 self.outcomes.push((delivery.reply_to(), Ok((Format::Raw, Bytes::new()))));
             }
             _ => return false,
@@ -181,10 +182,10 @@ impl Dispatcher {
         true
     }
 
-    /// Puts the handlers for a message into `found`, and returns the middlewares around them.
+    /// Puts the handlers for a message into `found`, and returns their middleware.
     fn find(&mut self, verb: Verb, subject: &str) -> Option<Arc<[Arc<dyn Middleware>]>> {
         let registry = self.shared.registry.read();
-        // What an application wraps around its handlers must not hold up or reorder the system's.
+        // Application middleware must not delay or reorder system handlers.
         let (table, middleware) = match subject.starts_with('_') {
             true => (&registry.system, None),
             false => (&registry.handlers, Some(&registry.middleware)),
@@ -209,10 +210,10 @@ impl Dispatcher {
     fn forbidden(&mut self, reply_to: ReplyTo, delivery: &Delivery) {
         let Delivery { peer, role, subject, .. } = delivery;
         let subject = subject.as_str();
-        tracing::debug!(%peer, %role, subject, "refused what the key of the sender does not allow");
+        tracing::debug!(%peer, %role, subject, "refused a message that the sender's role does not permit");
         self.shared.with(|core, _| core.counters_mut().reject("role"));
         if reply_to.request != RequestId::NONE {
-            let message = format!("a key in the role {role} may not ask for {subject}");
+            let message = format!("a key with the role {role} may not call {subject}");
             self.outcomes.push((reply_to, Err(HandlerError::refused(message))));
         }
     }
@@ -221,7 +222,7 @@ impl Dispatcher {
     #[inline(always)]
     fn submit(&mut self, order: Order, job: Job) {
         let bytes = job.held_bytes();
-        if !self.payloads.has_room(bytes) {
+        if !self.payloads.has_capacity(bytes) {
             return self.busy(job);
         }
         let (id, queue) = self.queue(order, &job.call.peer.node);
@@ -232,7 +233,7 @@ impl Dispatcher {
         self.recent = Some((id, queue));
     }
 
-    /// Starts the handler of a message that has a place in its queue.
+    /// Starts the handler of a message that holds a slot in its queue.
     #[inline(always)]
     fn start(&mut self, order: Order, queue: &Arc<HandlerQueue<Queued>>, job: Job) {
         let bytes = job.held_bytes();
@@ -252,26 +253,26 @@ impl Dispatcher {
                 if let Some(subject) = subject {
                     queue.continues(subject);
                 }
-                // A handler of the system that cares whether its caller gives up is waiting for that already.
+                // A system handler that needs cancellation is already waiting for it.
                 let request = if is_system { RequestId::NONE } else { reply_to.request };
-                let hold = self.shared.in_hand.hold(reply_to.route, request, is_system);
+                let hold = self.shared.unfinished.hold(reply_to.route, request, is_system);
                 let started = Started { future, reply_to, held: self.payloads.hold(bytes), hold };
                 tokio::spawn(run_queue(Arc::clone(&self.shared), Arc::clone(queue), started));
             }
         }
     }
 
-    /// Lets a message wait for its handler, in whose place others may find none.
+    /// Queues a message for its handler, which may evict other messages.
     fn wait(&mut self, order: Order, queue: &Arc<HandlerQueue<Queued>>, job: Job) {
         let (peer, subject) = (job.call.peer.node.clone(), job.call.peer.subject.clone());
         let (held, is_system) = (self.payloads.hold(job.held_bytes()), job.is_system());
         let ReplyTo { route, request, .. } = job.reply_to;
-        let hold = self.shared.in_hand.hold(route, request, is_system);
+        let hold = self.shared.unfinished.hold(route, request, is_system);
         let waiting = Waiting {
             subject: subject.clone(),
             bytes: job.call.payload.len(),
             since: self.shared.clock.now(),
-            is_paced: job.receipt.is_some(),
+            is_flow_controlled: job.receipt.is_some(),
             job: Queued { job, held, hold },
         };
         match queue.push(&peer, waiting) {
@@ -302,7 +303,7 @@ impl Dispatcher {
         if let Some(queue) = self.queues.get(&id) {
             return (id, Arc::clone(queue));
         }
-        // Peers and handlers come and go: queues that have nothing to do are swept when their number doubles.
+        // Peers and handlers change over time: idle queues are swept when their number doubles.
         if self.queues.len() >= 64 && self.queues.len().is_power_of_two() {
             self.queues.retain(|_, queue| queue.is_busy());
         }
@@ -317,7 +318,7 @@ impl Dispatcher {
         (id, queue)
     }
 
-    /// There is no room for a message.
+    /// Rejects a message because its handler's queue is full.
     fn busy(&mut self, job: Job) {
         self.shared.with(|core, _| core.counters_mut().handlers_busy += 1);
         if let Some(receipt) = &job.receipt {
@@ -332,7 +333,7 @@ impl Dispatcher {
 
     fn refuse(&mut self, job: &Job) {
         if job.reply_to.request != RequestId::NONE {
-            let error = HandlerError::new(ErrorCode::Busy, "too many messages wait for a handler");
+            let error = HandlerError::new(ErrorCode::Busy, "the handler queue is full");
             self.outcomes.push((job.reply_to, Err(error)));
         }
     }
@@ -341,7 +342,7 @@ impl Dispatcher {
         !self.outcomes.is_empty()
     }
 
-    /// Hands the outcomes of handlers that finished at once to the core.
+    /// Passes the outcomes of handlers that completed immediately to the core.
     pub(crate) fn answer(&mut self, core: &mut Core<Ticket>, now: Time) {
         self.ended = None;
         for (reply_to, outcome) in self.outcomes.drain(..) {
@@ -351,8 +352,7 @@ impl Dispatcher {
 }
 
 impl Job {
-    /// Bytes that count among those of all peers. What the system's handlers hold has limits of its
-    /// own, and an application that is slow must not silence it.
+    /// The bytes that count against the total limit. System handlers have their own limits, and a slow application must not starve them.
     fn held_bytes(&self) -> usize {
         if self.is_system() { 0 } else { self.call.payload.len() }
     }
@@ -367,12 +367,12 @@ impl Job {
         let began = is_counted.then(|| now.unwrap_or_else(|| shared.clock.now()));
         let (handler, span) = (self.handler, Span::handler(&self.call));
         let future = span.within(|| match self.middleware {
-            // What a handler does before it returns its future may panic as well.
+            // A handler may also panic before it returns its future.
             None => catch_unwind(AssertUnwindSafe(|| handler(self.call))).unwrap_or_else(|panic| {
                 let outcome = note_panic(shared, panic.as_ref());
                 Box::pin(std::future::ready(outcome))
             }),
-            // Called when it is polled, where a panic is caught.
+            // The middleware runs inside the poll, where panics are caught.
             Some(all) => Box::pin(async { Next::new(all, handler).run(self.call).await }),
         });
         let future = span.around(future);
@@ -380,17 +380,16 @@ impl Job {
     }
 }
 
-/// The subject of a tick whose sender waits for room: it comes as a request to a subject of the system, which has
-/// the tick's own behind it.
-fn paced_subject(delivery: &Delivery) -> Option<Subject> {
+/// The original subject of a flow-controlled tick, which arrives as a request with a system prefix on its subject.
+fn flow_controlled_subject(delivery: &Delivery) -> Option<Subject> {
     if delivery.request == RequestId::NONE {
         return None;
     }
-    let subject = delivery.subject.as_bytes().strip_prefix(PACED_PREFIX.as_bytes())?;
+    let subject = delivery.subject.as_bytes().strip_prefix(FLOW_CONTROL_PREFIX.as_bytes())?;
     Subject::new(str::from_utf8(subject).ok()?).ok().filter(|subject| !subject.is_system())
 }
 
-/// Answers the sender of a tick that waits for room, when all handlers have been started.
+/// Acknowledges a flow-controlled tick once all its handlers have started.
 struct Receipt {
     shared: Arc<Shared>,
     reply_to: ReplyTo,
@@ -400,31 +399,31 @@ struct Receipt {
 impl Drop for Receipt {
     fn drop(&mut self) {
         let outcome = match self.dropped.load(Ordering::Relaxed) {
-            true => Err(HandlerError::new(ErrorCode::Busy, "too many messages wait for a handler")),
+            true => Err(HandlerError::new(ErrorCode::Busy, "the handler queue is full")),
             false => Ok((Format::Raw, Bytes::new())),
         };
         finish(&self.shared, self.reply_to, outcome);
     }
 }
 
-/// Finishes a handler that had to wait, then whatever waited for its place.
+/// Drives a pending handler to completion, then runs the messages queued for its slot.
 async fn run_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, first: Started) {
     let mut next = Some(first);
     while let Some(Started { mut future, reply_to, held, hold }) = next {
         let (outcome, _) = poll_fn(|cx| future.poll(&shared, cx)).await;
         drop(future);
         drop(held);
-        // The place is free before the caller has its answer, and may send the next request.
+        // Free the slot before the caller gets its reply and can send the next request.
         let waiting = queue.pop();
         finish(&shared, reply_to, outcome);
         drop(hold);
         next = waiting.and_then(|waiting| start_next(&shared, &queue, waiting));
-        // A long queue of handlers that finish at once must not hold the runtime.
+        // A long queue of handlers that complete immediately must not monopolize the runtime.
         tokio::task::consume_budget().await;
     }
 }
 
-/// Starts the first message that somebody still waits for, from this one on.
+/// Starts the first message, from `first` on, that is neither expired nor cancelled.
 fn start_next(
     shared: &Arc<Shared>,
     queue: &HandlerQueue<Queued>,
@@ -434,13 +433,13 @@ fn start_next(
     while let Some(Queued { job, held, hold }) = next {
         let reply_to = job.reply_to;
         let expired = job.deadline.is_some_and(|deadline| deadline <= shared.clock.now());
-        let given_up = reply_to.request != RequestId::NONE
-            && shared.in_hand.is_given_up(reply_to.route, reply_to.request);
-        if !expired && !given_up {
+        let cancelled = reply_to.request != RequestId::NONE
+            && shared.unfinished.is_cancelled(reply_to.route, reply_to.request);
+        if !expired && !cancelled {
             return Some(Started { future: job.start(shared, None), reply_to, held, hold });
         }
         let outcome = expire(shared);
-        if !given_up {
+        if !cancelled {
             finish(shared, reply_to, outcome);
         }
         next = queue.pop();
@@ -448,15 +447,15 @@ fn start_next(
     None
 }
 
-/// Warns while messages of one peer wait for handlers of another subject.
+/// Warns while messages of one peer are blocked by a handler of another subject.
 async fn watch_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, peer: NodeId) {
     while queue.is_watched() {
         tokio::time::sleep(WATCH_INTERVAL).await;
         if let Some((waiting, running)) = queue.held_up(shared.clock.now()) {
             tracing::warn!(
                 %peer, %waiting, %running,
-                "messages wait for the handler of another subject: register requests with Node::serve, \
-                 which handles them side by side, and ticks with Node::on(..).ordered()"
+                "messages are blocked by the handler of another subject: register requests with Node::serve, \
+                 which handles them concurrently, and ticks with Node::on(..).ordered()"
             );
             tokio::time::sleep(WARNING_INTERVAL).await;
         }
@@ -483,15 +482,15 @@ fn reply(core: &mut Core<Ticket>, now: Time, to: ReplyTo, outcome: Outcome) {
     }
 }
 
-/// A handler that has begun.
+/// A handler that has started.
 struct Running {
     future: HandlerFuture,
-    /// Only of requests of applications.
+    /// The start time; set only for application requests.
     began: Option<Time>,
 }
 
 impl Running {
-    /// Turns a panic into the outcome. Counts how long a request took, and returns when it ended.
+    /// Polls the handler and converts a panic into an error. Records a request's duration, and returns its end time.
     fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<(Outcome, Option<Time>)> {
         // A future that panicked is never polled again, so nothing broken can be observed.
         let outcome = match catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(cx))) {

@@ -1,4 +1,4 @@
-//! Shell: Stops a node without losing what it has in hand.
+//! Shell: Graceful shutdown: stops a node without losing its in-flight requests.
 
 use std::future::IntoFuture;
 use std::sync::atomic::Ordering;
@@ -10,28 +10,23 @@ use tokio::time::Instant;
 use super::Node;
 use super::core::{Core, DRAINING_LABEL};
 
-/// A request that no node handles: its answer says that a peer has read what was sent before.
-const HEARD_SUBJECT: &str = "_drain";
-/// How long a peer may take to answer it.
-const HEARD_MAX: Duration = Duration::from_millis(250);
-/// How long a request may have been on its way when its sender heard that the node drains.
-const ON_THE_WAY: Duration = Duration::from_millis(50);
+/// A subject that no node handles: the response proves that a peer has read all earlier messages.
+const BARRIER_SUBJECT: &str = "_drain";
+/// How long a peer may take to respond to it.
+const BARRIER_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long to wait for requests that were in transit when their sender learned of the drain.
+const TRANSIT_GRACE: Duration = Duration::from_millis(50);
 
 impl Node {
-    /// Stops the node in order: it takes no more requests, finishes and answers those that it has, and then
-    /// [stops](Self::stop), after `limit` at the latest.
+    /// Stops the node gracefully: it accepts no new requests, finishes and answers those in flight, and then [stops](Self::stop), after `limit` at the latest.
     ///
-    /// Peers are told first, and choose others for requests to [any](Self::request_any) node. To them the node has no
-    /// labels left but those of the system. A request that comes nevertheless is refused with
-    /// [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown), which had no effect. Ticks that come are still handled.
-    /// Handlers can use the node until they are done.
+    /// Peers are notified first, and choose other nodes for requests to [any](Self::request_any) node. They see only the node's system labels. A request that still arrives is refused with [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has no effect. Ticks are still handled. Handlers can use the node until they are done.
     ///
-    /// Returns how many messages were not done when the time was up; their callers do not know whether they had an
-    /// effect. With 0 nothing was cut off.
+    /// Returns the number of messages that were unfinished at the limit; their callers do not know whether they had an effect. 0 means that nothing was interrupted.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the node goes on refusing requests. Call it again, or [`stop`](Self::stop).
+    /// If the future is dropped, the node continues to refuse requests. Call it again, or call [`stop`](Self::stop).
     ///
     /// # Examples
     ///
@@ -47,32 +42,31 @@ impl Node {
         left
     }
 
-    /// The first part of [`drain`](Self::drain): afterwards the node is still linked, so that the program can put
-    /// away what its handlers have used, and then [`stop`](Self::stop) it.
+    /// The first phase of [`drain`](Self::drain). The node stays linked afterwards, so that the program can release what its handlers used, and then [`stop`](Self::stop) it.
     ///
     /// # Cancel safety
     ///
-    /// As [`drain`](Self::drain).
+    /// The same as for [`drain`](Self::drain).
     pub async fn finish(&self, limit: Duration) -> usize {
         let (shared, end) = (&self.handle.shared, Instant::now() + limit);
         let finish = async {
             self.announce_drain();
-            self.be_heard().await;
+            self.barrier().await;
             shared.refuses.store(true, Ordering::SeqCst);
-            tokio::time::sleep(ON_THE_WAY).await;
-            shared.in_hand.idle().await;
-            // Answers that wait for a slow reader, and those that are passed on.
+            tokio::time::sleep(TRANSIT_GRACE).await;
+            shared.unfinished.idle().await;
+            // Wait for replies queued for slow readers, and for forwarded requests.
             let is_done = |core: &Core<_>| core.forwarded() == 0 && core.is_drained();
             shared.until(|core, _| (is_done(core) || core.is_stopped()).then_some(())).await;
         };
         if tokio::time::timeout_at(end, finish).await.is_err() {
-            tracing::warn!(?limit, "the time to finish what is in hand is up");
+            tracing::warn!(?limit, "timed out waiting for in-flight requests to finish");
         }
         shared.refuses.store(true, Ordering::SeqCst);
-        shared.in_hand.messages()
+        shared.unfinished.messages()
     }
 
-    /// Takes back the labels by which peers choose this node, also those that do not know what draining is.
+    /// Withdraws the application labels, so that even peers without drain support stop choosing this node.
     fn announce_drain(&self) {
         self.handle.shared.with(|core, now| {
             let mut labels = core.identity().labels.clone();
@@ -83,14 +77,14 @@ impl Node {
         });
     }
 
-    /// Waits until the peers have read the labels, so that none of them loses a request.
-    async fn be_heard(&self) {
+    /// Waits until the peers have read the new labels, so that none of them loses a request.
+    async fn barrier(&self) {
         let mut peers = JoinSet::new();
         for peer in self.peers() {
-            let question = self.system_request(&peer.node, HEARD_SUBJECT, bytes::Bytes::new());
-            peers.spawn(question.timeout(HEARD_MAX).into_future());
+            let request = self.system_request(&peer.node, BARRIER_SUBJECT, bytes::Bytes::new());
+            peers.spawn(request.timeout(BARRIER_TIMEOUT).into_future());
         }
-        // Whether it is an answer or an error says nothing else.
+        // It does not matter whether the response is a reply or an error.
         while peers.join_next().await.is_some() {}
     }
 }

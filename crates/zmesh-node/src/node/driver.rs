@@ -1,8 +1,6 @@
 //! Shell: Drives one node: moves events from the transport into the core and effects out of it.
 //!
-//! It is one future on the user's runtime, current-thread or multi-thread: a thread of its own would cost two
-//! wake-ups for every message. It works in turns of limited size and yields between them, so that a flood of
-//! messages does not starve other tasks.
+//! It is one future on the user's runtime, current-thread or multi-thread: a dedicated thread would cost two wake-ups for every message. It works in turns of limited size and yields between them, so that a flood of messages does not starve other tasks.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -24,19 +22,18 @@ use crate::link::send_queue::QueueLimits;
 use crate::time::Time;
 use crate::transport::{self, Transport};
 
-/// Events of the transport taken in one turn. Few, so that the answers to the first of a batch
-/// are on their way while the next are handled.
+/// Transport events per turn. Kept small, so that the replies to the first events of a batch are sent while the next are handled.
 const EVENTS_PER_TURN: usize = 32;
-/// Messages handed to the transport under one hold of the lock.
+/// Messages passed to the transport per lock acquisition.
 const SENDS_PER_TURN: usize = 256;
-/// How many turns the driver takes before other tasks on the runtime have theirs.
+/// How many turns the driver runs before it yields to other tasks.
 const TURNS_BEFORE_YIELD: usize = 8;
-/// How long goodbyes may take to leave the process after the transport took them.
+/// How long goodbyes may take to leave the process after the transport accepted them.
 const GOODBYE_GRACE: Duration = Duration::from_millis(50);
 /// How long a stop may take when a peer does not read its goodbye.
 const STOP_LIMIT: Duration = Duration::from_secs(1);
 
-/// See the [module](self).
+/// The task that performs a node's I/O.
 pub(crate) struct Driver {
     shared: Arc<Shared>,
     transport: Box<dyn Transport>,
@@ -46,17 +43,16 @@ pub(crate) struct Driver {
     outputs: VecDeque<Output<Ticket>>,
     timer: Pin<Box<Sleep>>,
     timer_due: Option<Time>,
-    /// When to end at the latest, once the node is stopped.
+    /// The deadline for exiting, once the node is stopped.
     end: Option<Time>,
-    /// When the last goodbye was handed to the transport.
+    /// When the last goodbye was passed to the transport.
     drained: Option<Time>,
     finished: watch::Sender<bool>,
-    /// Whether callers that got a reply run before the driver continues, so that their next messages are sent
-    /// earlier. Not if this would wake other threads, which would take over the tasks.
+    /// Whether callers that got a reply run before the driver continues, so that their next messages are sent earlier. Off if this would wake other threads, which would steal the tasks.
     yields_to_callers: bool,
     /// Whether a caller got a reply since the driver last yielded.
     resolved: bool,
-    /// Whether the last poll ended with such a yield: requests may wait to be sent.
+    /// Whether the last poll ended with such a yield, so that requests may be waiting to be sent.
     callers_ran: bool,
     /// Whether a message went to a handler, and none was sent since: another task is likely to have work.
     delivered: bool,
@@ -88,12 +84,12 @@ impl Driver {
             resolved: false,
             callers_ran: false,
             delivered: false,
-            // Among several threads it is another that has the sockets, and sleeps.
+            // On a multi-thread runtime another thread owns the I/O driver, and sleeps in it.
             busy_poll: BusyPoll::new(if shares_one_thread { busy_poll } else { Duration::ZERO }),
         }
     }
 
-    /// One turn with at most this many events; returns whether anything happened.
+    /// Runs one turn with at most `events_max` events; returns whether anything happened.
     fn turn(&mut self, cx: &mut Context<'_>, events_max: usize) -> bool {
         while self.incoming.len() < events_max {
             match self.transport.poll_event(cx) {
@@ -111,7 +107,7 @@ impl Driver {
         busy | self.flush()
     }
 
-    /// Feeds the core and takes what it wants done.
+    /// Feeds events to the core and takes its outputs.
     fn advance(&mut self) {
         let mut state = self.shared.lock();
         let now = self.shared.clock.now();
@@ -136,7 +132,7 @@ impl Driver {
         for output in outputs.drain(..) {
             match output {
                 Output::Allow(list) => self.transport.allow(list),
-                Output::Answer(to, outcome) => self.dispatcher.pass_back(to, outcome),
+                Output::Answer(to, outcome) => self.dispatcher.answer_forwarded(to, outcome),
                 Output::Deliver(delivery) => {
                     self.delivered = true;
                     self.dispatcher.deliver(delivery);
@@ -164,14 +160,14 @@ impl Driver {
     fn publish(&self, event: Event) {
         if let Event::PeerLeft { .. } | Event::Stopped = event {
             let reaches = |route| self.shared.with(|core, _| core.reaches(route));
-            self.shared.in_hand.left(reaches);
+            self.shared.unfinished.left(reaches);
             self.shared.moved();
         }
-        // No subscriber is no error.
+        // Having no subscriber is not an error.
         drop(self.shared.events.send(event));
     }
 
-    /// Hands replies to the core and messages to the transport; returns whether there were any.
+    /// Passes replies to the core and messages to the transport; returns whether any were sent.
     fn flush(&mut self) -> bool {
         let mut state = self.shared.lock();
         if !self.dispatcher.has_answers() && !state.core.has_work() {
@@ -194,7 +190,7 @@ impl Driver {
         sent > 0
     }
 
-    /// Registers every waker; returns whether there is truly nothing to do.
+    /// Registers all wakers; returns whether the driver is still idle.
     fn sleep(&mut self, cx: &mut Context<'_>) -> bool {
         *self.shared.transport.lock() = self.transport.counters();
         let mut state = self.shared.lock();
@@ -212,21 +208,20 @@ impl Driver {
         self.timer_due.is_none() || self.timer.as_mut().poll(cx).is_pending()
     }
 
-    /// Sets the timer, unless it will ring early enough anyway: setting it costs more than an
-    /// idle turn now and then.
+    /// Sets the timer, unless it already fires early enough: resetting it costs more than an occasional idle turn.
     fn arm(&mut self, due: Option<Time>) {
         let Some(due) = due else {
             self.timer_due = None;
             return;
         };
-        let rang = self.timer.is_elapsed();
-        if rang || self.timer_due.is_none_or(|armed| due < armed) {
+        let fired = self.timer.is_elapsed();
+        if fired || self.timer_due.is_none_or(|armed| due < armed) {
             self.timer.as_mut().reset(self.shared.clock.instant(due));
             self.timer_due = Some(due);
         }
     }
 
-    /// Whether the node is stopped and its goodbyes have left, or have had their time.
+    /// Whether the node is stopped and its goodbyes have been sent or have timed out.
     fn is_finished(&mut self) -> bool {
         let state = self.shared.lock();
         if !state.core.is_stopped() {
@@ -246,9 +241,7 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
-        // A single message is the usual case: it is answered before the transport is asked for
-        // more, so that the question that finds nothing is asked once, after the sending. What
-        // callers want to send when they have had their turn comes first for the same reason.
+        // A single message is the usual case. It is answered before the transport is polled again, so that the one poll that finds nothing happens after the send. For the same reason, messages from callers that have just run are sent first.
         let mut events_max = if std::mem::take(&mut driver.callers_ran) { 0 } else { 1 };
         for _ in 0..TURNS_BEFORE_YIELD {
             let busy = driver.turn(cx, events_max);
@@ -263,16 +256,16 @@ impl Future for Driver {
                 break;
             }
             if !busy && events_max > 0 {
-                if driver.busy_poll.goes_on(now) {
-                    // A message that is sent meanwhile leaves before resting tasks continue.
+                if driver.busy_poll.keeps_polling(now) {
+                    // A message sent in the meantime wakes the driver ahead of tasks that have yielded.
                     driver.shared.lock().waker = Some(cx.waker().clone());
-                    // Other processes come after the work that this one has.
+                    // Yield to other processes only when this one has no work left.
                     if !std::mem::take(&mut driver.delivered) && driver.busy_poll.yields() {
                         let from = now();
                         std::thread::yield_now();
                         driver.busy_poll.yielded(from, now());
                     }
-                    look_again(cx);
+                    reschedule(cx);
                     return Poll::Pending;
                 }
                 if driver.sleep(cx) {
@@ -286,13 +279,13 @@ impl Future for Driver {
     }
 }
 
-/// Polls the task again when others had a turn: other tasks, and then the sockets.
-fn look_again(cx: &mut Context<'_>) {
-    // The runtime registers this with the first poll.
+/// Reschedules the task to run after other tasks and after the runtime has polled the sockets.
+fn reschedule(cx: &mut Context<'_>) {
+    // The first poll registers the deferred wake-up with the runtime.
     let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
 }
 
-/// The clock by which processors are busy, whatever a test does to that of the runtime.
+/// The real clock, for measuring CPU time even if a test controls the runtime's clock.
 #[expect(clippy::disallowed_methods, reason = "a shell reads the clock")]
 fn now() -> Instant {
     Instant::now()
@@ -300,8 +293,7 @@ fn now() -> Instant {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // The runtime may end before the node is stopped, and waiting callers must be told. All other outputs
-        // of the core need a runtime.
+        // The runtime may shut down before the node is stopped, and waiting callers must be notified. All other outputs of the core need a runtime.
         self.shared.with(|core, now| core.stop(now));
         self.advance();
         for output in std::mem::take(&mut self.outputs) {
@@ -315,7 +307,7 @@ impl Drop for Driver {
                 | Output::HangUp(_) => {}
             }
         }
-        // Handlers often hold a handle of their node, which would keep itself in memory.
+        // Handlers often hold a handle to their node, which would be a reference cycle.
         let registry = std::mem::take(&mut *self.shared.registry.write());
         drop(registry);
         self.finished.send_replace(true);

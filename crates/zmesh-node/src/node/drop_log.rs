@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// Shortest time between two lines.
+/// Minimum time between two log lines.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// See the [module](self). Decides purely; the line goes to `tracing`.
+/// A rate limiter for drop warnings. The decision is pure; the line goes to `tracing`.
 #[derive(Debug, Default)]
 pub(crate) struct RefuseLog {
     next: Time,
@@ -17,14 +17,14 @@ pub(crate) struct RefuseLog {
 }
 
 impl RefuseLog {
-    /// Notes a dropped message; every one is counted elsewhere, whether it is logged or not.
+    /// Records a dropped message. Every drop is counted elsewhere, whether it is logged or not.
     pub(crate) fn note(&mut self, now: Time, route: Route, reason: &dyn Display) {
         if let Some(unlogged) = self.line_due(now) {
             tracing::warn!(?route, %reason, unlogged, "dropped a message");
         }
     }
 
-    /// Whether this one gets a line, and how many before it got none.
+    /// If this drop should be logged, returns the number of drops suppressed before it.
     fn line_due(&mut self, now: Time) -> Option<u64> {
         if now < self.next {
             self.unlogged += 1;
@@ -39,7 +39,7 @@ impl RefuseLog {
 mod tests {
     use super::*;
 
-    /// A flood is one line a second, and the line says how much it stands for.
+    /// A flood produces one line per second, which includes the number of suppressed drops.
     #[test]
     fn flood_gets_one_line_a_second_that_counts_the_rest() {
         let mut log = RefuseLog::default();

@@ -1,6 +1,6 @@
-//! Shell: Tells whom it concerns that ticks were dropped for want of room: the program, its log, and the sender.
+//! Shell: Reports ticks that were dropped because a handler queue was full: as an event, in log output, and to the sender.
 //!
-//! The first loss is told at once, and what follows once a second.
+//! The first loss is reported immediately, and further losses once a second.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,12 @@ use super::shared::Shared;
 use crate::id::NodeId;
 use crate::protocol::envelope::Subject;
 
-/// The tick that tells a sender what became of its ticks. Its payload is their number, as 8 bytes,
-/// little-endian, and the subject of the last one. Builds that do not know it ignore it.
+/// The subject of the tick that notifies a sender of dropped ticks. Its payload is their number, as 8 bytes, little-endian, and the subject of the last one. Builds that do not know it ignore it.
 pub(super) const DROPPED_SUBJECT: &str = "_dropped";
 /// Time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// See the [module](self).
+/// Dropped ticks that have not been reported yet.
 #[derive(Debug, Default)]
 pub(super) struct Drops {
     state: Mutex<State>,
@@ -29,20 +28,20 @@ pub(super) struct Drops {
 #[derive(Debug, Default)]
 struct State {
     senders: BTreeMap<NodeId, Dropped>,
-    /// Whether a task reports them.
+    /// Whether the reporting task is running.
     is_reported: bool,
 }
 
-/// Ticks of one sender.
+/// The dropped ticks of one sender.
 #[derive(Debug)]
 struct Dropped {
     ticks: u64,
-    /// Of the last one.
+    /// The subject of the last dropped tick.
     subject: Subject,
 }
 
 impl Drops {
-    /// Notes a dropped tick.
+    /// Records a dropped tick.
     pub(super) fn note(self: &Arc<Self>, shared: &Arc<Shared>, sender: &NodeId, subject: &Subject) {
         let mut state = self.state.lock();
         match state.senders.get_mut(sender) {
@@ -78,7 +77,7 @@ async fn report(drops: Arc<Drops>, shared: Arc<Shared>) {
             tracing::warn!(ticks, %peer, %subject, "dropped ticks: their handlers are too slow");
         }
         for (peer, Dropped { ticks, subject }) in senders {
-            tell(&shared, &peer, ticks, &subject);
+            notify_sender(&shared, &peer, ticks, &subject);
             let subject = subject.as_str().to_owned();
             drop(shared.events.send(Event::TicksDropped { peer, subject, ticks }));
         }
@@ -86,8 +85,8 @@ async fn report(drops: Arc<Drops>, shared: Arc<Shared>) {
     }
 }
 
-/// Tells the sender, if it is another node and there is room.
-fn tell(shared: &Shared, peer: &NodeId, ticks: u64, subject: &Subject) {
+/// Notifies the sender, if it is another node and its send queue has capacity.
+fn notify_sender(shared: &Shared, peer: &NodeId, ticks: u64, subject: &Subject) {
     let payload = [&ticks.to_le_bytes(), subject.as_str().as_bytes()].concat();
     let message = Message::of_system(DROPPED_SUBJECT, &payload);
     shared.with(|core, now| {
@@ -97,8 +96,8 @@ fn tell(shared: &Shared, peer: &NodeId, ticks: u64, subject: &Subject) {
     });
 }
 
-/// What a peer says about ticks of this node.
-pub(super) fn told(peer: NodeId, payload: &[u8]) -> Option<Event> {
+/// Decodes a peer's report of dropped ticks from this node.
+pub(super) fn decode_report(peer: NodeId, payload: &[u8]) -> Option<Event> {
     let (ticks, subject) = payload.split_first_chunk::<8>()?;
     let subject = Subject::check(subject).is_ok().then(|| String::from_utf8_lossy(subject))?;
     let (ticks, subject) = (u64::from_le_bytes(*ticks), subject.into_owned());

@@ -11,28 +11,28 @@ use crate::protocol::payload::PayloadError;
 use crate::protocol::system::{LABEL_BYTES_MAX, LABELS_MAX};
 use crate::transport::{Address, BindError, InvalidAddress};
 
-/// What newcomers miss first when a node is missing.
-const ONLY_DIAL: &str = "two nodes that only dial never meet: one of them has to listen, with bind";
+/// A hint for the most common reason why new users cannot reach a node.
+const ONLY_DIAL: &str =
+    "two nodes that only dial cannot reach each other: one must listen, with bind";
 
-/// Why a request has no reply.
+/// Why a request failed.
 ///
-/// [`effect`](Self::effect) tells whether the handler may have run.
+/// [`effect`](Self::effect) reports whether the handler may have run.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
     /// Our own queue to the peer, or the table of requests in flight, is full. Nothing was sent.
-    #[error("too many messages wait for {peer}")]
+    #[error("too many messages are pending for {peer}")]
     Full {
         /// The peer.
         peer: NodeId,
     },
-    /// The remote node refused, or its handler ran and returned an error of its own; `code` tells
-    /// which, and whether the handler may have run.
+    /// The remote node refused the request, or its handler ran and returned an error; `code` indicates which, and whether the handler may have run.
     #[error("{peer} refused with {code}: {message}")]
     Handler {
         /// The peer.
         peer: NodeId,
-        /// Its reason.
+        /// The error code.
         code: ErrorCode,
         /// The peer's message.
         message: String,
@@ -41,12 +41,12 @@ pub enum RequestError {
     /// Nothing was sent.
     #[error("invalid request: {0}")]
     Invalid(InvalidMessage),
-    /// The reply is not what was asked for. The handler has run.
+    /// The reply cannot be decoded as the expected type. The handler has run.
     #[error("the reply from {peer} cannot be read: {error}")]
     InvalidReply {
         /// The peer.
         peer: NodeId,
-        /// What is wrong with its reply.
+        /// The decoding error.
         error: PayloadError,
     },
     /// The request [requires](crate::node::Request::require_headers) headers, and the peer runs an earlier release, which
@@ -62,7 +62,7 @@ pub enum RequestError {
     /// No joined peer has this id. Nothing was sent, so sending again is safe.
     #[error("{peer} has not joined ({ONLY_DIAL})")]
     NoPeer {
-        /// The id that was asked for.
+        /// The requested id.
         peer: String,
     },
     /// The connection was lost before the request could be sent. Nothing was sent.
@@ -116,7 +116,7 @@ impl RequestError {
         self.code().effect()
     }
 
-    /// Whether the same request may succeed later. Look at [`effect`](Self::effect) first.
+    /// Whether the same request may succeed later. Check [`effect`](Self::effect) before retrying.
     pub fn is_retryable(&self) -> bool {
         let final_here = matches!(self, Self::InvalidReply { .. } | Self::Stopped);
         !final_here && self.code().is_retryable()
@@ -128,7 +128,7 @@ impl RequestError {
 #[non_exhaustive]
 pub enum TickError {
     /// Our own queue to the peer is full.
-    #[error("too many messages wait for {peer}")]
+    #[error("too many messages are pending for {peer}")]
     Full {
         /// The peer.
         peer: NodeId,
@@ -149,7 +149,7 @@ pub enum TickError {
     /// No joined peer has this id.
     #[error("{peer} has not joined ({ONLY_DIAL})")]
     NoPeer {
-        /// The id that was asked for.
+        /// The requested id.
         peer: String,
     },
     /// This node has stopped.
@@ -186,8 +186,8 @@ pub enum InvalidMessage {
     /// The payload cannot be encoded.
     #[error(transparent)]
     Payload(#[from] PayloadError),
-    /// Subjects that begin with `_` belong to the system.
-    #[error("subject {0:?} belongs to the system")]
+    /// Subjects that start with `_` are reserved for the system.
+    #[error("subject {0:?} is reserved for the system")]
     SystemSubject(String),
     /// The subject is malformed.
     #[error("subject {0:?} is malformed: dotted words of printable ASCII, 1 to 255 bytes")]
@@ -195,7 +195,7 @@ pub enum InvalidMessage {
     /// The payload is too large.
     #[error("payload of {bytes} bytes is over the limit of {max}")]
     TooLarge {
-        /// Bytes of the payload.
+        /// The size of the payload in bytes.
         bytes: usize,
         /// The limit of this node.
         max: usize,
@@ -216,14 +216,13 @@ impl InvalidMessage {
 
 /// What a handler returns when it refuses a request.
 ///
-/// `code` and `message` travel to the caller. Any other error becomes
-/// [`ErrorCode::HandlerError`] with its text as the message.
+/// `code` and `message` are sent to the caller. Any other error becomes [`ErrorCode::HandlerError`] with its text as the message.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct HandlerError {
-    /// The reason as a number; an application's own codes are `0x8000` and above.
+    /// The error code; application-defined codes are `0x8000` and above.
     pub code: ErrorCode,
-    /// The reason in words; cut to 1,024 bytes on the wire.
+    /// A human-readable message; truncated to 1,024 bytes on the wire.
     pub message: String,
 }
 
@@ -280,31 +279,31 @@ impl From<Box<dyn Error + Send + Sync>> for HandlerError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The address to listen on is taken, forbidden or does not exist here.
+    /// The address to listen on is in use, not permitted or not available on this host.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// An address cannot be understood.
+    /// An address cannot be parsed.
     #[error(transparent)]
     Address(#[from] InvalidAddress),
     /// The bound address means "every interface", which peers cannot dial.
-    #[error("{bound} cannot be dialed by peers: say which address they should use (advertise)")]
+    #[error("{bound} cannot be dialed by peers: set the address that they should use (advertise)")]
     Advertise {
-        /// What was bound.
+        /// The bound address.
         bound: Address,
     },
     /// Other machines could reach the node, which has no keys.
     #[error(
-        "other machines can reach {bind}, and a node without keys takes everybody for whom they \
-         say they are: give it keys, or allow it explicitly (insecure)"
+        "other machines can reach {bind}, and a node without keys does not authenticate its \
+         peers: give it keys, or allow it explicitly (insecure)"
     )]
     Insecure {
-        /// What was to be bound.
+        /// The address to bind.
         bind: Address,
     },
-    /// An address to dial that may not be dialed.
+    /// The trust policy forbids dialing a configured address.
     #[error(transparent)]
     NotDialed(#[from] NotDialed),
-    /// Two options contradict each other.
+    /// An option is invalid, or two options conflict.
     #[error("{0}")]
     Options(String),
     /// There is no tokio runtime on this thread.

@@ -15,7 +15,7 @@ use crate::transport::Address;
 pub enum Source {
     /// The link that we dialed to this address.
     Client(Address),
-    /// Routing: no peer fits.
+    /// Routing: no peer matches.
     Node,
     /// The listener.
     Server,
@@ -23,73 +23,72 @@ pub enum Source {
 
 /// What happened to the node, to a peer or to a transport.
 ///
-/// If two nodes have dialed each other, they have two links, each of which joins and leaves by itself. The
-/// peer is routable while at least one link has joined.
+/// If two nodes have dialed each other, they have two links, which join and leave independently. The peer is routable while at least one link has joined.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A dialing link reports.
+    /// An event of an outbound link.
     Client {
         /// The address that was dialed.
         address: Address,
         /// What happened.
         event: DialerEvent,
     },
-    /// Something failed that no caller waits for.
+    /// A failure that is not returned to any caller.
     Error {
-        /// Where.
+        /// Where the failure occurred.
         source: Source,
-        /// As a stable code.
+        /// The stable error code.
         code: ErrorCode,
-        /// For people.
+        /// A human-readable message.
         message: String,
     },
-    /// A node without a link can be reached through another one, or its new incarnation can.
+    /// A remote node, or a new incarnation of it, became reachable through a linked node.
     NodeReachable {
-        /// Who.
+        /// The remote node.
         node: NodeId,
-        /// The linked node that leads there.
+        /// The linked node through which it is reached.
         via: NodeId,
-        /// Its labels.
+        /// The remote node's labels.
         labels: Labels,
     },
-    /// A node without a link cannot be reached through others any more.
+    /// A remote node is no longer reachable.
     NodeUnreachable {
-        /// Who.
+        /// The remote node.
         node: NodeId,
     },
     /// A link to a peer has joined: the peer is routable.
     PeerJoined {
-        /// Who.
+        /// The peer.
         peer: PeerInfo,
-        /// By which kind of link.
+        /// The direction of the link.
         direction: Direction,
     },
     /// A peer dropped ticks of this node because its handlers are too slow. At most one event a second.
     PeerDroppedTicks {
-        /// Who.
+        /// The peer.
         peer: NodeId,
-        /// The subject of the last one.
+        /// The subject of the last dropped tick.
         subject: String,
-        /// How many since the last such event.
+        /// The number of ticks dropped since the last such event.
         ticks: u64,
     },
     /// A peer changed its labels.
     PeerLabels {
-        /// Who.
+        /// The peer.
         peer: NodeId,
-        /// All its labels.
+        /// All of the peer's labels.
         labels: Labels,
     },
     /// A link to a peer has left; exactly one for each `PeerJoined`.
     PeerLeft {
-        /// Who.
+        /// The peer.
         peer: NodeId,
-        /// Its incarnation.
+        /// The peer's incarnation.
         incarnation: Incarnation,
-        /// Which kind of link.
+        /// The direction of the link.
         direction: Direction,
-        /// Why.
+        /// Why the peer left.
         reason: LeaveReason,
     },
     /// The node is started; peers can dial `address`, if it listens.
@@ -97,27 +96,26 @@ pub enum Event {
         /// Where peers can dial it.
         address: Option<Address>,
     },
-    /// The listener reports.
+    /// An event of the listener.
     Server(ListenerEvent),
-    /// The node has stopped; nothing follows.
+    /// The node has stopped; this is the last event.
     Stopped,
     /// This node dropped ticks because their handlers are too slow. At most one event a second for each
     /// sender.
     TicksDropped {
-        /// Who sent them.
+        /// The sender of the ticks.
         peer: NodeId,
-        /// The subject of the last one.
+        /// The subject of the last dropped tick.
         subject: String,
-        /// How many since the last such event.
+        /// The number of ticks dropped since the last such event.
         ticks: u64,
     },
-    /// An address that the node was given has no link, and that lasts or will not pass by itself. It comes again
-    /// once a minute, and when the cause changes. [`Node::unlinked`](super::Node::unlinked) has them all.
+    /// A configured address has no link, and the failure has persisted or is not transient. Repeated once a minute, and when the cause changes. [`Node::unlinked`](super::Node::unlinked) lists all such addresses.
     Unlinked(Unlinked),
     /// A transport can send and receive.
     TransportReady(Source),
     /// A transport lost its connection.
     TransportNotReady(Source),
-    /// A transport is closed for good.
+    /// A transport is closed permanently.
     TransportClosed(Source),
 }

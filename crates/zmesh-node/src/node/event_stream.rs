@@ -10,13 +10,13 @@ use tokio::sync::broadcast;
 use super::{Event, PeerInfo};
 use crate::pending::Pending;
 
-/// A stream of events with a limited memory.
+/// A stream of events with a bounded buffer.
 #[derive(Debug)]
 pub struct Events {
-    /// None while the next event is waited for.
+    /// `None` while a receive is pending.
     receiver: Option<broadcast::Receiver<Event>>,
     waiting: Pending<(broadcast::Receiver<Event>, Result<Event, broadcast::error::RecvError>)>,
-    /// The last event has been taken. The channel lives on with the handles of the node.
+    /// The last event was returned. The channel itself stays open as long as the node's handles exist.
     ended: bool,
 }
 
@@ -42,7 +42,7 @@ impl Events {
         Self { receiver: Some(receiver), waiting: Pending::default(), ended }
     }
 
-    /// The next event; none after the node has stopped.
+    /// Returns the next event; `None` after the node has stopped.
     ///
     /// # Errors
     ///
@@ -55,7 +55,7 @@ impl Events {
         poll_fn(|cx| self.poll_event(cx)).await
     }
 
-    /// Forgets the events that have not been taken, also that of the node's stop.
+    /// Discards all buffered events, including `Stopped`.
     pub(crate) fn forget(&mut self) {
         self.receiver = self.receiver.as_ref().map(broadcast::Receiver::resubscribe);
     }
@@ -68,7 +68,8 @@ impl Events {
         let (receiver, received) = ready!(self.waiting.poll(cx, || {
             let receiver = receiver.take();
             async move {
-                let mut receiver = receiver.expect("it is here unless it is waited with");
+                let mut receiver =
+                    receiver.expect("the receiver is present unless a receive is pending");
                 let received = receiver.recv().await;
                 (receiver, received)
             }
@@ -84,11 +85,11 @@ impl Events {
         })
     }
 
-    /// The next join of a peer, skipping everything else; none after the node has stopped.
+    /// Returns the next peer that joins, skipping other events; `None` after the node has stopped.
     ///
     /// # Errors
     ///
-    /// As [`next`](Self::next).
+    /// The same as for [`next`](Self::next).
     ///
     /// # Cancel safety
     ///

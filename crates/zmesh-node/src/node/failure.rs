@@ -1,9 +1,8 @@
-//! Shell: the errors on which handlers may use `?`: those of the standard library and of tokio.
+//! Shell: Conversions that let handlers use `?` on errors of the standard library and tokio.
 
 use super::error::{HandlerError, RequestError, TickError};
 
-/// Lets handlers use `?` on these errors. A type that is an error itself, as [`HandlerError`] is, cannot be made
-/// of all others at once.
+/// Implements `From` for each listed error. A blanket conversion is impossible, because [`HandlerError`] is an error type itself.
 macro_rules! failures {
     ($($error:ty),+ $(,)?) => {
         $(impl From<$error> for HandlerError {

@@ -1,7 +1,6 @@
-//! Messages to nodes that are not linked, as they travel through nodes that are.
+//! The wire format of messages that are forwarded to remote nodes.
 //!
-//! Each goes by one subject of the system. In front of its payload stands who sent it, whom it is for, and which
-//! subject it has there. `docs/internals/sites.md` has the layout.
+//! They all use one system subject. A header before the payload holds the sender, the destination and the original subject. `docs/internals/sites.md` has the layout.
 //!
 //! Pure.
 
@@ -11,44 +10,44 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::envelope::Subject;
 
-/// The subject by which such messages travel.
+/// The subject of forwarded messages.
 pub(crate) const FORWARD_SUBJECT: &str = "_site.forward";
-/// The subject of a tick for several nodes, which crosses each line once.
+/// The subject of a tick for several nodes, which crosses each inter-site link once.
 pub(crate) const SPREAD_SUBJECT: &str = "_site.spread";
-/// The most nodes that pass a message on. So a message that goes round in a circle comes to an end.
+/// Maximum number of relays, so that a message in a routing loop is eventually dropped.
 pub(crate) const HOPS_MAX: u8 = 8;
 
-/// A message on its way through other nodes.
+/// A forwarded message.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Forward {
-    /// How many more nodes may pass it on.
+    /// How many more nodes may forward it.
     pub(crate) hops: u8,
-    /// The incarnation that it is for.
-    pub(crate) life: Incarnation,
+    /// The incarnation of the destination.
+    pub(crate) incarnation: Incarnation,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) subject: Subject,
     pub(crate) payload: Bytes,
 }
 
-/// What stands in front of the payload, borrowed.
+/// The borrowed header of a forwarded message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Header<'a> {
     pub(crate) hops: u8,
-    pub(crate) life: Incarnation,
+    pub(crate) incarnation: Incarnation,
     pub(crate) from: &'a NodeId,
     pub(crate) to: &'a NodeId,
     pub(crate) subject: &'a str,
 }
 
 impl Header<'_> {
-    /// The header and the payload behind it.
+    /// Encodes the header followed by the payload.
     pub(crate) fn encode(&self, payload: &[u8]) -> Bytes {
         let texts = [self.from.as_str(), self.to.as_str(), self.subject];
         let bytes: usize = texts.iter().map(|text| 1 + text.len()).sum();
         let mut out = BytesMut::with_capacity(FIXED_BYTES + bytes + payload.len());
         out.put_u8(self.hops);
-        out.put_u64_le(self.life.0);
+        out.put_u64_le(self.incarnation.0);
         texts.iter().for_each(|text| out.put_name(text.as_bytes()));
         out.put_slice(payload);
         out.freeze()
@@ -57,41 +56,41 @@ impl Header<'_> {
 
 impl Forward {
     pub(crate) fn header(&self) -> Header<'_> {
-        let Self { hops, life, from, to, subject, payload: _ } = self;
-        Header { hops: *hops, life: *life, from, to, subject: subject.as_str() }
+        let Self { hops, incarnation, from, to, subject, payload: _ } = self;
+        Header { hops: *hops, incarnation: *incarnation, from, to, subject: subject.as_str() }
     }
 
     pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        let (hops, life) = (input.u8()?, Incarnation(input.u64()?));
+        let (hops, incarnation) = (input.u8()?, Incarnation(input.u64()?));
         let mut node = || NodeId::new(&input.text()?).map_err(|_| Malformed);
         let (from, to) = (node()?, node()?);
         let subject = Subject::new(&input.text()?).map_err(|_| Malformed)?;
-        Ok(Self { hops, life, from, to, subject, payload: input })
+        Ok(Self { hops, incarnation, from, to, subject, payload: input })
     }
 }
 
-/// Bytes before the texts.
+/// Size of the fixed fields before the names.
 const FIXED_BYTES: usize = 1 + 8;
 
-/// A tick on its way to several nodes, whose payloads differ at the beginning only.
+/// A forwarded tick for several nodes, whose payloads differ only in their heads.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Spread {
-    /// How many more nodes may pass it on.
+    /// How many more nodes may forward it.
     pub(crate) hops: u8,
     pub(crate) from: NodeId,
     pub(crate) subject: Subject,
     pub(crate) to: Vec<Receiver>,
-    /// The end of each payload.
+    /// The end of the payload, shared by all receivers.
     pub(crate) tail: Bytes,
 }
 
-/// One of several nodes that get a tick.
+/// One receiver of a [`Spread`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Receiver {
     pub(crate) node: NodeId,
-    /// The incarnation that it is for.
-    pub(crate) life: Incarnation,
-    /// The beginning of its payload.
+    /// The incarnation of the receiver.
+    pub(crate) incarnation: Incarnation,
+    /// The start of this receiver's payload.
     pub(crate) head: Bytes,
 }
 
@@ -105,7 +104,7 @@ impl Spread {
         out.put_name(self.subject.as_str().as_bytes());
         out.put_list(&self.to, |out, to| {
             out.put_name(to.node.as_str().as_bytes());
-            out.put_u64_le(to.life.0);
+            out.put_u64_le(to.incarnation.0);
             out.put_value(&to.head);
         });
         out.put_slice(&self.tail);
@@ -119,32 +118,32 @@ impl Spread {
         let to = input.list(|input| {
             Ok(Receiver {
                 node: node(input)?,
-                life: Incarnation(input.u64()?),
+                incarnation: Incarnation(input.u64()?),
                 head: input.value()?,
             })
         })?;
         Ok(Self { hops, from, subject, to, tail: input })
     }
 
-    /// What one of them gets.
+    /// The complete payload for one receiver.
     pub(crate) fn payload(&self, to: &Receiver) -> Bytes {
         [&to.head[..], &self.tail].concat().into()
     }
 }
 
-/// Bytes of a receiver without its name and its head, and at most those around all of them.
+/// The encoded size of a receiver without its name and head, and the maximum size of the shared fields.
 const RECEIVER_BYTES: usize = 1 + 8 + 4;
 const SPREAD_BYTES: usize = 1 + 65 + 256 + 4;
 
-/// The text of an error that a node on the way hands back: it begins with who refused.
+/// Encodes an error message that a relay returns, prefixed with the node that refused.
 pub(crate) fn refusal(by: &NodeId, message: &str) -> String {
     format!("{by}\n{message}")
 }
 
-/// Who refused, and the text. Without a name it was the node that answers.
-pub(crate) fn refused_by(answers: &NodeId, text: &str) -> (NodeId, String) {
+/// Splits a relayed error into the refusing node and the message. Without a prefix, the responder refused.
+pub(crate) fn refused_by(responder: &NodeId, text: &str) -> (NodeId, String) {
     let named = text.split_once('\n').and_then(|(by, rest)| Some((NodeId::new(by).ok()?, rest)));
-    let (by, message) = named.unwrap_or_else(|| (answers.clone(), text));
+    let (by, message) = named.unwrap_or_else(|| (responder.clone(), text));
     (by, message.to_owned())
 }
 
@@ -155,7 +154,7 @@ mod tests {
     fn forward() -> Forward {
         Forward {
             hops: 7,
-            life: Incarnation(0x1122),
+            incarnation: Incarnation(0x1122),
             from: "ada".parse().unwrap(),
             to: "bob".parse().unwrap(),
             subject: Subject::new("a.b").unwrap(),
@@ -172,7 +171,7 @@ mod tests {
         let document = include_str!("../../../../docs/internals/sites.md");
         assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         assert_eq!(Forward::decode(whole.clone()), Ok(forward()));
-        // The payload is all that remains, so only its header can end too early.
+        // The payload is the remainder, so only the header can be truncated.
         for end in 0..whole.len() - forward().payload.len() {
             assert_eq!(Forward::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
         }
@@ -182,7 +181,7 @@ mod tests {
     fn tick_for_several_is_that_of_the_document() {
         let to = |node: &str, head: &'static [u8]| Receiver {
             node: node.parse().unwrap(),
-            life: Incarnation(0x1122),
+            incarnation: Incarnation(0x1122),
             head: Bytes::from_static(head),
         };
         let Forward { hops, from, subject, payload, .. } = forward();
@@ -201,9 +200,9 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_who_refused() {
+    fn errors_name_the_refusing_node() {
         let (hub, bob): (NodeId, NodeId) = ("hub".parse().unwrap(), "bob".parse().unwrap());
         assert_eq!(refused_by(&hub, &refusal(&bob, "no\nway")), (bob, "no\nway".to_owned()));
-        assert_eq!(refused_by(&hub, "greet first"), (hub, "greet first".to_owned()));
+        assert_eq!(refused_by(&hub, "no prefix"), (hub, "no prefix".to_owned()));
     }
 }

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::core::Delivery;
 use super::error::HandlerError;
-use super::in_hand::InHand;
+use super::unfinished::Unfinished;
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::envelope::{Format, Subject};
@@ -24,15 +24,15 @@ use crate::transport::Route;
 
 /// A handler of any payload type, with the decoding inside.
 pub(crate) type HandlerFn = Arc<dyn Fn(Call) -> HandlerFuture + Send + Sync>;
-/// A handler at work.
+/// The future of a running handler.
 pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = Outcome> + Send>>;
-/// The bytes of an outcome.
+/// An encoded reply.
 pub(crate) type Answer = (Format, Bytes);
 
 /// The result of a handler: the encoded reply, or an error.
 pub type Outcome = Result<Answer, HandlerError>;
 
-/// The sender of a message, and how long it waits.
+/// The sender of a message, with the message's subject, headers and deadline.
 #[derive(Clone)]
 pub struct Peer {
     pub(crate) node: NodeId,
@@ -42,7 +42,7 @@ pub struct Peer {
     pub(crate) clock: Clock,
     route: Route,
     request: RequestId,
-    in_hand: Arc<InHand>,
+    unfinished: Arc<Unfinished>,
 }
 
 impl Peer {
@@ -56,8 +56,7 @@ impl Peer {
         self.subject.as_str()
     }
 
-    /// What the sender has put beside the payload. To pass it on with everything that the handler sends, use
-    /// [`Node::with_headers`](crate::node::Node::with_headers).
+    /// The headers of the message. To propagate them with everything that the handler sends, use [`Node::with_headers`](crate::node::Node::with_headers).
     ///
     /// ```
     /// use zmesh::{HandlerError, Peer};
@@ -73,16 +72,14 @@ impl Peer {
         &self.headers
     }
 
-    /// The time until the caller stops waiting for the reply; none for a tick without a deadline.
+    /// The time until the caller stops waiting for the reply; `None` for a tick without a deadline.
     pub fn time_left(&self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_since(self.clock.now()))
     }
 
-    /// Completes when nobody waits for the reply any more: the deadline has passed, the caller has dropped its
-    /// request, or the link to it is lost. Never for a tick. A caller with an earlier release of zmesh does not
-    /// tell that it dropped its request.
+    /// Completes when the request is cancelled: the deadline has passed, the caller has dropped its request, or the link to the caller is lost. Never completes for a tick. A caller with an earlier release of zmesh does not report that it dropped its request.
     ///
-    /// A handler is not stopped by itself, since it may be in the middle of something.
+    /// A handler is not stopped automatically, since it may be in the middle of an operation.
     ///
     /// # Cancel safety
     ///
@@ -97,7 +94,7 @@ impl Peer {
     /// async fn preview(from: Peer, page: String) -> Result<Vec<u8>, HandlerError> {
     ///     tokio::select! {
     ///         image = render(page) => Ok(image),
-    ///         () = from.cancelled() => Err(HandlerError::refused("nobody waits for it")),
+    ///         () = from.cancelled() => Err(HandlerError::refused("the request was cancelled")),
     ///     }
     /// }
     /// ```
@@ -109,7 +106,7 @@ impl Peer {
             }
         };
         tokio::select! {
-            () = self.in_hand.given_up(self.route, self.request) => {}
+            () = self.unfinished.cancelled(self.route, self.request) => {}
             () = late => {}
         }
     }
@@ -135,7 +132,12 @@ pub struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(clock: Clock, verb: Verb, delivery: Delivery, in_hand: &Arc<InHand>) -> Self {
+    pub(crate) fn new(
+        clock: Clock,
+        verb: Verb,
+        delivery: Delivery,
+        unfinished: &Arc<Unfinished>,
+    ) -> Self {
         let peer = Peer {
             node: delivery.peer,
             subject: delivery.subject,
@@ -144,13 +146,13 @@ impl Call {
             clock,
             route: delivery.route,
             request: delivery.request,
-            in_hand: Arc::clone(in_hand),
+            unfinished: Arc::clone(unfinished),
         };
         Self { peer, verb, format: delivery.format, payload: delivery.payload }
     }
 }
 
-/// Something that is wrapped around every handler of a node: it may look, refuse, or change.
+/// A wrapper around every handler of a node, which may inspect, refuse or modify calls.
 ///
 /// Implemented by every `Fn(Call, Next) -> impl Future<Output = Outcome>`.
 ///
@@ -167,7 +169,7 @@ impl Call {
 /// }
 /// ```
 pub trait Middleware: Send + Sync + 'static {
-    /// Handles `call`, usually by way of [`Next::run`].
+    /// Handles `call`, usually by calling [`Next::run`].
     fn handle(&self, call: Call, next: Next) -> BoxedOutcome;
 }
 
@@ -184,7 +186,7 @@ where
     }
 }
 
-/// What a middleware stands in front of.
+/// The remaining middleware chain and the handler.
 pub struct Next {
     middleware: Arc<[Arc<dyn Middleware>]>,
     position: usize,
@@ -196,7 +198,7 @@ impl Next {
         Self { middleware, position: 0, handler }
     }
 
-    /// Goes on to the next middleware or, after the last, to the handler.
+    /// Calls the next middleware or, after the last, the handler.
     pub fn run(mut self, call: Call) -> BoxedOutcome {
         match self.middleware.get(self.position).cloned() {
             Some(middleware) => {
@@ -215,7 +217,7 @@ impl fmt::Debug for Next {
     }
 }
 
-/// A handler of requests with payloads of its own types.
+/// Wraps a request handler with typed payloads.
 pub(crate) fn typed_request<P, R, E, F, Fut>(handler: F) -> HandlerFn
 where
     F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
@@ -230,7 +232,7 @@ where
     })
 }
 
-/// A handler of ticks with payloads of its own type.
+/// Wraps a tick handler with a typed payload.
 pub(crate) fn typed_tick<P, F, Fut>(handler: F) -> HandlerFn
 where
     F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
@@ -246,7 +248,7 @@ where
     })
 }
 
-/// A handler of bytes.
+/// Wraps a handler of raw bytes.
 pub(crate) fn raw<F, Fut>(handler: F) -> HandlerFn
 where
     F: Fn(Call) -> Fut + Send + Sync + 'static,

@@ -1,8 +1,6 @@
-//! The messages that wait for the handlers of a node, and their limits.
+//! Handler queues: messages that wait for a node's handlers, and their limits.
 //!
-//! A queue lets some messages be handled at once; the others wait, and their senders take turns. The limits for
-//! one sender, and for everything together, are those of the messages that wait to be sent: a slow handler must
-//! not cost more memory than a slow peer.
+//! A queue lets a limited number of messages run concurrently; the others wait, and their senders are served round-robin. The per-sender and total limits are those of the send queues: a slow handler must not cost more memory than a slow peer.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,12 +14,12 @@ use crate::link::send_queue::QueueLimits;
 use crate::protocol::envelope::Subject;
 use crate::time::Time;
 
-/// How long a message may wait for handlers of another subject before that is worth a warning.
+/// How long a message may be blocked by a handler of another subject before a warning is logged.
 const HELD_UP_MIN: Duration = Duration::from_secs(1);
-/// Ticks whose senders wait for room are few, and are taken beyond the limit.
+/// Extra capacity for flow-controlled ticks, which are few.
 const EXTRA_MESSAGES: usize = 1_024;
 
-/// Payloads that a node holds for its handlers: those that wait, and those whose handler does.
+/// The memory budget for payloads that are queued or held by a pending handler.
 #[derive(Debug)]
 pub(crate) struct Payloads {
     bytes: Arc<AtomicUsize>,
@@ -37,19 +35,19 @@ impl Payloads {
         self.limits
     }
 
-    /// Whether there is room for one more payload. Only the calling thread adds any.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+    /// Whether another payload fits into the budget. Only the calling thread adds payloads.
+    pub(crate) fn has_capacity(&self, bytes: usize) -> bool {
         self.bytes.load(Ordering::Relaxed) + bytes <= self.limits.total_bytes_max
     }
 
-    /// Counts one for as long as the result lives.
+    /// Counts a payload against the budget until the result is dropped.
     pub(crate) fn hold(&self, bytes: usize) -> Held {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         Held { all: Arc::clone(&self.bytes), bytes }
     }
 }
 
-/// The payload of one message.
+/// One payload's share of the budget.
 #[derive(Debug)]
 pub(crate) struct Held {
     all: Arc<AtomicUsize>,
@@ -62,27 +60,27 @@ impl Drop for Held {
     }
 }
 
-/// Which messages stay when more wait for a handler than may.
+/// Which messages are kept when a handler's queue is full.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Keep {
-    /// Those that came first; further ones are refused.
+    /// Keep the oldest messages; new ones are refused.
     #[default]
     Oldest,
-    /// Those that came last.
+    /// Keep the newest messages.
     Newest,
-    /// The last one of each subject, however many may wait: a newer message takes the place of one that waits.
+    /// Keep only the latest message of each subject, regardless of the backlog limit: a newer message replaces a queued one.
     LatestOfSubject,
 }
 
-/// What a queue may hold.
+/// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Messages that are handled at the same time.
+    /// Maximum number of messages handled concurrently.
     pub(crate) running_max: usize,
-    /// Messages of one sender that wait.
+    /// Maximum number of queued messages per sender.
     pub(crate) messages_max: usize,
-    /// Their bytes.
+    /// Maximum number of queued bytes per sender.
     pub(crate) bytes_max: usize,
     pub(crate) keep: Keep,
 }
@@ -98,42 +96,42 @@ struct State<J> {
     /// The subject of the message that was started last.
     last_started: Subject,
     senders: BTreeMap<NodeId, Sender<J>>,
-    /// Whose message is next.
+    /// The senders in round-robin order.
     turns: VecDeque<NodeId>,
     is_watched: bool,
 }
 
-/// What waits of one sender. It is forgotten when nothing does.
+/// The queued messages of one sender. Removed when it is empty.
 struct Sender<J> {
     waiting: VecDeque<Waiting<J>>,
     bytes: usize,
-    /// How many have left `waiting` at the front.
-    gone: u64,
-    /// For [`Keep::LatestOfSubject`]: the number of the message of each subject, counted with `gone`.
+    /// The number of messages popped from `waiting`.
+    popped: u64,
+    /// For [`Keep::LatestOfSubject`]: the position of each subject's message, offset by `popped`.
     latest: HashMap<Subject, u64>,
 }
 
-/// A message that waits.
+/// A queued message.
 pub(crate) struct Waiting<J> {
     pub(crate) job: J,
     pub(crate) subject: Subject,
-    /// Bytes of its payload.
+    /// The size of the payload in bytes.
     pub(crate) bytes: usize,
     pub(crate) since: Time,
-    /// Its sender waits for room and sends no more until then.
-    pub(crate) is_paced: bool,
+    /// Whether the message is flow-controlled, so that its sender waits for capacity.
+    pub(crate) is_flow_controlled: bool,
 }
 
-/// What became of a message that had to wait.
+/// The result of queueing a message.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Pushed<J> {
-    /// A place has become free since it asked for one, and it has that place.
+    /// A slot became free in the meantime, and the message holds it.
     Entered(J),
-    /// It waits.
+    /// The message was queued.
     Kept,
-    /// It waits in the place of an older one of its subject.
+    /// The message replaced this older one of the same subject.
     Replaced(J),
-    /// These found no place: itself, or older ones.
+    /// These messages were dropped: the new one, or older ones.
     Dropped(Vec<J>),
 }
 
@@ -149,7 +147,7 @@ impl<J> HandlerQueue<J> {
         Self { limits, state: Mutex::new(state) }
     }
 
-    /// Takes a place among the messages that are handled, if there is one; otherwise the message has to wait.
+    /// Acquires a slot for running a handler, if one is free; otherwise the message has to be queued.
     pub(crate) fn enter(&self) -> bool {
         let mut state = self.state.lock();
         let enters = state.running < self.limits.running_max;
@@ -157,12 +155,12 @@ impl<J> HandlerQueue<J> {
         enters
     }
 
-    /// Gives the place back. Nothing may wait.
+    /// Releases the slot. The queue must be empty.
     pub(crate) fn leave(&self) {
         self.state.lock().running -= 1;
     }
 
-    /// The message that entered is not handled at once.
+    /// Records the subject of a running message whose handler did not complete immediately.
     pub(crate) fn continues(&self, subject: Subject) {
         self.state.lock().last_started = subject;
     }
@@ -171,8 +169,7 @@ impl<J> HandlerQueue<J> {
         self.state.lock().running > 0
     }
 
-    /// Lets a message wait that has found no place. Another thread may have left one since, and nobody would come
-    /// back for what waits then.
+    /// Queues a message that found no free slot. Checks again first: another thread may have released a slot since, and nothing would then pop the message.
     pub(crate) fn push(&self, sender: &NodeId, message: Waiting<J>) -> Pushed<J> {
         let mut state = self.state.lock();
         if state.running < self.limits.running_max {
@@ -193,7 +190,7 @@ impl<J> HandlerQueue<J> {
         pushed
     }
 
-    /// Takes the next message into the place of one that is done; without one the place is free.
+    /// Passes a finished handler's slot to the next message, or releases it if the queue is empty.
     pub(crate) fn pop(&self) -> Option<J> {
         let mut state = self.state.lock();
         let next = state.turns.pop_front().and_then(|sender| {
@@ -213,13 +210,13 @@ impl<J> HandlerQueue<J> {
         Some(next.job)
     }
 
-    /// Whether somebody should begin to [watch](Self::held_up) for messages that wait too long.
+    /// Whether the caller should start to [watch](Self::held_up) for blocked messages.
     pub(crate) fn wants_watch(&self, subject: &Subject) -> bool {
         let mut state = self.state.lock();
         state.last_started != *subject && !std::mem::replace(&mut state.is_watched, true)
     }
 
-    /// The subject of a message that has waited for a second, and that of what is handled meanwhile.
+    /// The subjects of a message that has been blocked for a second and of the running message.
     pub(crate) fn held_up(&self, now: Time) -> Option<(Subject, Subject)> {
         let state = self.state.lock();
         let mut waiting = state.senders.values().flat_map(|sender| &sender.waiting);
@@ -229,7 +226,7 @@ impl<J> HandlerQueue<J> {
         Some((waiting.find(is_held_up)?.subject.clone(), state.last_started.clone()))
     }
 
-    /// Whether the watch goes on. It ends when nothing waits.
+    /// Whether the watch should continue. It ends when the queue is empty.
     pub(crate) fn is_watched(&self) -> bool {
         let mut state = self.state.lock();
         state.is_watched = !state.senders.is_empty();
@@ -239,18 +236,18 @@ impl<J> HandlerQueue<J> {
 
 impl<J> Sender<J> {
     fn new() -> Self {
-        Self { waiting: VecDeque::new(), bytes: 0, gone: 0, latest: HashMap::new() }
+        Self { waiting: VecDeque::new(), bytes: 0, popped: 0, latest: HashMap::new() }
     }
 
-    fn has_room(&self, message: &Waiting<J>, limits: Limits) -> bool {
-        let extra = if message.is_paced { EXTRA_MESSAGES } else { 0 };
+    fn has_capacity(&self, message: &Waiting<J>, limits: Limits) -> bool {
+        let extra = if message.is_flow_controlled { EXTRA_MESSAGES } else { 0 };
         self.waiting.len() < limits.messages_max.saturating_add(extra)
-            && (self.bytes + message.bytes <= limits.bytes_max || message.is_paced)
+            && (self.bytes + message.bytes <= limits.bytes_max || message.is_flow_controlled)
     }
 
     fn push(&mut self, message: Waiting<J>, limits: Limits) -> Pushed<J> {
         if limits.keep == Keep::LatestOfSubject {
-            let place = self.latest.get(&message.subject).map(|number| number - self.gone);
+            let place = self.latest.get(&message.subject).map(|number| number - self.popped);
             let place = place.and_then(|place| usize::try_from(place).ok());
             if let Some(older) = place.and_then(|place| self.waiting.get_mut(place)) {
                 self.bytes = self.bytes - older.bytes + message.bytes;
@@ -258,7 +255,7 @@ impl<J> Sender<J> {
             }
         }
         let mut dropped = Vec::new();
-        while !self.has_room(&message, limits) {
+        while !self.has_capacity(&message, limits) {
             let older = match limits.keep {
                 Keep::Newest => self.pop(),
                 Keep::Oldest | Keep::LatestOfSubject => None,
@@ -270,7 +267,7 @@ impl<J> Sender<J> {
             dropped.push(older.job);
         }
         if limits.keep == Keep::LatestOfSubject {
-            self.latest.insert(message.subject.clone(), self.gone + self.waiting.len() as u64);
+            self.latest.insert(message.subject.clone(), self.popped + self.waiting.len() as u64);
         }
         self.bytes += message.bytes;
         self.waiting.push_back(message);
@@ -279,7 +276,7 @@ impl<J> Sender<J> {
 
     fn pop(&mut self) -> Option<Waiting<J>> {
         let message = self.waiting.pop_front()?;
-        self.gone += 1;
+        self.popped += 1;
         self.latest.remove(&message.subject);
         self.bytes -= message.bytes;
         Some(message)

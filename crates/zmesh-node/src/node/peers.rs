@@ -1,6 +1,6 @@
-//! The peer table: who has joined, over which links, and with which labels; and who is reached through whom.
+//! The peer table: joined peers with their links and labels, and routes to remote nodes.
 //!
-//! Routing relies on this table alone: a node is routable exactly while it is in here. Pure.
+//! Routing relies only on this table: a node is routable exactly while it is in the table. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +12,13 @@ use crate::link::greeting::PeerInfo;
 use crate::protocol::system::Labels;
 use crate::transport::{Address, LinkId, Route, RoutingId};
 
-/// The label by which a node says that it understands messages of the module `publish`. Its value is the
-/// incarnation, so that they reach no other one. Every key may announce it.
+/// The label of a node that supports the `publish` module's messages. Its value is the incarnation, so that they reach no other incarnation. Every key may announce it.
 pub(crate) const PUBLISH_LABEL: &str = "_publish";
-/// The label by which a node that dials another site says so. Every key may announce it.
+/// The label that a node announces when it dials another site. Every key may announce it.
 pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
-/// The label of a node that comes for a moment to ask something, such as a command. Other sites do not hear of it.
-/// Every key may announce it.
+/// The label of a short-lived node, such as a CLI command. It is not advertised to other sites. Every key may announce it.
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
-/// The label by which a node says that it has subscriptions, and will tell publishers which.
+/// The label of a node that has subscriptions and will send them to publishers.
 pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
 #[derive(Debug)]
@@ -29,19 +27,19 @@ struct Peer {
     downstream: Option<(RoutingId, Incarnation)>,
     address: Option<Address>,
     labels: Labels,
-    /// The life that announced the labels.
+    /// The incarnation that announced the labels.
     labels_of: Incarnation,
     in_flight: usize,
-    far: Option<Far>,
+    remote: Option<Remote>,
 }
 
-/// A node that has no link to this one, and is reached through another.
+/// A remote node: it has no link to this node, and is reached through another.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Far {
-    /// The linked node that leads there.
+pub(crate) struct Remote {
+    /// The linked node through which it is reached.
     pub(crate) via: NodeId,
     pub(crate) incarnation: Incarnation,
-    /// How many nodes pass a message on, `via` included.
+    /// The number of relays, including `via`.
     pub(crate) hops: u8,
     pub(crate) labels: Labels,
 }
@@ -50,73 +48,73 @@ pub(crate) struct Far {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Linked<'a> {
     pub(crate) node: &'a NodeId,
-    pub(crate) life: Incarnation,
+    pub(crate) incarnation: Incarnation,
     pub(crate) labels: &'a Labels,
-    /// The address of another site that was dialed, if that is what the link is for.
+    /// The dialed address, if the link is an uplink to another site.
     pub(crate) uplink: Option<&'a Address>,
-    /// Where it can be dialed.
+    /// The node's listen address.
     pub(crate) address: Option<&'a Address>,
 }
 
-/// What [`Peers::set_far`] has changed for those who look for nodes.
+/// The visible effect of [`Peers::set_remote`].
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) enum FarChange {
+pub(crate) enum RemoteChange {
     None,
     Appeared { labels: Labels },
     Relabeled { labels: Labels },
     Vanished,
 }
 
-/// A node that is reached through another one. See [`Node::reachable`](super::Node::reachable).
+/// A remote node, which is reached through another node. See [`Node::reachable`](super::Node::reachable).
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct FarView {
-    /// Its name.
+    /// The node's name.
     pub node: NodeId,
-    /// Its incarnation.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// The linked node that leads there.
+    /// The linked node through which it is reached.
     pub via: NodeId,
-    /// How many nodes pass a message on, `via` included.
+    /// The number of relays, including `via`.
     pub hops: u8,
-    /// Its labels.
+    /// The node's labels.
     pub labels: Labels,
-    /// Our requests that it has not answered.
+    /// The number of our requests in flight to the node.
     pub in_flight: usize,
 }
 
-/// See the [module](self).
+/// All routable nodes, linked or remote.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
-    /// How many of them are reached through others, or would be without their links.
-    far: usize,
+    /// The number of nodes with an indirect route, including those that also have a link.
+    remote: usize,
     revision: u64,
 }
 
-/// A label and its value: what a peer has to announce to be sent a message.
+/// A label and value that a peer must announce in order to be sent a message.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Announced {
     pub(crate) label: Arc<str>,
     pub(crate) value: Arc<str>,
 }
 
-/// One peer as it is shown to people and programs.
+/// A point-in-time view of one peer.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct PeerView {
-    /// Its name.
+    /// The peer's name.
     pub node: NodeId,
-    /// Its incarnation.
+    /// The peer's incarnation.
     pub incarnation: Incarnation,
-    /// Where it can be dialed, if it listens.
+    /// The peer's address, if it listens.
     pub address: Option<Address>,
-    /// By which kinds of link it has joined.
+    /// The directions of its joined links.
     pub directions: Vec<Direction>,
-    /// Its labels.
+    /// The peer's labels.
     pub labels: Labels,
-    /// Our requests that it has not answered.
+    /// The number of our requests in flight to the peer.
     pub in_flight: usize,
-    /// Messages that wait in our queue to it.
+    /// The number of messages in our send queue to the peer.
     pub queued: usize,
 }
 
@@ -146,11 +144,11 @@ impl Peers {
                 peer.upstream.take_if(|(known, _)| *known == link).map(|l| l.1)
             }
         };
-        match (peer.is_linked(), &peer.far) {
+        match (peer.is_linked(), &peer.remote) {
             (true, _) => {}
             (false, None) => drop(self.peers.remove(node)),
-            (false, Some(far)) => {
-                (peer.labels, peer.labels_of) = (far.labels.clone(), far.incarnation);
+            (false, Some(remote)) => {
+                (peer.labels, peer.labels_of) = (remote.labels.clone(), remote.incarnation);
                 peer.address = None;
             }
         }
@@ -160,7 +158,7 @@ impl Peers {
     /// Stores changed labels; returns whether they differ from the known ones.
     pub(crate) fn relabeled(&mut self, info: &PeerInfo) -> bool {
         let Some(peer) = self.peers.get_mut(&info.node) else { return false };
-        // A former life may have had something to say, which arrives after the next one has joined.
+        // An update from a previous incarnation may arrive after the next one has joined.
         let changed = peer.labels_of == info.incarnation && peer.labels != info.labels;
         if changed {
             peer.labels.clone_from(&info.labels);
@@ -169,29 +167,28 @@ impl Peers {
         changed
     }
 
-    /// Takes through whom a node is reached that has no link; none if through nobody. What a linked node announces
-    /// by itself counts more.
-    pub(crate) fn set_far(&mut self, node: &NodeId, far: Option<Far>) -> FarChange {
-        let Some(far) = far else {
-            let Some(peer) = self.peers.get_mut(node) else { return FarChange::None };
-            if peer.far.take().is_none() {
-                return FarChange::None;
+    /// Sets or removes the indirect route to a node. What a linked node announces directly takes precedence.
+    pub(crate) fn set_remote(&mut self, node: &NodeId, remote: Option<Remote>) -> RemoteChange {
+        let Some(remote) = remote else {
+            let Some(peer) = self.peers.get_mut(node) else { return RemoteChange::None };
+            if peer.remote.take().is_none() {
+                return RemoteChange::None;
             }
-            self.far -= 1;
+            self.remote -= 1;
             if peer.is_linked() {
-                return FarChange::None;
+                return RemoteChange::None;
             }
             self.peers.remove(node);
             self.revision += 1;
-            return FarChange::Vanished;
+            return RemoteChange::Vanished;
         };
         let is_known = self.peers.contains_key(node);
-        let peer = self.peers.entry(node.clone()).or_insert_with(|| Peer::new(far.incarnation));
-        let labels = far.labels.clone();
-        let incarnation = far.incarnation;
-        self.far += usize::from(peer.far.replace(far).is_none());
+        let peer = self.peers.entry(node.clone()).or_insert_with(|| Peer::new(remote.incarnation));
+        let labels = remote.labels.clone();
+        let incarnation = remote.incarnation;
+        self.remote += usize::from(peer.remote.replace(remote).is_none());
         if peer.is_linked() {
-            return FarChange::None;
+            return RemoteChange::None;
         }
         let is_same = peer.labels == labels;
         let is_new = !is_known || peer.labels_of != incarnation;
@@ -200,20 +197,20 @@ impl Peers {
         }
         (peer.labels, peer.labels_of) = (labels.clone(), incarnation);
         match (is_new, is_same) {
-            (true, _) => FarChange::Appeared { labels },
-            (false, false) => FarChange::Relabeled { labels },
-            (false, true) => FarChange::None,
+            (true, _) => RemoteChange::Appeared { labels },
+            (false, false) => RemoteChange::Relabeled { labels },
+            (false, true) => RemoteChange::None,
         }
     }
 
-    /// Where a message to this node goes first, and the incarnation that it is for.
-    pub(crate) fn way(&self, node: &str) -> Option<(&NodeId, Route, Incarnation)> {
+    /// The first hop of a message to this node, and the destination's incarnation.
+    pub(crate) fn first_hop(&self, node: &str) -> Option<(&NodeId, Route, Incarnation)> {
         let (node, peer) = self.peers.get_key_value(node)?;
-        if let (Some(route), Some(life)) = (peer.route(), peer.linked_life()) {
-            return Some((node, route, life));
+        if let (Some(route), Some(incarnation)) = (peer.route(), peer.linked_incarnation()) {
+            return Some((node, route, incarnation));
         }
-        let far = peer.far.as_ref()?;
-        Some((node, self.peers.get(&far.via)?.route()?, far.incarnation))
+        let remote = peer.remote.as_ref()?;
+        Some((node, self.peers.get(&remote.via)?.route()?, remote.incarnation))
     }
 
     /// Whether a node announces a label.
@@ -221,32 +218,32 @@ impl Peers {
         self.peers.get(node).is_some_and(|peer| peer.labels.contains_key(name))
     }
 
-    /// What a node announces.
+    /// The labels of a node.
     pub(crate) fn labels(&self, node: &NodeId) -> Labels {
         self.peers.get(node).map(|peer| peer.labels.clone()).unwrap_or_default()
     }
 
-    /// The linked node that leads to one without a link.
+    /// The linked node through which a remote node is reached.
     pub(crate) fn via(&self, node: &NodeId) -> Option<&NodeId> {
-        Some(&self.peers.get(node)?.far.as_ref()?.via)
+        Some(&self.peers.get(node)?.remote.as_ref()?.via)
     }
 
-    /// Whether some nodes are further away than others.
-    pub(crate) fn has_far(&self) -> bool {
-        self.far > 0
+    /// Whether any node has an indirect route.
+    pub(crate) fn has_remote(&self) -> bool {
+        self.remote > 0
     }
 
     /// Nodes that are reached through others.
-    pub(crate) fn far(&self) -> impl Iterator<Item = FarView> {
-        let far = self.peers.iter().filter(|(_, peer)| !peer.is_linked());
-        far.filter_map(|(node, peer)| {
-            let far = peer.far.as_ref()?;
+    pub(crate) fn remote(&self) -> impl Iterator<Item = FarView> {
+        let remote = self.peers.iter().filter(|(_, peer)| !peer.is_linked());
+        remote.filter_map(|(node, peer)| {
+            let remote = peer.remote.as_ref()?;
             Some(FarView {
                 node: node.clone(),
-                incarnation: far.incarnation,
-                via: far.via.clone(),
-                hops: far.hops,
-                labels: far.labels.clone(),
+                incarnation: remote.incarnation,
+                via: remote.via.clone(),
+                hops: remote.hops,
+                labels: remote.labels.clone(),
                 in_flight: peer.in_flight,
             })
         })
@@ -254,7 +251,9 @@ impl Peers {
 
     /// Linked nodes, with their incarnations and labels.
     pub(crate) fn linked(&self) -> impl Iterator<Item = (&NodeId, Incarnation, &Labels)> {
-        self.peers.iter().filter_map(|(node, peer)| Some((node, peer.linked_life()?, &peer.labels)))
+        self.peers
+            .iter()
+            .filter_map(|(node, peer)| Some((node, peer.linked_incarnation()?, &peer.labels)))
     }
 
     /// Changes whenever a peer joins, leaves or announces something else.
@@ -262,15 +261,13 @@ impl Peers {
         self.revision
     }
 
-    /// Joined peers with their labels, sorted by id. A peer that is linked with two incarnations is left out
-    /// while a message would reach another one than that of the labels.
+    /// Joined peers with their labels, sorted by id. A peer that is linked with two incarnations is omitted while messages would reach a different incarnation than the one that announced the labels.
     pub(crate) fn announcing(&self) -> impl Iterator<Item = (&NodeId, &Labels)> {
         let known = self.peers.iter().filter(|(_, peer)| peer.reached() == Some(peer.labels_of));
         known.map(|(node, peer)| (node, &peer.labels))
     }
 
-    /// Whether the very life of a peer that a message would reach announces this; none if there is no
-    /// such peer.
+    /// Whether the incarnation that a message would reach announces this label; `None` if there is no such peer.
     pub(crate) fn announces(&self, node: &str, announced: &Announced) -> Option<bool> {
         let peer = self.peers.get(node)?;
         let value = peer.labels.get(&*announced.label);
@@ -285,7 +282,7 @@ impl Peers {
         Some((node, peer.route()?))
     }
 
-    /// The incarnation that has joined by this very route.
+    /// The incarnation that has joined on exactly this route.
     pub(crate) fn incarnation(&self, node: &NodeId, route: Route) -> Option<Incarnation> {
         let peer = self.peers.get(node)?;
         match route {
@@ -341,7 +338,7 @@ impl Peers {
 
     /// The linked incarnation of this node.
     pub(crate) fn reached(&self, node: &NodeId) -> Option<Incarnation> {
-        self.peers.get(node).and_then(Peer::linked_life)
+        self.peers.get(node).and_then(Peer::linked_incarnation)
     }
 
     /// Where a node can be dialed, if it has joined and listens.
@@ -376,7 +373,7 @@ impl Peer {
             labels: Labels::new(),
             labels_of,
             in_flight: 0,
-            far: None,
+            remote: None,
         }
     }
 
@@ -389,15 +386,15 @@ impl Peer {
         upstream.or_else(|| self.downstream.map(|(id, _)| Route::Downstream(id)))
     }
 
-    /// The life at the other end of [`route`](Self::route).
-    fn linked_life(&self) -> Option<Incarnation> {
+    /// The incarnation at the other end of [`route`](Self::route).
+    fn linked_incarnation(&self) -> Option<Incarnation> {
         let upstream = self.upstream.map(|(_, incarnation)| incarnation);
         upstream.or_else(|| self.downstream.map(|(_, incarnation)| incarnation))
     }
 
-    /// The life that a message reaches.
+    /// The incarnation that a message would reach.
     fn reached(&self) -> Option<Incarnation> {
-        self.linked_life().or_else(|| self.far.as_ref().map(|far| far.incarnation))
+        self.linked_incarnation().or_else(|| self.remote.as_ref().map(|remote| remote.incarnation))
     }
 
     fn view(&self, node: &NodeId, queued: &impl Fn(Route) -> usize) -> PeerView {

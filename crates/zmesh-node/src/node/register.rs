@@ -19,24 +19,20 @@ use crate::keys::Role;
 pub use crate::protocol::handlers::HandlerId;
 use crate::protocol::handlers::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
 
-/// Requests that a handler which is [served](Node::serve) works on at the same time.
+/// Maximum number of concurrent requests of a handler registered with [`Node::serve`].
 const SERVED_MAX: usize = 1_024;
 
 impl Node {
     /// Handles requests whose subject matches `pattern`: an exact subject, or one with `*` for one word and `>` for
     /// the rest.
     ///
-    /// Requests are handled side by side, up to 1,024 at a time. Further ones wait, and their senders take turns;
-    /// a sender that has more waiting than [`Builder::queue`](super::Builder::queue) allows is refused with `BUSY`,
-    /// and a request whose time is up is not handled. [`on`](Self::on) sets other limits, another order, and has
-    /// handlers of raw bytes.
+    /// Requests are handled concurrently, up to 1,024 at a time. Further requests are queued, and their senders are served round-robin. A sender that exceeds the limits of [`Builder::queue`](super::Builder::queue) is refused with `BUSY`, and an expired request is not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers of raw bytes.
     ///
-    /// The handler's future is first polled by the task that receives messages: if it computes for long before its
-    /// first await, the whole node stands still.
+    /// The handler's future is first polled by the task that receives messages: a long computation before its first await blocks the whole node.
     ///
     /// # Errors
     ///
-    /// [`RegisterError`]: the pattern is malformed, belongs to the system, or is taken.
+    /// [`RegisterError`]: the pattern is malformed, reserved for the system, or already registered.
     ///
     /// # Examples
     ///
@@ -49,7 +45,7 @@ impl Node {
     /// }
     ///
     /// node.serve("math.sum", sum)?;
-    /// // At most eight at a time; of each sender 100 more wait.
+    /// // At most eight at a time, and up to 100 more queued per sender.
     /// node.on("math.total").concurrent(8).backlog(100).request(sum)?;
     /// # Ok(()) }
     /// ```
@@ -68,20 +64,15 @@ impl Node {
         self.on(pattern).concurrent(SERVED_MAX).backlog(usize::MAX).request(handler)
     }
 
-    /// Handles requests one after the other: use [`serve`](Self::serve) unless their order matters.
+    /// Handles requests sequentially: use [`serve`](Self::serve) unless their order matters.
     ///
-    /// It takes requests whose subject matches `pattern`: an exact subject, or one with `*` for one word and
-    /// `>` for the rest.
+    /// The handler gets requests whose subject matches `pattern`: an exact subject, or one with `*` for one word and `>` for the rest.
     ///
-    /// Messages of one peer are handled in the order in which it sent them, each when the one before is done,
-    /// whatever its subject; those of different peers concurrently. So a slow handler holds up all other messages
-    /// of the same peer that are handled in this way, and handlers that ask each other in a circle wait until their
-    /// requests time out. If a message waits for another subject for more than a second, a warning in the log names
-    /// both.
+    /// Messages of one peer are handled one at a time, in the order in which it sent them, regardless of subject; messages of different peers are handled concurrently. So a slow handler blocks all other sequentially handled messages of the same peer, and handlers that call each other in a cycle deadlock until their requests time out. If a message is blocked by another subject for more than a second, a warning is logged with both subjects.
     ///
     /// # Errors
     ///
-    /// As [`serve`](Self::serve).
+    /// The same as for [`serve`](Self::serve).
     pub fn on_request<P, R, E, F, Fut>(
         &self,
         pattern: &str,
@@ -97,16 +88,13 @@ impl Node {
         self.on(pattern).request(handler)
     }
 
-    /// Handles ticks whose subject matches `pattern`, in the order of [`on_request`](Self::on_request). Every
-    /// matching handler gets the tick.
+    /// Handles ticks whose subject matches `pattern`, with the ordering of [`on_request`](Self::on_request). Every matching handler gets the tick.
     ///
-    /// Ticks that find no room, because their handlers are too slow, are dropped: an [event](super::Event) and the
-    /// log say so, here and at the sender. [`On::backlog`] and [`On::keep`] decide how many may wait and which stay;
-    /// [`Node::tick_wait`] sends no more than there is room for.
+    /// If the handlers are too slow and the queue is full, ticks are dropped. This is reported by an [event](super::Event) and in log output, here and at the sender. [`On::backlog`] and [`On::keep`] set the queue length and which ticks are kept; [`Node::tick_wait`] applies backpressure instead.
     ///
     /// # Errors
     ///
-    /// As [`on_request`](Self::on_request).
+    /// The same as for [`on_request`](Self::on_request).
     pub fn on_tick<P, F, Fut>(&self, pattern: &str, handler: F) -> Result<HandlerId, RegisterError>
     where
         F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
@@ -116,14 +104,12 @@ impl Node {
         self.on(pattern).tick(handler)
     }
 
-    /// Registers a handler with other options; [`On`] has them. Without any, messages are handled in the order of
-    /// [`on_request`](Self::on_request).
+    /// Registers a handler with the options of [`On`]. Without options, messages are handled with the ordering of [`on_request`](Self::on_request).
     pub fn on(&self, pattern: &str) -> On<'_> {
         On::new(self, Pattern::new(pattern))
     }
 
-    /// As [`on`](Self::on), for subjects that match a regular expression, anywhere in the subject unless `^`
-    /// and `$` anchor it. Subjects that begin with `_` never match.
+    /// Like [`on`](Self::on), for subjects that match a regular expression, anywhere in the subject unless `^` and `$` anchor it. Subjects that start with `_` never match.
     pub fn on_regex(&self, expression: &str) -> On<'_> {
         On::new(self, Pattern::regex(expression))
     }
@@ -133,14 +119,12 @@ impl Node {
         On { system: true, needs, ..self.on(pattern) }
     }
 
-    /// Removes a handler; returns whether it was there. Calls that have begun continue.
+    /// Removes a handler; returns whether it was registered. Calls that have started continue.
     pub fn remove_handler(&self, id: HandlerId) -> bool {
         self.handle.shared.registry.write().handlers.remove(id).is_some()
     }
 
-    /// Wraps every handler, present and future, in a middleware. The first one added is the
-    /// outermost.
-    /// Handlers of the system are not wrapped.
+    /// Wraps all current and future handlers in a middleware. The first one added is the outermost. System handlers are not wrapped.
     pub fn wrap(&self, middleware: impl Middleware) {
         let mut registry = self.handle.shared.registry.write();
         let added: Arc<dyn Middleware> = Arc::new(middleware);
@@ -154,8 +138,8 @@ pub struct On<'a> {
     node: &'a Node,
     pattern: Result<Pattern, InvalidPattern>,
     order: Order,
-    /// Whether its messages wait for those of no other handler.
-    is_alone: bool,
+    /// Whether the handler has its own queue instead of the shared one.
+    has_own_queue: bool,
     backlog: Option<usize>,
     system: bool,
     needs: Role,
@@ -175,7 +159,7 @@ impl<'a> On<'a> {
             node,
             pattern,
             order,
-            is_alone: false,
+            has_own_queue: false,
             backlog: None,
             system: false,
             needs: Role::Client,
@@ -189,47 +173,43 @@ impl On<'_> {
     /// handler. Further requests are refused with `BUSY`, further ticks are dropped and counted, unless a
     /// [backlog](Self::backlog) lets them wait.
     pub fn concurrent(mut self, max: usize) -> Self {
-        self.is_alone = true;
+        self.has_own_queue = true;
         (self.order.is_by_peer, self.order.running_max) = (false, max);
         self
     }
 
-    /// Handles messages of one peer one after the other, in the order in which it sent them, and without waiting for
-    /// other handlers.
+    /// Handles the messages of each peer sequentially, in the order in which it sent them, independently of other handlers.
     pub fn ordered(mut self) -> Self {
-        self.is_alone = true;
+        self.has_own_queue = true;
         (self.order.is_by_peer, self.order.running_max) = (true, 1);
         self
     }
 
-    /// How many messages of one peer may wait for this handler [default: with [`concurrent`](Self::concurrent)
-    /// none, otherwise as many as [`Builder::queue`](super::Builder::queue) allows, which always holds]. The handler
-    /// then waits for no other one.
+    /// How many messages of one peer may be queued for this handler [default: none with [`concurrent`](Self::concurrent), otherwise the limit of [`Builder::queue`](super::Builder::queue), which always applies]. The handler then runs independently of other handlers.
     pub fn backlog(mut self, messages: usize) -> Self {
-        self.is_alone = true;
+        self.has_own_queue = true;
         self.backlog = Some(messages);
         self
     }
 
-    /// Which messages stay when more than the [backlog](Self::backlog) wait [default: the oldest]. The handler then
-    /// waits for no other one.
+    /// Which messages are kept when the [backlog](Self::backlog) is full [default: the oldest]. The handler then runs independently of other handlers.
     ///
     /// ```
     /// # fn example(node: zmesh::Node) -> Result<(), zmesh::RegisterError> {
     /// use zmesh::{Keep, Peer};
-    /// // A display that is too slow leaves prices out, and never shows an old one.
+    /// // A slow display skips prices, and never shows a stale one.
     /// node.on("price.*").keep(Keep::LatestOfSubject).tick(|from: Peer, price: f64| async move {
     ///     println!("{}: {price}", from.subject());
     /// })?;
     /// # Ok(()) }
     /// ```
     pub fn keep(mut self, keep: Keep) -> Self {
-        self.is_alone = true;
+        self.has_own_queue = true;
         self.order.keep = keep;
         self
     }
 
-    /// Handles requests with payloads of the handler's own types.
+    /// Handles requests with typed payloads.
     ///
     /// # Errors
     ///
@@ -245,7 +225,7 @@ impl On<'_> {
         self.register(Verb::Request, handler::typed_request(handler))
     }
 
-    /// Handles ticks with payloads of the handler's own type.
+    /// Handles ticks with a typed payload.
     ///
     /// # Errors
     ///
@@ -272,7 +252,7 @@ impl On<'_> {
         self.register(Verb::Request, handler::raw(handler))
     }
 
-    /// Handles requests as they arrive; the handler says how its reply is encoded.
+    /// Handles undecoded requests; the handler chooses the format of its reply.
     ///
     /// # Errors
     ///
@@ -298,7 +278,7 @@ impl On<'_> {
         self.register(Verb::Tick, handler::raw(handler))
     }
 
-    /// Offers each request to this first, unless it is traced.
+    /// Offers each request to `shortcut` first, unless the request is traced.
     #[cfg(feature = "replica")]
     pub(crate) fn shortcut(self, shortcut: Shortcut) -> Self {
         Self { shortcut: Some(shortcut), ..self }
@@ -311,7 +291,7 @@ impl On<'_> {
         }
         let mut registry = self.node.handle.shared.registry.write();
         let mut order = self.order;
-        if self.is_alone {
+        if self.has_own_queue {
             registry.queues += 1;
             order.queue = registry.queues;
             let refuses = !order.is_by_peer && order.keep == Keep::Oldest;
@@ -333,8 +313,8 @@ pub enum RegisterError {
     /// The pattern is malformed.
     #[error(transparent)]
     Pattern(#[from] InvalidPattern),
-    /// Subjects that begin with `_` belong to the system.
-    #[error("pattern {pattern:?} belongs to the system")]
+    /// Subjects that start with `_` are reserved for the system.
+    #[error("pattern {pattern:?} is reserved for the system")]
     System {
         /// The pattern.
         pattern: String,

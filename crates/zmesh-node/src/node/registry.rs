@@ -12,10 +12,10 @@ use crate::protocol::handlers::Handlers;
 #[derive(Default)]
 pub(crate) struct Registry {
     pub(crate) handlers: Handlers<Handler>,
-    /// Handlers of subjects that begin with `_`; an application's `>` must not take these.
+    /// Handlers of subjects that start with `_`, which an application's `>` must not match.
     pub(crate) system: Handlers<Handler>,
     pub(crate) middleware: Arc<[Arc<dyn Middleware>]>,
-    /// How many handlers have had a queue of their own.
+    /// The number of dedicated queues assigned so far.
     pub(crate) queues: u64,
 }
 
@@ -25,20 +25,20 @@ pub(crate) struct Handler {
     pub(crate) call: HandlerFn,
     pub(crate) shortcut: Option<Shortcut>,
     pub(crate) order: Order,
-    /// What the sender must be allowed to do at least.
+    /// The minimum role of the sender.
     pub(crate) needs: Role,
 }
 
-/// Which messages wait for each other.
+/// The ordering and queueing policy of a handler.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Order {
     /// Handlers with the same number share their queues.
     pub(crate) queue: u64,
-    /// Whether each peer has a queue of its own.
+    /// Whether each peer has a separate queue.
     pub(crate) is_by_peer: bool,
-    /// Messages of one queue that are handled at the same time.
+    /// Maximum number of messages of one queue that are handled concurrently.
     pub(crate) running_max: usize,
-    /// Messages of one peer that may wait, within the limits of the node.
+    /// Maximum number of queued messages per peer, within the limits of the node.
     pub(crate) backlog: usize,
     pub(crate) keep: Keep,
 }

@@ -1,4 +1,4 @@
-//! Which peers a message may go to, and which of them gets it.
+//! Peer selection: filters and load-balancing strategies.
 //!
 //! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of these by a [`Choice`]. Both
 //! see a peer only as a [`Candidate`].
@@ -14,24 +14,23 @@ use std::sync::Arc;
 use crate::id::NodeId;
 use crate::protocol::system::Labels;
 
-/// The label that says where a node is, such as a data centre. Messages for any node stay in the sender's zone if
-/// they can.
+/// The label for a node's location, such as a data centre. Messages for any node stay in the sender's zone if possible.
 pub const ZONE_LABEL: &str = "zone";
-/// The label that says in which zone the leaders should be. Give all members the same.
+/// The label for the preferred zone of leaders. Set the same value on all members.
 pub const LEADER_ZONE_LABEL: &str = "leader-zone";
 
 /// A joined peer, as routing sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
-    /// Its name.
+    /// The peer's name.
     pub node: &'a NodeId,
-    /// Its labels.
+    /// The peer's labels.
     pub labels: &'a Labels,
     /// Whether we dialed it (a node may be linked both ways).
     pub up: bool,
     /// Whether it dialed us.
     pub down: bool,
-    /// Requests of ours that it has not answered.
+    /// The number of our requests in flight to the peer.
     pub in_flight: usize,
 }
 
@@ -115,7 +114,7 @@ impl Filter {
         Self::test(name, Test::Order(Bound::Lte, value.to_owned()))
     }
 
-    /// Matches peers whose label lies between `low` and `high`, both included.
+    /// Matches peers whose label is between `low` and `high`, inclusive.
     pub fn between(name: &str, low: &str, high: &str) -> Self {
         Self::gte(name, low).and(Self::lte(name, high))
     }
@@ -183,10 +182,9 @@ impl Filter {
         self.and(Self(Arc::new(Expression::Down)))
     }
 
-    /// Counts the node that sends among those that may get the message, if its own labels match and it has a
-    /// handler for the subject [default: only its peers count].
+    /// Includes the sending node among the candidates, if its own labels match and it has a handler for the subject [default: only its peers].
     ///
-    /// For replicas of one program that ask any or all of them:
+    /// For instances of one program that call any or all instances:
     ///
     /// ```
     /// # async fn example(node: zmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -304,13 +302,13 @@ impl<'de> serde::Deserialize<'de> for Filter {
     }
 }
 
-/// Why a text is not a filter.
+/// Why a filter cannot be parsed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("invalid filter {filter:?}: {reason}")]
 pub struct InvalidFilter {
-    /// The condition that is wrong.
+    /// The invalid condition.
     pub filter: String,
-    /// What is wrong with it.
+    /// Why it is invalid.
     pub reason: String,
 }
 
@@ -323,28 +321,25 @@ impl InvalidFilter {
 /// How one of several matching peers is chosen.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub enum Choice {
-    /// The peer with the fewest unanswered requests; round robin among equals.
+    /// The peer with the fewest requests in flight; round robin among equals.
     #[default]
     LeastInFlight,
-    /// A random one, with equal chances.
+    /// A uniformly random peer.
     Random,
-    /// Round robin: the peer that was chosen longest ago, by any filter.
+    /// Round robin: the least recently chosen peer, across all filters.
     RoundRobin,
-    /// The same node for the same key, as long as it is there. When a node joins or leaves, only its own keys
-    /// move. All nodes choose alike, in any language: see [`sticky_weight`]. So a node that matches and has a
-    /// handler may choose itself.
+    /// The same node for the same key, as long as that node is available. When a node joins or leaves, only its own keys move. All nodes make the same choice, in any language: see [`sticky_weight`]. So a node that matches and has a handler may choose itself.
     Sticky(Vec<u8>),
 }
 
-/// Chooses peers, and remembers whose turn it is.
+/// Chooses peers, and keeps the round-robin state.
 ///
-/// The turn is kept per peer and not per filter, so that calls with different filters do not
-/// disturb each other's order and nothing has to be kept per filter.
+/// The state is kept per peer and not per filter, so that calls with different filters do not disturb each other's order and nothing has to be stored per filter.
 #[derive(Debug)]
 pub struct Chooser {
     rng: fastrand::Rng,
     choices: u64,
-    /// The number of the last choice of each peer; peers that are missing come first.
+    /// The sequence number of each peer's last selection; peers without an entry come first.
     chosen: BTreeMap<NodeId, u64>,
 }
 
@@ -354,8 +349,7 @@ impl Chooser {
         Self { rng, choices: 0, chosen: BTreeMap::new() }
     }
 
-    /// Picks one of `candidates`; none only if there are none. Except for [`Choice::Random`], their order
-    /// does not matter.
+    /// Picks one of `candidates`; `None` only if there are none. Except for [`Choice::Random`], their order does not matter.
     pub fn choose<'a>(
         &mut self,
         choice: &Choice,
@@ -398,8 +392,7 @@ impl Chooser {
         Some(node)
     }
 
-    /// One pass over a stream of unknown length: the n-th candidate replaces the pick with a chance
-    /// of one in n.
+    /// Reservoir sampling over a stream of unknown length: the n-th candidate replaces the pick with probability 1/n.
     fn random<'a>(
         &mut self,
         candidates: impl Iterator<Item = Candidate<'a>>,

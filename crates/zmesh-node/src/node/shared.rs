@@ -1,5 +1,4 @@
-//! Shell: What the handles of a node and its [driver](super::driver) share: the core behind a lock, and a way
-//! to wake the driver.
+//! Shell: The state shared by a node's handles and its [driver](super::driver): the core behind a lock, and the driver's waker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,66 +13,66 @@ use super::burst::{BURST_BYTES_MAX, Burst};
 use super::core::{Core, Reply};
 use super::error::RequestError;
 use super::event::Event;
-use super::in_hand::InHand;
-use super::pace::Paces;
 use super::registry::Registry;
 use super::route::{Choice, Filter};
+use super::unfinished::Unfinished;
+use super::window::Windows;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::handlers::Verb;
 use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
 use crate::transport;
 
-/// Who hears what became of a request.
+/// The recipient of a request's result.
 #[derive(Debug)]
 pub(crate) enum Ticket {
     /// The caller that waits for the reply.
     Caller(oneshot::Sender<Result<Reply, RequestError>>),
-    /// Nobody: this is the place of a tick among those that its receiver has not taken.
-    Place(Option<OwnedSemaphorePermit>),
+    /// No recipient: a flow-controlled tick's permit, which is released with the acknowledgement.
+    Permit(Option<OwnedSemaphorePermit>),
 }
 
 impl Ticket {
     pub(crate) fn resolve(self, result: Result<Reply, RequestError>) {
         if let Self::Caller(caller) = self {
-            // If it has stopped waiting, the reply is dropped with its channel.
+            // If the caller has stopped waiting, the reply is dropped with its channel.
             drop(caller.send(result));
         }
     }
 }
 
-/// What handles of a node and its driver share.
+/// The state shared by a node's handles and its driver.
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
     state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) events: broadcast::Sender<Event>,
-    /// What the transport counted, as of the last turn.
+    /// The transport's counters, as of the last turn.
     pub(crate) transport: Mutex<transport::Counters>,
-    pub(crate) in_hand: Arc<InHand>,
-    pub(crate) paces: Paces,
-    /// How long handlers take for requests.
+    pub(crate) unfinished: Arc<Unfinished>,
+    pub(crate) windows: Windows,
+    /// The durations of request handlers.
     pub(crate) handled: Histogram,
-    /// The node drains: it answers what it has, and takes no more.
+    /// The node is draining: it finishes its requests and accepts no new ones.
     pub(crate) refuses: AtomicBool,
     moved: Notify,
-    /// How many wait for `moved`.
+    /// The number of tasks waiting for `moved`.
     waits: AtomicUsize,
 }
 
 pub(super) struct State {
     pub(super) core: Core<Ticket>,
     burst: Option<Burst>,
-    /// The driver's, while it sleeps.
+    /// The driver's waker, while it sleeps.
     pub(super) waker: Option<Waker>,
-    /// When the driver wakes up by itself.
+    /// When the driver's timer fires.
     pub(super) wakes_at: Option<Time>,
-    /// What [`Node::expect_pause`](super::Node::expect_pause) has said, until the driver's next turn.
+    /// The pause set by [`Node::expect_pause`](super::Node::expect_pause), until the driver's next turn.
     pub(super) pause: Option<Duration>,
 }
 
 impl State {
-    /// Whether the driver has to wake earlier than it would.
+    /// Whether the driver has to wake before its timer fires.
     fn is_due(&mut self) -> bool {
         if self.core.has_work() || self.core.is_stopped() {
             return true;
@@ -98,8 +97,8 @@ impl Shared {
             registry: RwLock::default(),
             events: broadcast::Sender::new(events_max),
             transport: Mutex::default(),
-            in_hand: Arc::default(),
-            paces: Paces::default(),
+            unfinished: Arc::default(),
+            windows: Windows::default(),
             handled: Histogram::default(),
             refuses: AtomicBool::new(false),
             moved: Notify::new(),
@@ -107,15 +106,15 @@ impl Shared {
         }
     }
 
-    /// Calls into the core until that has a result, again whenever messages have left a queue.
+    /// Calls into the core until `call` returns a result, retrying whenever messages have left a queue.
     pub(crate) async fn until<R>(
         &self,
         mut call: impl FnMut(&mut Core<Ticket>, Time) -> Option<R>,
     ) -> R {
         loop {
-            let _waits = Waits::new(&self.waits);
+            let _waits = Waiter::new(&self.waits);
             let mut moved = std::pin::pin!(self.moved.notified());
-            // Before the call, so that nothing falls between the two.
+            // Register before the call, so that no notification is missed.
             moved.as_mut().enable();
             if let Some(result) = self.with(&mut call) {
                 return result;
@@ -124,20 +123,19 @@ impl Shared {
         }
     }
 
-    /// Messages have left a queue, or a queue has gone.
+    /// Signals that messages have left a queue, or that a queue was removed.
     pub(crate) fn moved(&self) {
         if self.waits.load(Ordering::SeqCst) > 0 {
             self.moved.notify_waiters();
         }
     }
 
-    /// Whether a request of this peer is refused. Handlers that finish may need their own node.
+    /// Whether a drain refuses this peer's requests. Finishing handlers may still call their own node.
     pub(crate) fn refuses(&self, peer: &NodeId) -> bool {
         self.refuses.load(Ordering::Relaxed) && self.with(|core, _| core.identity().node != *peer)
     }
 
-    /// Whether this node counts among those that may get a message for any or all of them. A sticky choice is the
-    /// same whoever asks, so the asker counts. Without a handler it could only refuse.
+    /// Whether this node is itself a candidate for a message to any or all matching nodes. A sticky choice must be the same on every node, so it includes the sender. A node without a handler is excluded, since it could only refuse.
     pub(crate) fn counts(
         &self,
         filter: &Filter,
@@ -155,7 +153,7 @@ impl Shared {
         }
     }
 
-    /// The state, with everything in the core that was sent so far.
+    /// Locks the state, after queueing any pending burst in the core.
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         if let Some(burst) = state.burst.take() {
@@ -184,12 +182,12 @@ impl Shared {
         burst.map(|burst| write(&mut burst.tail)).is_some()
     }
 
-    /// Looks at the core, which needs neither the clock nor the driver.
-    pub(crate) fn read<R>(&self, look: impl FnOnce(&Core<Ticket>) -> R) -> R {
-        look(&self.lock().core)
+    /// Reads the core, without reading the clock or waking the driver.
+    pub(crate) fn read<R>(&self, call: impl FnOnce(&Core<Ticket>) -> R) -> R {
+        call(&self.lock().core)
     }
 
-    /// Calls into the core and wakes the driver if that made work for it.
+    /// Calls into the core, and wakes the driver if that created work.
     pub(crate) fn with<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
         let mut state = self.lock();
         let result = call(&mut state.core, self.clock.now());
@@ -205,7 +203,7 @@ impl Shared {
     }
 }
 
-/// A request in flight; dropping it frees its place in the table.
+/// A request in flight; dropping it cancels the request and frees its slot.
 pub(crate) struct InFlight {
     pub(crate) shared: Arc<Shared>,
     pub(crate) request: RequestId,
@@ -221,17 +219,17 @@ impl Drop for InFlight {
     }
 }
 
-/// Counts somebody who waits.
-struct Waits<'a>(&'a AtomicUsize);
+/// A guard that counts one waiter.
+struct Waiter<'a>(&'a AtomicUsize);
 
-impl<'a> Waits<'a> {
+impl<'a> Waiter<'a> {
     fn new(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::SeqCst);
         Self(count)
     }
 }
 
-impl Drop for Waits<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }

@@ -1,7 +1,6 @@
-//! Shell: Requests of the system that are answered by a task which exists already.
+//! Shell: A fast path for system requests that an existing task answers.
 //!
-//! A handler that has to wait costs a task and a channel for each request. To save them, it may have a shortcut,
-//! which is offered each request first.
+//! A handler that has to wait costs a task and a channel per request. To avoid that, it may have a shortcut, which is offered each request first.
 
 use std::sync::Arc;
 
@@ -13,8 +12,7 @@ use super::handler::Outcome;
 use crate::protocol::envelope::Format;
 use crate::time::Time;
 
-/// Takes a request, or leaves it to the handler. It runs in the node's driver: it must neither block nor panic,
-/// and has to limit what it takes.
+/// Takes a request, or leaves it to the handler. It runs in the node's driver: it must neither block nor panic, and must bound the number of requests that it takes.
 pub(crate) type Shortcut = Arc<dyn Fn(&mut Offer<'_>) + Send + Sync>;
 
 /// Sends the outcome of a request.
@@ -46,12 +44,12 @@ impl Offer<'_> {
         &self.delivery.payload
     }
 
-    /// When its caller stops waiting.
+    /// The deadline of the request.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.delivery.deadline
     }
 
-    /// From here on the handler does not get it.
+    /// Takes the request, so that the handler does not get it.
     pub(crate) fn take(&mut self) -> Responder {
         self.is_taken = true;
         Responder { finish: Arc::clone(self.finish), to: self.delivery.reply_to() }

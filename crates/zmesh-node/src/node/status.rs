@@ -10,17 +10,17 @@ use crate::transport::{self, Address};
 /// Everything a node counted since it started. Every drop is in exactly one of these.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Counters {
-    /// Envelopes received and understood.
+    /// Envelopes received and decoded.
     pub received: u64,
-    /// Envelopes handed to the transport.
+    /// Envelopes passed to the transport.
     pub sent: u64,
     /// Received messages that were dropped, by reason.
     pub rejected: BTreeMap<&'static str, u64>,
-    /// Envelopes that were lost on the way, seen as holes in a link's numbers.
+    /// Envelopes lost in transit, detected as gaps in a link's sequence numbers.
     pub lost_on_links: u64,
     /// Ticks of peers that were lost with a connection, or on one, according to their pings.
     pub ticks_lost: u64,
-    /// Requests and ticks that arrived after their time was up and were not executed.
+    /// Requests and ticks that arrived after their deadline and were not executed.
     pub expired: u64,
     /// Our requests that were not answered in time.
     pub requests_timed_out: u64,
@@ -28,22 +28,21 @@ pub struct Counters {
     pub requests_lost: u64,
     /// Replies that arrived too late or twice.
     pub late_replies: u64,
-    /// Replies that came from another peer than the one that was asked.
+    /// Replies from a peer other than the one that got the request.
     pub misrouted_replies: u64,
     /// Replies that were dropped because the requester does not read.
     pub replies_dropped_full: u64,
     /// Ticks that were refused to the caller because the queue was full.
     pub ticks_refused_full: u64,
-    /// Answers to unknown peers, and system messages, that were dropped because a queue was full or the
-    /// connection lost.
+    /// Responses to unknown peers, and system messages, that were dropped because a queue was full or the connection lost.
     pub dropped_full: u64,
-    /// Messages of the application that could not be sent because the connection was lost.
+    /// Application messages that could not be sent because the connection was lost.
     pub dropped_not_connected: u64,
     /// Ticks for which no handler is registered.
     pub unhandled_ticks: u64,
-    /// Requests refused and ticks dropped because the handlers of their sender are too far behind.
+    /// Requests refused and ticks dropped because the handler queue for their sender was full.
     pub handlers_busy: u64,
-    /// Requests refused and ticks dropped because their sender has sent too many in a second.
+    /// Requests refused and ticks dropped because their sender exceeded the rate limit.
     pub over_rate: u64,
     /// Handlers that panicked.
     pub handler_panics: u64,
@@ -56,29 +55,29 @@ impl Counters {
     }
 }
 
-/// A node at one moment.
+/// A point-in-time status of a node.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct NodeStatus {
-    /// The mesh it belongs to.
+    /// The name of the node's mesh.
     pub cluster: String,
-    /// Its name.
+    /// The node's name.
     pub node: NodeId,
-    /// Its incarnation.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// Where peers can dial it, if it listens.
+    /// The node's address, if it listens.
     pub address: Option<Address>,
-    /// Its labels.
+    /// The node's labels.
     pub labels: Labels,
     /// Peers that have joined.
     pub peers: Vec<PeerView>,
-    /// Its requests that are not answered yet.
+    /// The number of outgoing requests in flight.
     pub in_flight: usize,
-    /// Seconds since it started.
+    /// Seconds since the node started.
     pub uptime_seconds: f64,
     /// Whether links are encrypted.
     pub encrypted: bool,
-    /// What it counted.
+    /// The node's counters.
     pub counters: Counters,
-    /// What its transport counted.
+    /// The transport's counters.
     pub transport: transport::Counters,
 }

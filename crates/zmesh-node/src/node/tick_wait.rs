@@ -1,8 +1,6 @@
-//! Shell: Ticks that wait for room: in the queue of their sender, and at the handlers of their receiver.
+//! Shell: Flow-controlled ticks, which wait for capacity in the sender's queue and at the receiver's handlers.
 //!
-//! Such a tick travels as a request to a subject of the system, and its receiver answers when the handler has been
-//! started. A sender has a limited number of unanswered ones for each receiver and subject. Releases that do not
-//! know this get ordinary ticks, whose sender waits for room in its own queue alone.
+//! Such a tick is sent as a request to a system subject, and the receiver acknowledges it when the handler has started. A sender has a limited window of unacknowledged ticks per receiver and subject. Releases without this feature get ordinary ticks, for which the sender waits only on its own queue.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -14,30 +12,26 @@ use tokio::sync::oneshot;
 
 use super::Node;
 use super::body::{Body, Encoded};
-use super::core::{Message, PACED_PREFIX};
+use super::core::{FLOW_CONTROL_PREFIX, Message};
 use super::error::{RequestError, TickError};
-use super::pace::{Pace, places_for};
 use super::shared::{Shared, Ticket};
+use super::window::{Window, permits_for};
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::envelope::SUBJECT_BYTES_MAX;
 
-/// The request that asks whether a node answers such ticks.
-pub(crate) const PACED_SUBJECT: &str = "_tick";
-/// How long the answer may take: a tick is not taken back.
-const ANSWER_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// The subject of the probe for whether a node acknowledges flow-controlled ticks.
+pub(crate) const FLOW_CONTROL_SUBJECT: &str = "_tick";
+/// The timeout of an acknowledgement; long, because a tick is never cancelled.
+const ACK_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Node {
-    /// Sends a one-way message as [`tick`](Self::tick) does, but waits while there is no room for it: in the queue
-    /// of this node, or at the handler of the peer.
+    /// Sends a one-way message like [`tick`](Self::tick), but with backpressure: waits while this node's send queue or the peer's handler is full.
     ///
-    /// So a sender that awaits each tick is never quicker than the handler for long, and none of its ticks is
-    /// dropped for want of room. Up to 64 of them are on their way at the same time. A peer with an earlier release
-    /// of zmesh does not tell when its handler is slow: then only the queue of this node counts.
+    /// A sender that awaits each tick therefore cannot outrun the handler for long, and none of its ticks is dropped for lack of capacity. Up to 64 ticks are in flight at a time. A peer with an earlier release of zmesh does not report a slow handler; then only this node's queue applies backpressure.
     ///
     /// # Errors
     ///
-    /// As [`tick`](Self::tick), and nothing was sent; [`TickError::Full`] if there is no room within the node's
-    /// request timeout, or that of [`TickWait::timeout`].
+    /// The same as for [`tick`](Self::tick), and nothing was sent; [`TickError::Full`] if there is no capacity within the node's request timeout, or that of [`TickWait::timeout`].
     ///
     /// # Cancel safety
     ///
@@ -57,7 +51,7 @@ impl Node {
 }
 
 /// A tick that is sent when it is awaited. See [`Node::tick_wait`].
-#[must_use = "a tick that waits for room is sent when it is awaited"]
+#[must_use = "the tick is sent when it is awaited"]
 pub struct TickWait {
     shared: Arc<Shared>,
     to: Box<str>,
@@ -67,7 +61,7 @@ pub struct TickWait {
 }
 
 impl TickWait {
-    /// Waits for room at most this long [default: the node's request timeout].
+    /// Waits for capacity at most this long [default: the node's request timeout].
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -89,12 +83,12 @@ impl TickWait {
         let Self { shared, to, subject, body, timeout } = self;
         let (subject, body) = (&*subject, body.map_err(TickError::Invalid)?);
         let message = body.message(subject, false);
-        let (peer, life) = shared.with(|core, now| core.receiver(now, &to, message))?;
-        let pace = shared.paces.of(&peer, subject);
+        let (peer, incarnation) = shared.with(|core, now| core.receiver(now, &to, message))?;
+        let window = shared.windows.of(&peer, subject);
         let send = async {
-            let is_short = PACED_PREFIX.len() + subject.len() <= SUBJECT_BYTES_MAX;
-            match is_short && answers(&shared, &pace, &peer, life).await {
-                true => send_paced(&shared, &pace, &peer, message).await,
+            let is_short = FLOW_CONTROL_PREFIX.len() + subject.len() <= SUBJECT_BYTES_MAX;
+            match is_short && supports_acks(&shared, &window, &peer, incarnation).await {
+                true => send_flow_controlled(&shared, &window, &peer, message).await,
                 false => {
                     let send = |core: &mut super::core::Core<Ticket>, now| {
                         (!core.is_full(&to, message)).then(|| core.tick(now, &to, message))
@@ -108,40 +102,46 @@ impl TickWait {
     }
 }
 
-/// Whether this life of a peer answers ticks that wait for room. It is asked once.
-async fn answers(shared: &Shared, pace: &Pace, peer: &NodeId, life: Incarnation) -> bool {
-    let known = *pace.answers.lock();
-    if let Some((_, answers)) = known.filter(|(of, _)| *of == life) {
-        return answers;
+/// Whether this incarnation of a peer acknowledges flow-controlled ticks. It is probed once.
+async fn supports_acks(
+    shared: &Shared,
+    window: &Window,
+    peer: &NodeId,
+    incarnation: Incarnation,
+) -> bool {
+    let known = *window.supports_acks.lock();
+    if let Some((_, supports_acks)) = known.filter(|(of, _)| *of == incarnation) {
+        return supports_acks;
     }
-    let question = Message::of_system(PACED_SUBJECT, &[]);
+    let probe = Message::of_system(FLOW_CONTROL_SUBJECT, &[]);
     let (ticket, reply) = oneshot::channel();
     let sent = shared.with(|core, now| {
-        core.request(now, peer.as_str(), question, ANSWER_MAX, Ticket::Caller(ticket)).is_ok()
+        core.request(now, peer.as_str(), probe, ACK_TIMEOUT, Ticket::Caller(ticket)).is_ok()
     });
-    let answers = sent && matches!(reply.await, Ok(Ok(_)));
-    *pace.answers.lock() = Some((life, answers));
-    answers
+    let supports_acks = sent && matches!(reply.await, Ok(Ok(_)));
+    *window.supports_acks.lock() = Some((incarnation, supports_acks));
+    supports_acks
 }
 
-async fn send_paced(
+async fn send_flow_controlled(
     shared: &Shared,
-    pace: &Pace,
+    window: &Window,
     peer: &NodeId,
     message: Message<'_>,
 ) -> Result<(), TickError> {
-    let places = Arc::clone(&pace.places).acquire_many_owned(places_for(message.payload.len()));
-    // They are never closed.
-    let mut place = places.await.ok();
-    let subject = [PACED_PREFIX, message.subject].concat();
+    let permits =
+        Arc::clone(&window.permits).acquire_many_owned(permits_for(message.payload.len()));
+    // The semaphore is never closed.
+    let mut permit = permits.await.ok();
+    let subject = [FLOW_CONTROL_PREFIX, message.subject].concat();
     let message = Message { subject: &subject, system: true, ..message };
     shared
         .until(|core, now| {
-            let ticket = Ticket::Place(place.take());
-            match core.request(now, peer.as_str(), message, ANSWER_MAX, ticket) {
+            let ticket = Ticket::Permit(permit.take());
+            match core.request(now, peer.as_str(), message, ACK_TIMEOUT, ticket) {
                 Ok(_) => Some(Ok(())),
-                Err((Ticket::Place(back), RequestError::Full { .. })) => {
-                    place = back;
+                Err((Ticket::Permit(back), RequestError::Full { .. })) => {
+                    permit = back;
                     None
                 }
                 Err((_, RequestError::Invalid(invalid))) => Some(Err(TickError::Invalid(invalid))),

@@ -1,11 +1,8 @@
 //! Spans around requests, handlers, publications and commits.
 //!
-//! They have the target `zmesh::span` and the level TRACE, so that no log shows them by accident. As long as nobody
-//! takes them, each costs the look at one number. With the feature `otlp`, `traceparent` connects those of all nodes:
-//! for `zmesh serve --otlp`, and for programs that add a layer of `tracing-opentelemetry` themselves.
+//! They have the target `zmesh::span` and the level TRACE, so that they do not appear in log output by accident. While they are disabled, each costs one level check. With the feature `otlp`, `traceparent` links the spans of all nodes: for `zmesh serve --otlp`, and for programs that add a `tracing-opentelemetry` layer themselves.
 //!
-//! Messages of the system have spans only within the trace of something else, or heartbeats and elections would be most
-//! of what there is.
+//! System messages have spans only within an existing trace; otherwise heartbeats and elections would dominate.
 
 use std::fmt::Display;
 
@@ -16,15 +13,15 @@ use super::handler::{Call, HandlerFuture};
 use crate::protocol::handlers::Verb;
 use crate::protocol::headers::Headers;
 
-/// The header that says to which trace a message belongs.
+/// The header that carries a message's trace context.
 const TRACEPARENT: &str = "traceparent";
 
-/// A span that ends when this is dropped; none if nobody takes it.
+/// A span that ends when this is dropped; empty if the span is disabled.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct Span(Option<Box<tracing::Span>>);
 
-/// What is shown is only put together if somebody takes the span.
+/// Creates a span, formatting its name only if it is enabled.
 macro_rules! span {
     ($name:literal, $kind:expr, $($shown:tt)+) => {
         Span::of(tracing::trace_span!(
@@ -43,17 +40,17 @@ impl Span {
         Self((!span.is_disabled()).then(|| Box::new(span)))
     }
 
-    /// From a request to its reply. The headers tell the handler to which trace it belongs.
+    /// The span from a request to its reply. Injects the trace context into `headers`.
     pub(crate) fn request(subject: &str, headers: &mut Headers) -> Self {
         match is_traced(subject) {
-            true => span!("request", "client", "request {subject}").telling(headers),
+            true => span!("request", "client", "request {subject}").injected_into(headers),
             false => Self::default(),
         }
     }
 
-    /// While a handler works.
+    /// The span of a running handler.
     pub(crate) fn handler(call: &Call) -> Self {
-        if !is_anybody_tracing() {
+        if !is_tracing_enabled() {
             return Self::default();
         }
         let (subject, headers) = (call.peer.subject(), call.peer.headers());
@@ -61,32 +58,32 @@ impl Span {
             return Self::default();
         }
         let kind = if call.verb == Verb::Request { "server" } else { "consumer" };
-        span!("handle", kind, "handle {subject}").told_by(|| headers.clone())
+        span!("handle", kind, "handle {subject}").with_parent_from(|| headers.clone())
     }
 
-    /// Whether the handler of a message of the system with these headers gets a span.
+    /// Whether the handler of a system message with these headers gets a span.
     pub(crate) fn is_wanted(headers: &Headers) -> bool {
-        is_anybody_tracing() && headers.get(TRACEPARENT).is_some()
+        is_tracing_enabled() && headers.get(TRACEPARENT).is_some()
     }
 
-    /// While a message is published.
+    /// The span of publishing a message.
     pub(crate) fn publication(subject: &str, headers: &mut Headers) -> Self {
-        span!("publish", "producer", "publish {subject}").telling(headers)
+        span!("publish", "producer", "publish {subject}").injected_into(headers)
     }
 
-    /// From a command to its commit.
+    /// The span from a command's proposal to its commit.
     #[cfg(feature = "replica")]
     pub(crate) fn commit() -> Self {
         if is_traced("_") { span!("commit", "internal", "commit") } else { Self::default() }
     }
 
-    /// While a request over HTTP is answered.
+    /// The span of serving an HTTP request.
     #[doc(hidden)]
     pub fn http(method: &str, route: &str, headers: impl FnOnce() -> Headers) -> Self {
-        span!("http", "server", "{method} {route}").told_by(headers)
+        span!("http", "server", "{method} {route}").with_parent_from(headers)
     }
 
-    /// Notes that what it stands for has failed.
+    /// Marks the span as failed.
     pub(crate) fn failed(&self, error: &dyn Display) {
         if let Some(span) = &self.0 {
             span.record("otel.status_code", "ERROR");
@@ -111,7 +108,7 @@ impl Span {
         }
     }
 
-    /// As [`run`](Self::run), for a handler.
+    /// Like [`run`](Self::run), for a handler.
     pub(crate) fn around(self, future: HandlerFuture) -> HandlerFuture {
         match self.0 {
             Some(span) => Box::pin(future.instrument(*span)),
@@ -119,37 +116,37 @@ impl Span {
         }
     }
 
-    /// Puts the trace into the headers of a message.
+    /// Injects the trace context into the headers of a message.
     #[cfg_attr(not(feature = "otlp"), allow(unused_variables))]
-    fn telling(self, headers: &mut Headers) -> Self {
+    fn injected_into(self, headers: &mut Headers) -> Self {
         #[cfg(feature = "otlp")]
         if let Some(span) = &self.0 {
-            context::tell(span, headers);
+            context::inject(span, headers);
         }
         self
     }
 
-    /// Takes the trace from the headers of a message.
+    /// Sets the span's parent from the headers of a message.
     #[cfg_attr(not(feature = "otlp"), allow(unused_variables))]
-    fn told_by(self, headers: impl FnOnce() -> Headers) -> Self {
+    fn with_parent_from(self, headers: impl FnOnce() -> Headers) -> Self {
         #[cfg(feature = "otlp")]
         if let Some(span) = &self.0 {
-            context::told(span, &headers());
+            context::extract_parent(span, &headers());
         }
         self
     }
 }
 
-/// Whether a message with this subject has a span: one of the system only within another span.
+/// Whether a message with this subject has a span. A system message has one only within another span.
 fn is_traced(subject: &str) -> bool {
-    is_anybody_tracing() && (!subject.starts_with('_') || !tracing::Span::current().is_disabled())
+    is_tracing_enabled() && (!subject.starts_with('_') || !tracing::Span::current().is_disabled())
 }
 
-fn is_anybody_tracing() -> bool {
+fn is_tracing_enabled() -> bool {
     tracing::level_filters::LevelFilter::current() >= tracing::Level::TRACE
 }
 
-/// What W3C Trace Context says about headers.
+/// W3C Trace Context propagation through headers.
 #[cfg(feature = "otlp")]
 mod context {
     use opentelemetry::Context;
@@ -159,15 +156,15 @@ mod context {
 
     use crate::protocol::headers::Headers;
 
-    pub(super) fn tell(span: &tracing::Span, headers: &mut Headers) {
+    pub(super) fn inject(span: &tracing::Span, headers: &mut Headers) {
         TraceContextPropagator::new().inject_context(&span.context(), &mut Into(headers));
     }
 
-    pub(super) fn told(span: &tracing::Span, headers: &Headers) {
+    pub(super) fn extract_parent(span: &tracing::Span, headers: &Headers) {
         if headers.get(super::TRACEPARENT).is_some() {
             let (propagator, nothing) = (TraceContextPropagator::new(), Context::new());
             let parent = propagator.extract_with_context(&nothing, &From(headers));
-            // Where nobody exports spans, nobody asks for their parents.
+            // This fails only if spans are not exported, and then the parent does not matter.
             let _ignored = span.set_parent(parent);
         }
     }
@@ -177,7 +174,7 @@ mod context {
     impl Injector for Into<'_> {
         fn set(&mut self, name: &str, value: String) {
             if !value.is_empty() {
-                // A message without room for another header is a trace of its own.
+                // If the header does not fit, the message starts a new trace.
                 let _ignored = self.0.insert(name, &value);
             }
         }

@@ -1,4 +1,4 @@
-//! Links that should be there and are not: what is known of the reason, and how often it is said.
+//! Missing links: their last known cause, and rate limiting of the warnings about them.
 //!
 //! Pure.
 
@@ -9,23 +9,22 @@ use super::Node;
 use crate::time::Time;
 use crate::transport::Address;
 
-/// How long a link may be missing before that is worth a line. Nodes that start together find no one at first,
-/// and the name of a node that was killed is free again after a ping and a half.
+/// How long a link may be missing before a warning is logged. Nodes that start together have no peers at first, and the name of a killed node is free again after 1.5 ping intervals.
 const GRACE: Duration = Duration::from_secs(4);
-/// The time between two lines about the same reason, and about different ones.
-const REMIND: Duration = Duration::from_secs(60);
-const CHANGE: Duration = Duration::from_secs(10);
-/// The most links that are remembered, and the most lines in a minute; strangers may invent names.
-const COMPLAINTS_MAX: usize = 1_024;
+/// The minimum time between two warnings with the same cause, and with different causes.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of tracked links, and of warnings per minute: unauthenticated peers may invent names.
+const FAILURES_MAX: usize = 1_024;
 const LINES_MAX: u32 = 30;
 
-/// An address that a node was given to dial, and to which it has no link.
+/// A configured address to which the node has no link.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 #[non_exhaustive]
 pub struct Unlinked {
-    /// The address, as it was given.
+    /// The address, as configured.
     pub address: Address,
-    /// What came of the last attempt, for people.
+    /// The human-readable result of the last attempt.
     pub cause: String,
 }
 
@@ -37,79 +36,78 @@ impl Unlinked {
 }
 
 impl Node {
-    /// The addresses that this node was given to dial ([`Builder::connect`](super::Builder::connect)) and has no
-    /// link to, with the reason. It keeps trying. Addresses of this node itself are left out.
+    /// The configured addresses ([`Builder::connect`](super::Builder::connect)) that have no link, with the reasons. The node keeps retrying them. Its own addresses are omitted.
     pub fn unlinked(&self) -> Vec<Unlinked> {
         self.handle.shared.with(|core, now| core.unlinked(now))
     }
 }
 
-/// What is wrong with several links, each under its key.
+/// The current failures of several links, by key.
 #[derive(Debug)]
-pub(super) struct Complaints<K> {
-    open: BTreeMap<K, Complaint>,
-    /// When the present minute began, and the lines in it.
+pub(super) struct Failures<K> {
+    open: BTreeMap<K, Failure>,
+    /// The start of the current minute, and the number of warnings in it.
     minute: Time,
     lines: u32,
 }
 
 #[derive(Debug)]
-struct Complaint {
+struct Failure {
     since: Time,
     last: Time,
     cause: String,
-    /// When something was said, and what.
-    said: Option<(Time, String)>,
+    /// The time and cause of the last warning.
+    reported: Option<(Time, String)>,
 }
 
-impl<K> Default for Complaints<K> {
+impl<K> Default for Failures<K> {
     fn default() -> Self {
         Self { open: BTreeMap::new(), minute: Time::ZERO, lines: 0 }
     }
 }
 
-impl<K: Clone + Ord> Complaints<K> {
-    /// Notes what has failed; returns whether it is time to say so. What may pass by itself has some time for
-    /// that.
-    pub(super) fn note(&mut self, now: Time, key: &K, cause: String, may_pass: bool) -> bool {
-        if self.open.len() >= COMPLAINTS_MAX && !self.open.contains_key(key) {
-            self.open.retain(|_, old| now.saturating_since(old.last) < REMIND);
-            if self.open.len() >= COMPLAINTS_MAX {
+impl<K: Clone + Ord> Failures<K> {
+    /// Records a failure; returns whether to report it now. Transient failures get a grace period.
+    pub(super) fn note(&mut self, now: Time, key: &K, cause: String, is_transient: bool) -> bool {
+        if self.open.len() >= FAILURES_MAX && !self.open.contains_key(key) {
+            self.open.retain(|_, old| now.saturating_since(old.last) < REPEAT_INTERVAL);
+            if self.open.len() >= FAILURES_MAX {
                 return false;
             }
         }
-        let new = || Complaint { since: now, last: now, cause: String::new(), said: None };
-        let complaint = self.open.entry(key.clone()).or_insert_with(new);
-        (complaint.last, complaint.cause) = (now, cause);
-        let is_due = match &complaint.said {
-            None => !may_pass || now.saturating_since(complaint.since) >= GRACE,
-            Some((at, said)) => {
-                let wait = if *said == complaint.cause { REMIND } else { CHANGE };
+        let new = || Failure { since: now, last: now, cause: String::new(), reported: None };
+        let failure = self.open.entry(key.clone()).or_insert_with(new);
+        (failure.last, failure.cause) = (now, cause);
+        let is_due = match &failure.reported {
+            None => !is_transient || now.saturating_since(failure.since) >= GRACE,
+            Some((at, reported)) => {
+                let wait =
+                    if *reported == failure.cause { REPEAT_INTERVAL } else { CHANGE_INTERVAL };
                 now.saturating_since(*at) >= wait
             }
         };
-        if now.saturating_since(self.minute) >= REMIND {
+        if now.saturating_since(self.minute) >= REPEAT_INTERVAL {
             (self.minute, self.lines) = (now, 0);
         }
-        let is_said = is_due && self.lines < LINES_MAX;
-        if is_said {
+        let is_reported = is_due && self.lines < LINES_MAX;
+        if is_reported {
             self.lines += 1;
-            complaint.said = Some((now, complaint.cause.clone()));
+            failure.reported = Some((now, failure.cause.clone()));
         }
-        is_said
+        is_reported
     }
 
-    /// What was wrong last.
+    /// The cause of the last failure.
     pub(super) fn cause(&self, key: &K) -> Option<&str> {
-        self.open.get(key).map(|complaint| complaint.cause.as_str())
+        self.open.get(key).map(|failure| failure.cause.as_str())
     }
 
-    /// It is in order again.
+    /// Clears the failure of a link that has recovered.
     pub(super) fn settled(&mut self, key: &K) {
         self.open.remove(key);
     }
 
-    /// Forgets all that do not matter any more.
+    /// Keeps only the failures whose key still matters.
     pub(super) fn retain(&mut self, matters: impl Fn(&K) -> bool) {
         self.open.retain(|key, _| matters(key));
     }
@@ -123,32 +121,35 @@ mod tests {
         Time::from_start(Duration::from_secs(seconds))
     }
 
-    /// A start and a restart are no news; what lasts is said once a minute, and when it changes.
+    /// A start or restart causes no warning; a lasting failure is reported once a minute, and when its cause changes.
     #[test]
-    fn what_lasts_is_said_and_repeated_rarely() {
-        let mut complaints = Complaints::default();
-        let said = |complaints: &mut Complaints<u8>, from, to, cause: &str| -> Vec<u64> {
+    fn lasting_failure_is_reported_and_repeated_rarely() {
+        let mut failures = Failures::default();
+        let reported = |failures: &mut Failures<u8>, from, to, cause: &str| -> Vec<u64> {
             let seconds = from..to;
-            seconds.filter(|now| complaints.note(at(*now), &1, cause.to_owned(), true)).collect()
+            seconds.filter(|now| failures.note(at(*now), &1, cause.to_owned(), true)).collect()
         };
-        assert_eq!(said(&mut complaints, 0, 100, "refused"), [4, 64]);
-        assert_eq!(said(&mut complaints, 100, 140, "unknown"), [100]);
-        assert_eq!(complaints.cause(&1), Some("unknown"));
-        complaints.settled(&1);
-        assert_eq!(said(&mut complaints, 140, 143, "refused"), [0_u64; 0]);
-        assert!(complaints.note(at(143), &2, "another mesh".to_owned(), false), "it will not pass");
+        assert_eq!(reported(&mut failures, 0, 100, "refused"), [4, 64]);
+        assert_eq!(reported(&mut failures, 100, 140, "unknown"), [100]);
+        assert_eq!(failures.cause(&1), Some("unknown"));
+        failures.settled(&1);
+        assert_eq!(reported(&mut failures, 140, 143, "refused"), [0_u64; 0]);
+        assert!(
+            failures.note(at(143), &2, "another mesh".to_owned(), false),
+            "a permanent failure has no grace period"
+        );
     }
 
-    /// Names are a stranger's choice.
+    /// Unauthenticated peers choose their names.
     #[test]
     fn inventing_names_fills_neither_memory_nor_log() {
-        let mut complaints = Complaints::default();
-        let mut note = |name| complaints.note(at(0), &name, "refused".to_owned(), false);
+        let mut failures = Failures::default();
+        let mut note = |name| failures.note(at(0), &name, "refused".to_owned(), false);
         assert_eq!((0..5_000).filter(|name| note(*name)).count(), 30);
-        assert_eq!(complaints.open.len(), COMPLAINTS_MAX);
+        assert_eq!(failures.open.len(), FAILURES_MAX);
         assert!(
-            complaints.note(at(61), &5_000, "refused".to_owned(), false),
-            "room comes with time"
+            failures.note(at(61), &5_000, "refused".to_owned(), false),
+            "expired entries free capacity"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Why something was not published, or nothing subscribed.
+//! Errors of publishing and subscribing.
 //!
 //! Pure.
 
@@ -11,18 +11,18 @@ use crate::log;
 use crate::node::{InvalidMessage, RequestError, TickError};
 use crate::protocol::handlers::InvalidPattern;
 
-/// Why a message was not published. [`effect`](Self::effect) tells whether somebody may have got it.
+/// Why a message was not published. [`effect`](Self::effect) reports whether a subscriber may have received it.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
     /// The payload cannot be encoded, is larger than the limit, or the subject is not allowed.
     #[error("invalid message: {0}")]
     Invalid(#[from] InvalidMessage),
-    /// The message was not appended to its topic, or that is not known. It was sent to nobody.
+    /// Appending the message to its topic failed, or the outcome is unknown. It was not sent to any subscriber.
     #[error(transparent)]
     Log(#[from] log::Error),
-    /// The node has as many labels as it may have, and needs one to be told of subscribers.
-    #[error("the node has 64 labels, and needs one of them to take part in publishing")]
+    /// The node is at its label limit, and needs one more label for pub/sub.
+    #[error("the node has 64 labels, and needs one of them for pub/sub")]
     NoLabel,
     /// This node has stopped.
     #[error("this node has stopped")]
@@ -50,7 +50,7 @@ impl PublishError {
         }
     }
 
-    /// Whether somebody may have got the message.
+    /// Whether a subscriber may have received the message.
     pub fn effect(&self) -> Effect {
         match self {
             Self::Invalid(_) | Self::NoLabel | Self::TakesNoPart { .. } => Effect::None,
@@ -74,35 +74,34 @@ impl From<TickError> for PublishError {
     }
 }
 
-/// Why there is no subscription.
+/// Why subscribing failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
     /// The name of a queue group is malformed.
     #[error("a queue group needs a name of 1 to 255 bytes, not {bytes}")]
     Group {
-        /// Bytes of the name.
+        /// The length of the name in bytes.
         bytes: usize,
     },
     /// The topic could not be read.
     #[error(transparent)]
     Log(#[from] log::Error),
-    /// The node has as many labels as it may have, and needs one to take part.
-    #[error("the node has 64 labels, and needs one of them to take part in publishing")]
+    /// The node is at its label limit, and needs one more label for pub/sub.
+    #[error("the node has 64 labels, and needs one of them for pub/sub")]
     NoLabel,
-    /// Some nodes have not confirmed that they know of the subscription. To go on without them, ask again
-    /// when they have left.
+    /// Some nodes have not confirmed the subscription. To continue without them, subscribe again after they have left.
     #[error(
-        "not known to {} within {after:?}{}",
+        "the subscription was not confirmed by {} within {after:?}{}",
         names(nodes),
         reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
     )]
     NotKnown {
         /// The nodes.
         nodes: Vec<NodeId>,
-        /// What one of them said.
+        /// The error from one of the nodes.
         reason: Option<String>,
-        /// The time that they had.
+        /// The timeout.
         after: Duration,
     },
     /// The pattern is malformed.
@@ -111,23 +110,23 @@ pub enum SubscribeError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
-    /// Subjects that begin with `_` belong to the system.
-    #[error("pattern {pattern:?} belongs to the system")]
+    /// Subjects that start with `_` are reserved for the system.
+    #[error("pattern {pattern:?} is reserved for the system")]
     System {
         /// The pattern.
         pattern: String,
     },
-    /// The node has as many subscriptions as it may have. One that is dropped makes room.
+    /// The node is at its subscription limit. Dropping a subscription frees a slot.
     #[error(
-        "a node may have {SUBSCRIPTIONS_MAX} subscriptions; a pattern with '*' or '>' takes in many subjects"
+        "a node may have {SUBSCRIPTIONS_MAX} subscriptions; a pattern with '*' or '>' covers many subjects"
     )]
     TooMany,
-    /// The latest messages of all subjects are more than the queue of the subscription may hold.
+    /// The latest messages of all subjects do not fit into the subscription's queue.
     #[error(
         "the topic has {subjects} subjects or more, whose latest messages do not fit into the queue: make it larger, or name fewer subjects"
     )]
     TooManySubjects {
-        /// Subjects that were found.
+        /// The number of subjects found so far.
         subjects: usize,
     },
 }
@@ -149,7 +148,7 @@ impl SubscribeError {
     }
 }
 
-/// The first of many names.
+/// Formats the first few of many names.
 fn names(nodes: &[NodeId]) -> String {
     let first: Vec<&str> = nodes.iter().take(3).map(NodeId::as_str).collect();
     let first = first.join(", ");

@@ -1,12 +1,10 @@
-//! The messages that wait for one subscriber, and what happens when there are too many.
+//! The message queue of one subscription, with reordering, loss detection and overflow policies.
 //!
-//! Each publisher counts what it sends and what it has to drop, and both counts come with each message. So a
-//! subscriber knows exactly how many are missing, and where. Two nodes may have two connections, so messages
-//! can overtake each other when one of them joins: those that are early wait a moment for the others.
+//! Each publisher counts the messages that it sends and drops, and includes both counts in each message. So a subscriber knows exactly how many are missing, and where. Two nodes may have two connections, so messages can be reordered when one of them joins: early messages wait briefly for their predecessors.
 //!
 //! Pure: time enters as `now`.
 //!
-//! Invariant: messages of one publisher leave in the order in which it sent them, each once.
+//! Invariant: messages of one publisher are delivered in the order in which it sent them, each once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,32 +14,30 @@ use super::wire::{Counts, Progress};
 use crate::id::{Incarnation, NodeId};
 use crate::time::Time;
 
-/// How long a message that is early waits for those before it.
-const OVERTAKEN_MAX: Duration = Duration::from_secs(1);
-/// Messages of one publisher that may be early. With more, those before them are taken for lost.
+/// How long an out-of-order message waits for its predecessors.
+const REORDER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of out-of-order messages per publisher. Beyond it, their predecessors are considered lost.
 const EARLY_MAX: usize = 1_024;
-/// What a message costs besides subject and payload, roughly.
+/// The approximate memory overhead of a message, excluding subject and payload.
 const MESSAGE_BYTES: usize = 128;
-/// The same with the longest subject and the most headers.
-const BESIDE_PAYLOAD_MAX: usize = 9 << 10;
+/// The overhead including the longest subject and the largest headers.
+const OVERHEAD_BYTES_MAX: usize = 9 << 10;
 
 /// What happens when a subscriber does not keep up with the publishers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum OnSlow {
-    /// Publishers wait for room, each at most this long; then they drop the message. Whoever was waited for
-    /// in vain is not waited for again before it has taken something. The limits hold for each publisher.
+    /// Publishers wait for capacity, each at most this long, and then drop the message. After such a timeout they do not wait for the subscriber again until it has consumed a message. The limits apply per publisher.
     Block(Duration),
     /// The oldest messages are dropped.
     DropOldest,
     /// The subscription ends with [`Loss::TooSlow`].
     Fail,
-    /// Of each subject only the latest message waits; it has the place of the one that it replaces. If there
-    /// are too many subjects, the oldest messages are dropped.
+    /// Only the latest message of each subject is queued, at the position of the message that it replaces. If there are too many subjects, the oldest messages are dropped.
     KeepLatest,
 }
 
-/// See the [module](self).
+/// The queued messages and losses of one subscription.
 #[derive(Debug)]
 pub(super) struct Inbox {
     pub(super) on_slow: OnSlow,
@@ -49,18 +45,18 @@ pub(super) struct Inbox {
     pub(super) bytes_max: usize,
     waiting: VecDeque<Item>,
     bytes: usize,
-    /// The number of the first that waits; each one added has the next number.
+    /// The sequence number of the first queued item; items are numbered consecutively.
     first: u64,
-    /// The numbers of messages by subject, if only the latest is kept.
+    /// The sequence number of each subject's message, if only the latest is kept.
     latest: BTreeMap<Box<str>, u64>,
-    /// What is missing before the first that waits.
+    /// Losses that precede the first queued item, by publisher.
     missing: BTreeMap<NodeId, u64>,
     sources: BTreeMap<Incarnation, Source>,
-    /// Publishers that may have to hear of something.
+    /// Publishers that may need a progress report.
     changed: BTreeMap<NodeId, Incarnation>,
     ended: Option<usize>,
-    /// The end was returned.
-    told_end: bool,
+    /// Whether the terminal error was returned.
+    end_reported: bool,
 }
 
 #[derive(Debug)]
@@ -69,17 +65,17 @@ enum Item {
     Missing(NodeId, u64),
 }
 
-/// What is known of one publisher.
+/// The state of one publisher.
 #[derive(Debug)]
 struct Source {
     node: NodeId,
-    /// All messages up to these counts have come or are taken for lost.
+    /// All messages up to these counts have arrived or are considered lost.
     counts: Counts,
-    /// The last counts that the publisher has told.
+    /// The latest counts that the publisher reported.
     announced: Counts,
     early: BTreeMap<u64, Early>,
     early_bytes: usize,
-    /// Since when something is missing that may still come.
+    /// When the current gap, which may still be filled, was detected.
     incomplete: Option<Time>,
     /// Messages in the inbox.
     waiting: u64,
@@ -87,7 +83,7 @@ struct Source {
     reported: Progress,
 }
 
-/// A message before which others are missing.
+/// An out-of-order message, whose predecessors are missing.
 #[derive(Debug)]
 struct Early {
     since: Time,
@@ -110,31 +106,31 @@ impl Inbox {
             sources: BTreeMap::new(),
             changed: BTreeMap::new(),
             ended: None,
-            told_end: false,
+            end_reported: false,
         }
     }
 
-    /// Takes a message and its counts from a node, which may have published it for another.
+    /// Adds a message and its counts from a node, which may have relayed it for another.
     pub(super) fn receive(
         &mut self,
         now: Time,
         node: &NodeId,
-        life: Incarnation,
+        incarnation: Incarnation,
         counts: Counts,
         message: Message,
     ) {
         if self.ended.is_some() {
             return;
         }
-        let source = self.source(life, node);
-        // It was taken for lost, and those after it may have been read.
+        let source = self.source(incarnation, node);
+        // The message was considered lost, and its successors may have been read.
         if counts.sent <= source.counts.sent {
             return;
         }
         let is_next = counts == Counts { sent: source.counts.sent + 1, ..source.counts };
         if is_next && source.announced == source.counts {
             (source.counts, source.announced) = (counts, counts);
-            return self.push(life, message);
+            return self.push(incarnation, message);
         }
         source.announce(counts);
         source.early_bytes += size(&message);
@@ -142,24 +138,30 @@ impl Inbox {
         if let Some(twice) = source.early.insert(counts.sent, early) {
             source.early_bytes -= size(&twice.message);
         }
-        self.advance(now, life);
+        self.advance(now, incarnation);
     }
 
-    /// Takes the counts of a publisher, which say what must have come or will come.
-    pub(super) fn told(&mut self, now: Time, life: Incarnation, node: &NodeId, counts: Counts) {
+    /// Records a publisher's counts, which show how many messages to expect.
+    pub(super) fn record_counts(
+        &mut self,
+        now: Time,
+        incarnation: Incarnation,
+        node: &NodeId,
+        counts: Counts,
+    ) {
         if self.ended.is_none() {
-            self.source(life, node).announce(counts);
-            self.advance(now, life);
+            self.source(incarnation, node).announce(counts);
+            self.advance(now, incarnation);
         }
     }
 
-    /// Gives up what has not come in time.
+    /// Declares messages lost that have not arrived in time.
     pub(super) fn handle_timeout(&mut self, now: Time) {
         let is_due = |source: &Source| source.due().is_some_and(|due| due <= now);
-        while let Some((life, _)) = self.sources.iter().find(|(_, source)| is_due(source)) {
-            let life = *life;
-            self.skip(life);
-            self.advance(now, life);
+        while let Some((incarnation, _)) = self.sources.iter().find(|(_, source)| is_due(source)) {
+            let incarnation = *incarnation;
+            self.skip(incarnation);
+            self.advance(now, incarnation);
         }
     }
 
@@ -170,7 +172,7 @@ impl Inbox {
     /// The next message or loss.
     pub(super) fn take(&mut self) -> Option<Result<Message, Loss>> {
         if let Some(waiting) = self.ended {
-            let is_first = !std::mem::replace(&mut self.told_end, true);
+            let is_first = !std::mem::replace(&mut self.end_reported, true);
             return is_first.then_some(Err(Loss::TooSlow { waiting }));
         }
         if let Some((from, count)) = self.missing.pop_first() {
@@ -182,56 +184,56 @@ impl Inbox {
         }
     }
 
-    /// Whether nothing will come any more.
+    /// Whether the subscription has ended.
     pub(super) fn has_ended(&self) -> bool {
-        self.told_end
+        self.end_reported
     }
 
-    /// What is known of a publisher.
-    pub(super) fn counts(&self, life: Incarnation) -> Counts {
-        self.sources.get(&life).map_or_else(Counts::default, |source| source.counts)
+    /// The counts of a publisher's messages that are accounted for.
+    pub(super) fn counts(&self, incarnation: Incarnation) -> Counts {
+        self.sources.get(&incarnation).map_or_else(Counts::default, |source| source.counts)
     }
 
     pub(super) fn has_changed(&self) -> bool {
         !self.changed.is_empty()
     }
 
-    /// Publishers of whose messages something has become since the last call.
+    /// Takes the publishers whose progress has changed since the last call.
     pub(super) fn take_changed(&mut self) -> BTreeMap<NodeId, Incarnation> {
         std::mem::take(&mut self.changed)
     }
 
-    /// What has become of the messages of a publisher.
-    pub(super) fn progress(&self, life: Incarnation) -> Option<Progress> {
-        self.sources.get(&life).map(Source::progress)
+    /// The progress in consuming a publisher's messages.
+    pub(super) fn progress(&self, incarnation: Incarnation) -> Option<Progress> {
+        self.sources.get(&incarnation).map(Source::progress)
     }
 
     /// Whether a publisher may be waiting for the next report.
-    pub(super) fn is_urgent(&self, life: Incarnation) -> bool {
-        let Some(source) = self.sources.get(&life) else { return false };
+    pub(super) fn is_urgent(&self, incarnation: Incarnation) -> bool {
+        let Some(source) = self.sources.get(&incarnation) else { return false };
         let taken = source.progress().taken - source.reported.taken;
         matches!(self.on_slow, OnSlow::Block(_)) && taken >= (self.messages_max as u64).div_ceil(2)
     }
 
-    /// A publisher was told.
-    pub(super) fn reported(&mut self, life: Incarnation, progress: Progress) {
-        if let Some(source) = self.sources.get_mut(&life) {
+    /// Records that `progress` was reported to a publisher.
+    pub(super) fn reported(&mut self, incarnation: Incarnation, progress: Progress) {
+        if let Some(source) = self.sources.get_mut(&incarnation) {
             source.reported = progress;
         }
     }
 
     /// Forgets a publisher that will not come back.
-    pub(super) fn forget(&mut self, life: Incarnation) {
-        self.sources.remove(&life);
+    pub(super) fn forget(&mut self, incarnation: Incarnation) {
+        self.sources.remove(&incarnation);
     }
 
-    /// When the missing messages of a publisher are given up.
-    pub(super) fn due(&self, life: Incarnation) -> Option<Time> {
-        self.sources.get(&life)?.due()
+    /// When a publisher's missing messages are declared lost.
+    pub(super) fn due(&self, incarnation: Incarnation) -> Option<Time> {
+        self.sources.get(&incarnation)?.due()
     }
 
-    fn source(&mut self, life: Incarnation, node: &NodeId) -> &mut Source {
-        self.sources.entry(life).or_insert_with(|| Source {
+    fn source(&mut self, incarnation: Incarnation, node: &NodeId) -> &mut Source {
+        self.sources.entry(incarnation).or_insert_with(|| Source {
             node: node.clone(),
             counts: Counts::default(),
             announced: Counts::default(),
@@ -244,15 +246,15 @@ impl Inbox {
         })
     }
 
-    /// Lets in what is next of a publisher.
-    fn advance(&mut self, now: Time, life: Incarnation) {
+    /// Moves a publisher's messages that are now in order into the queue.
+    fn advance(&mut self, now: Time, incarnation: Incarnation) {
         loop {
             let bytes_max = self.bytes_max;
-            let Some(source) = self.sources.get_mut(&life) else { return };
+            let Some(source) = self.sources.get_mut(&incarnation) else { return };
             let next = source.counts.sent + 1;
             let Some(Early { dropped, message, .. }) = source.early.remove(&next) else {
                 if source.early.len() > EARLY_MAX || source.early_bytes > bytes_max {
-                    self.skip(life);
+                    self.skip(incarnation);
                     continue;
                 }
                 if source.counts.sent < source.announced.sent {
@@ -261,32 +263,32 @@ impl Inbox {
                     return;
                 }
                 let dropped = source.announced.dropped;
-                return self.note_dropped(life, dropped);
+                return self.note_dropped(incarnation, dropped);
             };
             source.counts.sent = next;
             source.early_bytes -= size(&message);
             source.incomplete = None;
-            self.note_dropped(life, dropped);
-            self.push(life, message);
+            self.note_dropped(incarnation, dropped);
+            self.push(incarnation, message);
         }
     }
 
-    /// Takes the next messages of a publisher for lost, up to one that is here.
-    fn skip(&mut self, life: Incarnation) {
-        let Some(source) = self.sources.get_mut(&life) else { return };
+    /// Declares a publisher's next messages lost, up to the first that has arrived.
+    fn skip(&mut self, incarnation: Incarnation) {
+        let Some(source) = self.sources.get_mut(&incarnation) else { return };
         let next = source.early.keys().next().map_or(source.announced.sent, |next| next - 1);
         let lost = next.saturating_sub(source.counts.sent);
         source.counts.sent = next;
         source.lost += lost;
         source.incomplete = None;
         let node = source.node.clone();
-        self.changed.insert(node.clone(), life);
+        self.changed.insert(node.clone(), incarnation);
         self.push_missing(node, lost);
     }
 
-    /// The publisher has dropped so many, all in all.
-    fn note_dropped(&mut self, life: Incarnation, dropped: u64) {
-        let Some(source) = self.sources.get_mut(&life) else { return };
+    /// Records the total number of messages that the publisher has dropped.
+    fn note_dropped(&mut self, incarnation: Incarnation, dropped: u64) {
+        let Some(source) = self.sources.get_mut(&incarnation) else { return };
         let missing = dropped.saturating_sub(source.counts.dropped);
         source.counts.dropped += missing;
         let node = source.node.clone();
@@ -304,7 +306,7 @@ impl Inbox {
         }
     }
 
-    fn push(&mut self, life: Incarnation, mut message: Message) {
+    fn push(&mut self, incarnation: Incarnation, mut message: Message) {
         if self.on_slow == OnSlow::KeepLatest {
             let end = self.first + self.waiting.len() as u64;
             let place = self.latest.get(message.subject()).copied();
@@ -313,21 +315,21 @@ impl Inbox {
             {
                 message.replaced = old.replaced + 1;
                 self.bytes = self.bytes + size(&message) - size(old);
-                let before = std::mem::replace(before, life);
+                let before = std::mem::replace(before, incarnation);
                 *old = message;
                 self.left(before, true);
-                self.entered(life);
+                self.entered(incarnation);
                 return self.shrink();
             }
             self.latest.insert(message.subject().into(), end);
         }
         self.bytes += size(&message);
-        self.waiting.push_back(Item::Message(life, message));
-        self.entered(life);
+        self.waiting.push_back(Item::Message(incarnation, message));
+        self.entered(incarnation);
         self.shrink();
     }
 
-    /// Makes room. One message may always wait, however large.
+    /// Evicts items until the queue is within its limits. One message is always allowed, however large.
     fn shrink(&mut self) {
         while self.is_over() {
             if self.on_slow == OnSlow::Fail {
@@ -348,10 +350,10 @@ impl Inbox {
     fn is_over(&self) -> bool {
         let (mut publishers, mut items_max, mut bytes_max) = (1, self.messages_max, self.bytes_max);
         if let OnSlow::Block(_) = self.on_slow {
-            // Each publisher keeps to the limits by itself, and counts payloads only.
+            // Each publisher enforces the limits independently, and counts only payloads.
             publishers = self.sources.len().max(1);
-            bytes_max = bytes_max.saturating_add(items_max.saturating_mul(BESIDE_PAYLOAD_MAX));
-            // A loss may stand before each message.
+            bytes_max = bytes_max.saturating_add(items_max.saturating_mul(OVERHEAD_BYTES_MAX));
+            // Each message may be preceded by a loss.
             items_max = items_max.saturating_mul(2);
         }
         self.waiting.len() > items_max.saturating_mul(publishers)
@@ -361,32 +363,31 @@ impl Inbox {
     fn pop(&mut self, is_lost: bool) -> Option<Item> {
         let item = self.waiting.pop_front()?;
         self.first += 1;
-        if let Item::Message(life, message) = &item {
+        if let Item::Message(incarnation, message) = &item {
             self.bytes -= size(message);
             if self.on_slow == OnSlow::KeepLatest {
                 self.latest.remove(message.subject());
             }
-            self.left(*life, is_lost);
+            self.left(*incarnation, is_lost);
         }
         Some(item)
     }
 
-    fn entered(&mut self, life: Incarnation) {
-        if let Some(source) = self.sources.get_mut(&life) {
+    fn entered(&mut self, incarnation: Incarnation) {
+        if let Some(source) = self.sources.get_mut(&incarnation) {
             source.waiting += 1;
         }
     }
 
-    fn left(&mut self, life: Incarnation, is_lost: bool) {
-        let Some(source) = self.sources.get_mut(&life) else { return };
+    fn left(&mut self, incarnation: Incarnation, is_lost: bool) {
+        let Some(source) = self.sources.get_mut(&incarnation) else { return };
         source.waiting -= 1;
         source.lost += u64::from(is_lost);
-        // Who does not wait needs to know of losses only. The first message that is taken plans a report, and
-        // half of the queue makes it urgent.
+        // A publisher that does not block needs to know only of losses. For one that does, the first consumed message schedules a report, and half of the queue makes it urgent.
         let taken = source.progress().taken - source.reported.taken;
-        let is_news = taken == 1 || taken == (self.messages_max as u64).div_ceil(2);
-        if is_lost || is_news && matches!(self.on_slow, OnSlow::Block(_)) {
-            self.changed.insert(source.node.clone(), life);
+        let is_reportable = taken == 1 || taken == (self.messages_max as u64).div_ceil(2);
+        if is_lost || is_reportable && matches!(self.on_slow, OnSlow::Block(_)) {
+            self.changed.insert(source.node.clone(), incarnation);
         }
     }
 }
@@ -400,7 +401,7 @@ impl Source {
     }
 
     fn due(&self) -> Option<Time> {
-        self.incomplete.map(|since| since + OVERTAKEN_MAX)
+        self.incomplete.map(|since| since + REORDER_TIMEOUT)
     }
 
     fn progress(&self) -> Progress {

@@ -1,8 +1,6 @@
-//! Which subscriptions a subject matches.
+//! The subscription index: finds the subscriptions that match a subject.
 //!
-//! The patterns are those of [handlers](crate::protocol::handlers). Exact subjects are found by one lookup.
-//! Patterns with wildcards are sorted, so a search follows the words of a subject as in a trie, and leaves every
-//! way with which no pattern begins.
+//! The patterns are those of [handlers](crate::protocol::handlers). Exact subjects are found by one lookup. Patterns with wildcards are sorted, so a search follows the words of a subject as in a trie, and prunes every prefix that no pattern starts with.
 //!
 //! Pure.
 
@@ -12,7 +10,7 @@ use std::ptr;
 
 use crate::protocol::handlers::Pattern;
 
-/// Subscriptions by pattern; `K` names one.
+/// Subscriptions by pattern; `K` identifies a subscription.
 #[derive(Debug)]
 pub(super) struct Index<K> {
     exact: BTreeMap<Box<str>, BTreeSet<K>>,
@@ -55,7 +53,7 @@ impl<K: Ord> Index<K> {
         self.exact.get(subject).into_iter().chain(found)
     }
 
-    /// Finds the patterns with wildcards that begin with `start`, and go on with something that matches `words`.
+    /// Finds the wildcard patterns that start with `start` and whose remainder matches `words`.
     fn search<'a>(&'a self, start: &mut String, words: &str, found: &mut Vec<&'a BTreeSet<K>>) {
         let mut after =
             self.wildcards.range::<str, _>((Bound::Included(&**start), Bound::Unbounded));
@@ -97,7 +95,7 @@ mod tests {
         }
     }
 
-    /// The same words as for handlers, and nothing is left of what is removed.
+    /// Wildcards work as for handlers, and removal leaves no entries behind.
     #[test]
     fn subjects_find_every_pattern_that_matches() {
         let mut index = Index::default();

@@ -1,7 +1,6 @@
-//! Shell: Messages that are kept in a topic of the log: for subscribers that come late, or must miss nothing.
+//! Shell: Messages persisted in a topic of the log, for subscribers that start late or must miss nothing.
 //!
-//! The publisher appends them, and these subscribers read nothing but the topic. So there is one order, and
-//! between history and present there can be neither a gap nor a repetition.
+//! The publisher appends them, and these subscribers read only the topic. So there is a single order, with no gap or duplicate between historical and live messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, ready};
@@ -17,11 +16,11 @@ use crate::pending::Pending;
 use crate::protocol::handlers::Pattern;
 use crate::protocol::headers::Headers;
 
-/// With what a subscriber of a topic begins. What comes afterwards follows without a gap.
+/// Where a subscriber of a topic starts. Later messages follow without a gap.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum History {
-    /// Everything that is kept.
+    /// Everything that the topic retains.
     First,
     /// The latest message of each subject.
     Latest,
@@ -36,17 +35,17 @@ pub enum History {
 pub(super) struct Reader {
     topic: Topic,
     pattern: Pattern,
-    /// This incarnation's messages are left out.
-    silent: Option<Incarnation>,
-    /// What comes before the tail.
+    /// Messages from this incarnation are skipped.
+    excluded: Option<Incarnation>,
+    /// Messages to deliver before the tail.
     first: VecDeque<Message>,
-    /// None while the next record is waited for.
+    /// `None` while a read is pending.
     tail: Option<Tail>,
     waiting: Pending<(Tail, Result<Stored, Error>)>,
     has_ended: bool,
 }
 
-/// The record that keeps a message; its key is the subject, so that a compacted topic has the latest of each.
+/// The record that stores a message. Its key is the subject, so that a compacted topic retains the latest of each.
 pub(super) fn record(node: &Node, content: &Content) -> WithHeaders {
     let kept =
         Kept { origin: node.incarnation(), from: node.id().clone(), content: content.clone() };
@@ -55,8 +54,8 @@ pub(super) fn record(node: &Node, content: &Content) -> WithHeaders {
 }
 
 impl Reader {
-    /// Finds out where to begin.
-    pub(super) async fn begin(
+    /// Creates a reader at the position that `history` selects.
+    pub(super) async fn open(
         node: &Node,
         options: &Options,
         topic: Topic,
@@ -65,7 +64,7 @@ impl Reader {
         let mut reader = Self {
             topic,
             pattern: Pattern::new(&options.pattern)?,
-            silent: (!options.echo).then(|| node.incarnation()),
+            excluded: (!options.echo).then(|| node.incarnation()),
             first: VecDeque::new(),
             tail: None,
             waiting: Pending::default(),
@@ -80,7 +79,7 @@ impl Reader {
                     Start::Offset(view.next)
                 }
                 Ok(view) => Start::Offset(view.next),
-                // It is read from its first record when it is made.
+                // Read the topic from its first record once it is created.
                 Err(Error::Refused(Refusal::TopicUnknown)) => Start::First,
                 Err(error) => return Err(error.into()),
             },
@@ -128,7 +127,7 @@ impl Reader {
         Ok(latest.into())
     }
 
-    /// The next message or loss; none after an error that is final.
+    /// The next message or loss; `None` after a permanent error.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message, Loss>>> {
         loop {
             if let Some(message) = self.first.pop_front() {
@@ -141,7 +140,7 @@ impl Reader {
             let (tail, next) = ready!(self.waiting.poll(cx, || {
                 let tail = tail.take();
                 async move {
-                    let mut tail = tail.expect("it is here unless it is waited with");
+                    let mut tail = tail.expect("the tail is present unless a read is pending");
                     let next = tail.next().await;
                     (tail, next)
                 }
@@ -167,7 +166,7 @@ impl Reader {
         }
     }
 
-    /// The message in a record, if it is one that is wanted.
+    /// The message in a record, if it matches the subscription.
     fn message(&self, stored: Stored, headers: Headers) -> Option<Message> {
         let subject = std::str::from_utf8(stored.key()?).ok()?;
         if !self.pattern.matches(subject) {
@@ -177,6 +176,6 @@ impl Reader {
         let Content { format, subject, payload, .. } = content;
         let offset = Some(stored.offset);
         let message = Message { from, format, payload, headers, replaced: 0, offset, subject };
-        (self.silent != Some(origin)).then_some(message)
+        (self.excluded != Some(origin)).then_some(message)
     }
 }

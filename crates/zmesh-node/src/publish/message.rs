@@ -1,4 +1,4 @@
-//! What a subscriber receives, and how it says that something is missing.
+//! The messages and loss reports that a subscriber receives.
 //!
 //! Pure.
 
@@ -22,18 +22,18 @@ pub struct Message {
     pub format: Format,
     /// The payload; cheap to clone.
     pub payload: Bytes,
-    /// What the publisher has put beside the payload: see [`Publish::header`](super::Publish::header).
+    /// The headers set by the publisher: see [`Publish::header`](super::Publish::header).
     pub headers: Headers,
     /// Earlier messages of the same subject that this one has replaced: see
     /// [`OnSlow::KeepLatest`](super::OnSlow).
     pub replaced: u64,
-    /// Its offset in the topic that keeps it, for subscribers with a [`History`](super::History).
+    /// The message's offset in its topic, for subscribers with a [`History`](super::History).
     pub offset: Option<u64>,
     pub(super) subject: Subject,
 }
 
 impl Message {
-    /// As the command line and HTTP show it.
+    /// The JSON form used by the command line and HTTP.
     #[cfg(feature = "replica")]
     pub fn to_json(&self) -> serde_json::Value {
         use crate::protocol::json::{encoded, to_json};
@@ -74,32 +74,31 @@ impl Message {
     }
 }
 
-/// What a subscriber did not get.
+/// Messages that a subscriber did not receive.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Loss {
-    /// The topic could not be read. The subscription goes on if the error is
-    /// [retryable](log::Error::is_retryable), else it has ended.
+    /// The topic could not be read. The subscription continues if the error is [retryable](log::Error::is_retryable); otherwise it has ended.
     #[error(transparent)]
     Log(#[from] log::Error),
-    /// Messages of one publisher are missing at this place; those after them follow.
+    /// Messages of one publisher are missing at this position; later messages follow.
     #[error("{count} messages of {from} are missing")]
     Missed {
         /// The publisher.
         from: NodeId,
-        /// How many.
+        /// The number of missing messages.
         count: u64,
     },
-    /// The topic does not keep these messages any more; the oldest that it keeps follow.
-    #[error("{count} messages are not kept any more")]
+    /// The topic no longer retains these messages; the oldest retained message follows.
+    #[error("{count} messages are no longer retained")]
     Removed {
-        /// How many, with those of other subjects.
+        /// The number of removed messages, including those of other subjects.
         count: u64,
     },
-    /// There was no room for another message, and [`OnSlow::Fail`](super::OnSlow) ends the subscription.
-    #[error("the subscriber is too slow: {waiting} messages waited for it")]
+    /// The queue overflowed, and [`OnSlow::Fail`](super::OnSlow) ends the subscription.
+    #[error("the subscriber is too slow: {waiting} messages were queued")]
     TooSlow {
-        /// Messages that waited. They are dropped.
+        /// The number of queued messages, which are dropped.
         waiting: usize,
     },
 }

@@ -1,12 +1,11 @@
-//! The publishing side of a node: who wants which subjects, and how many messages each has been sent.
+//! The publishing side of a node: the subscriptions that it serves, and their message counts.
 //!
 //! ```text
 //! publish ──> Offer ──batches──> one message for each node ──settle──> sent, or back into the offer
-//!               ^ who has no room yet stays open, until it has, or until its time is up
+//!               ^ a subscription without capacity stays open until it has some, or times out
 //! ```
 //!
-//! Subscribers that lose their link are remembered for a while, and the messages that they miss are counted:
-//! when they return they are told how many. A queue group is a subscription with several candidates.
+//! Subscribers that lose their link are remembered for a while, and the messages that they miss are counted and reported when they return. A queue group is a subscription with several candidates.
 //!
 //! Pure: time enters as `now`.
 //!
@@ -25,46 +24,46 @@ mod bursts;
 
 pub(super) use bursts::Audience;
 
-/// The most subscriptions of one node.
+/// The maximum number of subscriptions of one node.
 pub const SUBSCRIPTIONS_MAX: usize = 10_000;
-/// The most subscriptions of all nodes together that one publisher serves.
+/// The maximum total number of subscriptions that one publisher serves.
 pub const SUBSCRIPTIONS_SERVED_MAX: usize = 250_000;
 /// How long a publisher remembers a subscriber that has lost its link.
-const AWAY_MAX: Duration = Duration::from_secs(300);
-/// How long messages wait for what a node wants that has just been linked.
-const EXPECTED_MAX: Duration = Duration::from_secs(1);
+const DISCONNECTED_TTL: Duration = Duration::from_secs(300);
+/// How long messages wait for the subscriptions of a newly linked node.
+const INTEREST_WAIT: Duration = Duration::from_secs(1);
 
-/// Names a subscription: whose, and which.
+/// Identifies a subscription by node and id.
 type Key = (NodeId, u64);
 
-/// See the [module](self).
+/// The state machine of a node's publishing side.
 #[derive(Debug, Default)]
 pub(super) struct Publisher {
     peers: BTreeMap<NodeId, Peer>,
-    /// Linked nodes that will say what they want, and how long messages wait for that.
+    /// Linked nodes whose subscriptions are expected, and until when messages wait for them.
     expected: BTreeMap<NodeId, Time>,
     index: Index<Key>,
     /// Subscriptions in the index.
     served: usize,
-    /// Counts the messages to groups, so that the members take turns.
+    /// Counts the messages to queue groups, for round-robin delivery.
     turns: usize,
 }
 
 /// A linked node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Link {
-    pub(super) life: Incarnation,
+    pub(super) incarnation: Incarnation,
     /// Whether it has subscriptions, or had some.
     pub(super) subscribes: bool,
 }
 
 #[derive(Debug)]
 struct Peer {
-    life: Incarnation,
+    incarnation: Incarnation,
     revision: u64,
-    takes_bursts: bool,
-    /// Since when it is not linked.
-    away: Option<Time>,
+    supports_bursts: bool,
+    /// When the link was lost.
+    disconnected: Option<Time>,
     subscriptions: BTreeMap<u64, Subscription>,
 }
 
@@ -78,16 +77,16 @@ struct Subscription {
     credit: Option<Credit>,
 }
 
-/// What a subscription may have outstanding whose publisher waits.
+/// The flow-control credit of a blocking subscription.
 #[derive(Debug)]
 struct Credit {
     wait: Duration,
     messages_max: usize,
     bytes_max: usize,
-    /// Bytes of each message that was sent and is not taken.
+    /// The size of each message that was sent and not yet consumed.
     outstanding: VecDeque<usize>,
     bytes: usize,
-    /// It was waited for in vain, and nothing was taken since: nobody waits for it again.
+    /// A wait timed out and nothing was consumed since, so the publisher does not wait again.
     stalled: bool,
 }
 
@@ -97,24 +96,24 @@ pub(super) struct Offer {
     began: Time,
     bytes: usize,
     open: Vec<Open>,
-    /// Nodes whose links have no room for it at the moment.
+    /// Nodes whose send queues are currently full.
     full: BTreeSet<NodeId>,
-    /// Subscriptions to which it was sent; a group counts as one.
+    /// The number of subscriptions to which it was sent; a queue group counts as one.
     pub(super) sent: usize,
 }
 
 impl Offer {
-    /// Whether nobody is left who could get it.
+    /// Whether no recipient is left to serve.
     pub(super) fn is_done(&self) -> bool {
         self.open.is_empty()
     }
 }
 
-/// A subscription that has not been served, or the members of a group, one of which has to be.
+/// An unserved subscription, or the subscriptions of a queue group, one of which must be served.
 #[derive(Debug)]
 struct Open(Vec<Key>);
 
-/// What one node gets.
+/// The part of an offer for one node.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) node: NodeId,
@@ -123,20 +122,20 @@ pub(super) struct Batch {
     open: Vec<Open>,
 }
 
-/// What became of a batch.
+/// The result of sending a batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Sent {
     Gone,
-    NoRoom,
+    Full,
     Yes,
 }
 
-/// Why a publisher does not take what a subscriber wants.
+/// Why a publisher refuses a subscriber's interest.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(transparent)]
     Pattern(#[from] InvalidPattern),
-    #[error("subjects that begin with '_' belong to the system")]
+    #[error("subjects that start with '_' are reserved for the system")]
     System,
     #[error("a node may have {SUBSCRIPTIONS_MAX} subscriptions")]
     TooMany,
@@ -148,40 +147,39 @@ pub(super) enum Refusal {
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct SubscriberView {
-    /// The node that subscribes.
+    /// The subscribing node.
     pub node: NodeId,
-    /// Which subjects it wants.
+    /// The subject pattern.
     pub pattern: String,
-    /// Its queue group.
+    /// The queue group, if any.
     pub group: Option<String>,
-    /// Whether it is linked. If not, it is forgotten after five minutes.
+    /// Whether the node is linked. If not, the subscription is dropped after five minutes.
     pub linked: bool,
-    /// Messages that were sent to it.
+    /// The number of messages sent to the subscription.
     pub sent: u64,
-    /// Messages that it did not get: there was no room for them, they were lost on the way, or the
-    /// subscriber was too slow and dropped them.
+    /// The number of messages that it missed: dropped because a queue was full, lost in transit, or dropped by a slow subscriber.
     pub lost: u64,
 }
 
 impl Publisher {
-    // ---- who subscribes --------------------------------------------------------------------
+    // ---- subscriptions ---------------------------------------------------------------------
 
-    /// Takes the nodes that are linked.
+    /// Updates the set of linked nodes.
     pub(super) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, Link>) {
         let mut gone = Vec::new();
         self.expected.retain(|node, _| linked.contains_key(node));
         for (node, peer) in &mut self.peers {
             match linked.get(node) {
-                Some(link) if link.life == peer.life => {
-                    // It may want something else than before.
-                    if peer.away.take().is_some() {
-                        self.expected.insert(node.clone(), now + EXPECTED_MAX);
+                Some(link) if link.incarnation == peer.incarnation => {
+                    // Its subscriptions may have changed while it was disconnected.
+                    if peer.disconnected.take().is_some() {
+                        self.expected.insert(node.clone(), now + INTEREST_WAIT);
                     }
                 }
                 Some(_another) => gone.push(node.clone()),
                 None => {
-                    let since = *peer.away.get_or_insert(now);
-                    if now.saturating_since(since) >= AWAY_MAX {
+                    let since = *peer.disconnected.get_or_insert(now);
+                    if now.saturating_since(since) >= DISCONNECTED_TTL {
                         gone.push(node.clone());
                     }
                 }
@@ -190,24 +188,24 @@ impl Publisher {
         gone.iter().for_each(|node| self.forget(node));
         for (node, _) in linked.iter().filter(|(_, link)| link.subscribes) {
             if !self.peers.contains_key(node) {
-                self.expected.entry(node.clone()).or_insert(now + EXPECTED_MAX);
+                self.expected.entry(node.clone()).or_insert(now + INTEREST_WAIT);
             }
         }
     }
 
-    /// Until when a message has to wait, because a node that has just been linked will say what it wants.
+    /// Until when a message has to wait for the subscriptions of a newly linked node.
     pub(super) fn expects_until(&self, now: Time) -> Option<Time> {
         self.expected.values().copied().filter(|until| *until > now).max()
     }
 
-    /// Takes what a node wants.
+    /// Applies a node's subscription changes and progress reports.
     pub(super) fn apply(
         &mut self,
         node: &NodeId,
-        life: Incarnation,
+        incarnation: Incarnation,
         interest: Interest,
     ) -> Result<Answer, Refusal> {
-        let known = self.peers.get(node).filter(|peer| peer.life == life);
+        let known = self.peers.get(node).filter(|peer| peer.incarnation == incarnation);
         if interest.base != 0 && known.is_none_or(|peer| peer.revision != interest.base) {
             return Ok(Answer::Unknown);
         }
@@ -217,13 +215,13 @@ impl Publisher {
             self.forget(node);
         }
         let peer = self.peers.entry(node.clone()).or_insert_with(|| Peer {
-            life,
+            incarnation,
             revision: 0,
-            takes_bursts: interest.takes_bursts,
-            away: None,
+            supports_bursts: interest.supports_bursts,
+            disconnected: None,
             subscriptions: BTreeMap::new(),
         });
-        (peer.revision, peer.away) = (interest.revision, None);
+        (peer.revision, peer.disconnected) = (interest.revision, None);
         let removed = match interest.base {
             0 => {
                 let wanted: BTreeSet<u64> = interest.added.iter().map(|wanted| wanted.id).collect();
@@ -238,7 +236,7 @@ impl Publisher {
         Ok(Answer::Known(counts))
     }
 
-    /// The patterns of all that is added, if there is room for it.
+    /// Checks the subscription limits, and returns the parsed patterns of the added subscriptions.
     fn check(&self, node: &NodeId, interest: &Interest) -> Result<Vec<Pattern>, Refusal> {
         let present = self.peers.get(node).map_or(0, |peer| peer.subscriptions.len());
         let kept = if interest.base == 0 { 0 } else { present };
@@ -292,7 +290,7 @@ impl Publisher {
 
     // ---- messages --------------------------------------------------------------------------
 
-    /// Finds out for whom a message is that this node has published, with so many bytes.
+    /// Finds the recipients of a message of `bytes` bytes that `from` has published.
     pub(super) fn offer(&mut self, now: Time, from: &NodeId, subject: &str, bytes: usize) -> Offer {
         let mut open = Vec::new();
         let mut groups: BTreeMap<Box<str>, Vec<Key>> = BTreeMap::new();
@@ -302,11 +300,11 @@ impl Publisher {
             if key.0 == *from && !subscription.echo {
                 continue;
             }
-            match (&*subscription.group, peer.away) {
+            match (&*subscription.group, peer.disconnected) {
                 ("", None) => open.push(Open(vec![key.clone()])),
                 ("", Some(_)) => subscription.counts.dropped += 1,
                 (group, None) => groups.entry(group.into()).or_default().push(key.clone()),
-                // The others of its group get the message.
+                // Another subscription of its queue group gets the message.
                 (_, Some(_)) => {}
             }
         }
@@ -352,15 +350,16 @@ impl Publisher {
 
     /// The counts of a subscription after this message, if it can be sent.
     fn next_counts(&self, (node, id): &Key, offer: &Offer) -> Option<Counts> {
-        let peer = self.peers.get(node).filter(|peer| peer.away.is_none())?;
+        let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
         let subscription = peer.subscriptions.get(id)?;
-        let has_room = subscription.credit.as_ref().is_none_or(|it| it.has_room(offer.bytes));
+        let has_capacity =
+            subscription.credit.as_ref().is_none_or(|it| it.has_capacity(offer.bytes));
         let Counts { sent, dropped } = subscription.counts;
-        let is_free = has_room && !offer.full.contains(node);
+        let is_free = has_capacity && !offer.full.contains(node);
         is_free.then_some(Counts { sent: sent + 1, dropped })
     }
 
-    /// Takes what became of a batch.
+    /// Records the result of sending a batch.
     pub(super) fn settle(&mut self, now: Time, offer: &mut Offer, batch: Batch, sent: Sent) {
         let Some(peer) = self.peers.get_mut(&batch.node) else { return };
         match sent {
@@ -373,61 +372,61 @@ impl Publisher {
                 }
                 return;
             }
-            Sent::Gone => peer.away = peer.away.or(Some(now)),
-            Sent::NoRoom => {
+            Sent::Gone => peer.disconnected = peer.disconnected.or(Some(now)),
+            Sent::Full => {
                 offer.full.insert(batch.node);
             }
         }
         offer.open.extend(batch.open);
     }
 
-    /// Gives up those for whom nobody waits, or not any longer. Returns until when to wait for the others;
-    /// none if the offer is done.
+    /// Drops the message for recipients that do not block or have timed out. Returns until when to wait for the others; `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut Offer) -> Option<Time> {
         let mut until = None;
         let (began, full) = (offer.began, std::mem::take(&mut offer.full));
         offer.open.retain(|Open(candidates)| {
-            let patience = candidates.iter().filter_map(|key| self.patience(key)).max();
-            let end = patience.map(|patience| began + patience).filter(|end| *end > now);
+            let block_timeout = candidates.iter().filter_map(|key| self.block_timeout(key)).max();
+            let end =
+                block_timeout.map(|block_timeout| began + block_timeout).filter(|end| *end > now);
             if end.is_none() {
-                self.give_up(candidates, true);
+                self.count_drop(candidates, true);
             }
             until = earliest(until, end);
             end.is_some()
         });
-        // A link does not say when it has room again.
+        // A link does not signal when it has capacity again, so poll.
         match full.is_empty() {
             true => until,
-            false => until.map(|until| until.min(now + LOOK_AGAIN)),
+            false => until.map(|until| until.min(now + CAPACITY_POLL_INTERVAL)),
         }
     }
 
     /// How long a publisher waits for a subscription.
-    fn patience(&self, (node, id): &Key) -> Option<Duration> {
-        let peer = self.peers.get(node).filter(|peer| peer.away.is_none())?;
+    fn block_timeout(&self, (node, id): &Key) -> Option<Duration> {
+        let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
         let credit = peer.subscriptions.get(id)?.credit.as_ref()?;
         (!credit.stalled).then_some(credit.wait)
     }
 
     /// Counts a message that none of the candidates gets.
-    fn give_up(&mut self, candidates: &[Key], had_time: bool) {
+    fn count_drop(&mut self, candidates: &[Key], timed_out: bool) {
         for (node, id) in candidates {
             let peer = self.peers.get_mut(node);
             let Some(subscription) = peer.and_then(|peer| peer.subscriptions.get_mut(id)) else {
                 continue;
             };
             if let Some(credit) = &mut subscription.credit {
-                credit.stalled |= had_time;
+                credit.stalled |= timed_out;
             }
             subscription.counts.dropped += 1;
-            // It was for one of them.
+            // Only one candidate would have received the message.
             return;
         }
     }
 
-    /// Gives up everybody who has not got the message.
+    /// Drops the message for all recipients that have not received it.
     pub(super) fn abandon(&mut self, offer: &mut Offer) {
-        std::mem::take(&mut offer.open).iter().for_each(|open| self.give_up(&open.0, false));
+        std::mem::take(&mut offer.open).iter().for_each(|open| self.count_drop(&open.0, false));
     }
 
     /// Every subscription, by node.
@@ -439,7 +438,7 @@ impl Publisher {
             node: node.clone(),
             pattern: subscription.pattern.to_string(),
             group: (!subscription.group.is_empty()).then(|| subscription.group.to_string()),
-            linked: peer.away.is_none(),
+            linked: peer.disconnected.is_none(),
             sent: subscription.counts.sent,
             lost: subscription.counts.dropped + subscription.progress.lost,
         })
@@ -447,8 +446,8 @@ impl Publisher {
     }
 }
 
-/// How often a publisher that waits looks whether a link has room again.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// How often a waiting publisher checks whether a link has capacity again.
+const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Subscription {
     fn new(wanted: Wanted) -> Self {
@@ -474,7 +473,7 @@ impl Subscription {
     }
 
     fn take(&mut self, progress: Progress) {
-        // An old report, or one of what was never sent.
+        // Ignore a stale report, or one about messages that were never sent.
         if progress.taken < self.progress.taken || progress.taken > self.counts.sent {
             return;
         }
@@ -490,7 +489,7 @@ impl Subscription {
 
 impl Credit {
     /// One message is always allowed, however large.
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         let fits = self.bytes.saturating_add(bytes) <= self.bytes_max;
         self.outstanding.is_empty() || self.outstanding.len() < self.messages_max && fits
     }

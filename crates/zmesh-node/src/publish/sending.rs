@@ -1,4 +1,4 @@
-//! Shell: A message on its way to its subscribers.
+//! Shell: Sends a published message to its subscribers.
 
 use std::fmt;
 use std::future::IntoFuture;
@@ -35,8 +35,7 @@ impl Publish {
         Self { node, subject, body, via: None, topic: None }
     }
 
-    /// Sends a header with the message, which subscribers find in [`Message::headers`](super::Message).
-    /// Those with an earlier release of zmesh get the message without headers.
+    /// Sends a header with the message, which subscribers find in [`Message::headers`](super::Message). Subscribers with an earlier release of zmesh get the message without headers.
     ///
     /// The rules and the error are those of [`Request::header`](crate::node::Request::header).
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
@@ -44,17 +43,15 @@ impl Publish {
         self
     }
 
-    /// Lets a peer publish the message, to those that are linked to it. Two nodes that only dial are not
-    /// linked to each other, but may both be linked to one that listens.
+    /// Relays the message through a peer, which publishes it to the nodes linked to it. Two nodes that only dial are not linked to each other, but may both be linked to one that listens.
     ///
-    /// The message counts as one of this node: it does not come back, and subscribers see it as the sender.
+    /// The message still counts as this node's: it is not echoed back, and subscribers see this node as the sender.
     pub fn via(mut self, peer: impl AsRef<str>) -> Self {
         self.via = Some(peer.as_ref().into());
         self
     }
 
-    /// Appends the message to a topic of the log first, where those find it who subscribe with a
-    /// [`History`](super::History). They do not count among those that it is sent to.
+    /// First appends the message to a topic of the log, for subscribers with a [`History`](super::History). They are not included in the returned count.
     pub fn keep(mut self, topic: &Topic) -> Self {
         self.topic = Some(Box::new(topic.clone()));
         self
@@ -65,7 +62,7 @@ impl Publish {
         let Body { format, payload, headers, .. } = body?;
         let mut content = Content { format, subject: subject?, payload, headers };
         let check = |content: &Content| node.check(content.subject.as_str(), &content.payload);
-        // What a message in a burst does not need is in boxes, so that it does not pay for its size.
+        // Futures that the burst path does not need are boxed, to keep this future small.
         if let Some(topic) = topic {
             check(&content)?;
             Box::pin(topic.append(kept::record(&node, &content))).await?;
@@ -74,7 +71,7 @@ impl Publish {
         if via.is_none()
             && let Some((sent, messages)) = Service::of(&node).extend_burst(&node, &content)
         {
-            // Four count as one operation, so the task yields after about one burst.
+            // Four messages count as one unit of budget, so the task yields after about one burst.
             if messages % 4 == 0 {
                 tokio::task::consume_budget().await;
             }
@@ -91,7 +88,7 @@ impl Publish {
     }
 }
 
-/// Sends what a node has published to all that subscribe here.
+/// Sends a message published by `from` to all subscriptions that this node serves.
 pub(super) async fn publish(
     node: &Node,
     from: &NodeId,
@@ -100,13 +97,13 @@ pub(super) async fn publish(
     if node.is_stopped() {
         return Err(PublishError::Stopped);
     }
-    // Who publishes in a loop lets the node send from time to time.
+    // Yield periodically, so that the node can send while a task publishes in a loop.
     tokio::task::consume_budget().await;
     let service = Service::of(node);
-    let look = || service.offer(node, from, content);
-    let offer = match look() {
+    let try_offer = || service.offer(node, from, content);
+    let offer = match try_offer() {
         Ok(offer) => offer,
-        Err(_until) => service.wait(look).await,
+        Err(_until) => service.wait(try_offer).await,
     };
     let mut open = Open { service: &service, offer };
     let offer = &mut open.offer;
@@ -126,7 +123,7 @@ pub(super) async fn publish(
     Ok(sent)
 }
 
-/// Counts those that have not got the message if nobody waits for them any more.
+/// Counts a loss for the unserved recipients if the publish future is dropped.
 struct Open<'a> {
     service: &'a Arc<Service>,
     offer: Offer,

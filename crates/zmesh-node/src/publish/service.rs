@@ -1,9 +1,8 @@
-//! Shell: What publishes and subscribes on a node: it hands the messages of other nodes to the two state
-//! machines, and what these decide to the node.
+//! Shell: Pub/sub on a node: feeds messages from other nodes into the publisher and subscriber state machines, and sends their output.
 //!
-//! A task tells the publishers what this node wants. It runs from the first subscription on.
+//! A task, started by the first subscription, sends this node's subscriptions to the publishers.
 //!
-//! Locks are taken in this order: that of the publisher, that of the subscriber, that of the node.
+//! Lock order: publisher, subscriber, node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::message::{Loss, Message};
 use super::publisher::{Audience, Batch, Link, Offer, Publisher, Sent, SubscriberView};
-use super::subscriber::{Options, Question, Subscriber};
+use super::subscriber::{Options, Subscriber, Update};
 use super::wire::{Answer, BURST, Content, Envelope, INTEREST, Interest, MESSAGE};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
@@ -31,22 +30,22 @@ use crate::protocol::system::LABELS_MAX;
 use crate::time::{Clock, Time};
 
 /// How long a publisher may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How often a publisher looks for subscribers that are gone for good.
-const LOOK_AFTER: Duration = Duration::from_secs(60);
+const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a publisher checks for subscribers that are permanently gone.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// See the [module](self).
+/// The pub/sub service of one node.
 pub(super) struct Service {
     own: NodeId,
-    life: Incarnation,
+    incarnation: Incarnation,
     clock: Clock,
     publishing: Mutex<Publishing>,
-    /// Subscribers came, went, or took something.
+    /// Notified when subscribers join, leave or consume messages.
     changed: Notify,
     subscribing: Mutex<Subscribing>,
-    /// There is something to do for the task.
+    /// Wakes the task.
     work: Notify,
-    /// A publisher has answered.
+    /// Notified when a publisher responds.
     pub(super) answered: Notify,
     has_task: AtomicBool,
 }
@@ -54,16 +53,16 @@ pub(super) struct Service {
 struct Publishing {
     table: Publisher,
     links: Arc<Links>,
-    /// Who gets the last burst, whose messages the table has not counted yet.
+    /// The recipients of the last burst, whose messages the table has not counted yet.
     audience: Option<Audience>,
 }
 
-/// The linked nodes that understand us.
+/// The linked nodes that support pub/sub.
 #[derive(Default)]
 struct Links {
-    /// As of this revision of the node's peers.
+    /// The revision of the node's peer table from which this was read.
     revision: Option<u64>,
-    looked: Time,
+    refreshed: Time,
     nodes: BTreeMap<NodeId, Link>,
     announced: BTreeMap<NodeId, Announced>,
 }
@@ -71,7 +70,7 @@ struct Links {
 struct Subscribing {
     table: Subscriber,
     wakers: BTreeMap<u64, Waker>,
-    /// When the task wakes up by itself.
+    /// When the task's timer fires.
     wakes_at: Option<Time>,
     has_stopped: bool,
 }
@@ -81,7 +80,7 @@ impl Service {
         let (publisher, subscriber) = (Publisher::default(), Subscriber::default());
         Self {
             own: node.id().clone(),
-            life: node.incarnation(),
+            incarnation: node.incarnation(),
             clock: node.clock(),
             publishing: Mutex::new(Publishing {
                 table: publisher,
@@ -107,8 +106,7 @@ impl Service {
 
     // ---- publishing ------------------------------------------------------------------------
 
-    /// Finds out for whom a message is that a node has published. If another one has just been linked and
-    /// will say what it wants, the error is until when to wait for that.
+    /// Finds the recipients of a message published by `from`. If the subscriptions of a newly linked node are still expected, the error is the time until which to wait for them.
     pub(super) fn offer(
         &self,
         node: &Node,
@@ -117,7 +115,7 @@ impl Service {
     ) -> Result<Offer, Time> {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
-        self.look(node, now, &mut publishing);
+        self.refresh(node, now, &mut publishing);
         match publishing.table.expects_until(now) {
             Some(until) => Err(until),
             None => {
@@ -127,15 +125,15 @@ impl Service {
         }
     }
 
-    /// Waits until something has changed since `look` was called, or until the time that it returned.
-    pub(super) async fn wait<T>(&self, mut look: impl FnMut() -> Result<T, Time>) -> T {
+    /// Retries `attempt` until it succeeds, after each change or at the time that it returned.
+    pub(super) async fn wait<T>(&self, mut attempt: impl FnMut() -> Result<T, Time>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
-            // From here on no change is overlooked.
+            // From here on no notification is missed.
             changed.as_mut().enable();
-            match look() {
+            match attempt() {
                 Ok(found) => return found,
-                // Either way it is time to look again.
+                // Retry after either a change or the timeout.
                 Err(until) => {
                     drop(tokio::time::timeout_at(self.clock.instant(until), changed).await);
                 }
@@ -143,7 +141,7 @@ impl Service {
         }
     }
 
-    /// Sends a message to all that have room for it. Returns until when to wait for the others.
+    /// Sends a message to all recipients with capacity. Returns until when to wait for the others.
     pub(super) fn serve(
         &self,
         node: &Node,
@@ -153,7 +151,7 @@ impl Service {
     ) -> Result<Option<Time>, TickError> {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
-        self.look(node, now, &mut publishing);
+        self.refresh(node, now, &mut publishing);
         let Publishing { table, links, audience } = &mut *publishing;
         loop {
             let batches = table.batches(offer);
@@ -170,12 +168,12 @@ impl Service {
                 return Ok(None);
             }
             let from = (*from != self.own).then_some(from);
-            let (spread, single) = match node.has_far() {
+            let (spread, single) = match node.has_remote() {
                 true => batches.into_iter().partition(|batch| batch.node != self.own),
                 false => (Vec::new(), batches),
             };
             for batch in single {
-                let bytes = Envelope::encode(self.life, &batch.targets, from, content);
+                let bytes = Envelope::encode(self.incarnation, &batch.targets, from, content);
                 let sent = self.send(node, links, &batch.node, bytes, &content.headers)?;
                 table.settle(now, offer, batch, sent);
             }
@@ -186,7 +184,7 @@ impl Service {
         }
     }
 
-    /// A burst that begins with this message; none if that has to travel alone, or is for this node too.
+    /// A burst that starts with this message; `None` if it must be sent unbatched, or is for this node too.
     fn burst(
         &self,
         links: &Links,
@@ -201,8 +199,7 @@ impl Service {
         Some(Burst { subject: BURST, heads: heads.collect::<Option<_>>()?, tail })
     }
 
-    /// Adds a message to the last burst if it can, and returns to how many subscriptions that goes, and how many
-    /// messages it has.
+    /// Appends a message to the last burst if possible. Returns the burst's numbers of subscriptions and messages.
     pub(super) fn extend_burst(&self, node: &Node, content: &Content) -> Option<(usize, usize)> {
         let (in_burst, bytes) = (content.bytes_in_burst()?, content.payload.len());
         let Publishing { table, audience, .. } = &mut *self.publishing.lock();
@@ -212,7 +209,7 @@ impl Service {
         is_added.then(|| (audience.len(), audience.add(bytes)))
     }
 
-    /// What only one node gets of a message that goes to several.
+    /// The per-node head of a message for several nodes.
     fn head(
         &self,
         links: &Links,
@@ -220,10 +217,14 @@ impl Service {
         from: Option<&NodeId>,
     ) -> Option<(NodeId, Announced, Bytes)> {
         let announced = links.announced.get(&batch.node)?.clone();
-        Some((batch.node.clone(), announced, Envelope::head(self.life, &batch.targets, from)))
+        Some((
+            batch.node.clone(),
+            announced,
+            Envelope::head(self.incarnation, &batch.targets, from),
+        ))
     }
 
-    /// Sends a message to nodes of which some are in other sites, where it crosses each line once.
+    /// Sends a message to nodes of which some are in other sites, crossing each inter-site link once.
     fn spread(
         &self,
         node: &Node,
@@ -263,14 +264,14 @@ impl Service {
         sent(node.system_tick_with(to, MESSAGE, &bytes, headers, Some(announced)))
     }
 
-    /// What a linked node announces if it takes part.
-    pub(super) fn announced(&self, node: &Node, who: &str) -> Option<Announced> {
+    /// The pub/sub label of a linked node, if it supports pub/sub.
+    pub(super) fn announced(&self, node: &Node, peer: &str) -> Option<Announced> {
         let mut publishing = self.publishing.lock();
-        self.look(node, self.clock.now(), &mut publishing);
-        publishing.links.announced.get(who).cloned()
+        self.refresh(node, self.clock.now(), &mut publishing);
+        publishing.links.announced.get(peer).cloned()
     }
 
-    /// Gives up those that have not got a message.
+    /// Drops a message for the recipients that have not received it.
     pub(super) fn abandon(&self, offer: &mut Offer) {
         self.publishing.lock().table.abandon(offer);
     }
@@ -278,26 +279,28 @@ impl Service {
     /// Every subscription that this node serves.
     pub(super) fn subscribers(&self, node: &Node) -> Vec<SubscriberView> {
         let mut publishing = self.publishing.lock();
-        self.look(node, self.clock.now(), &mut publishing);
+        self.refresh(node, self.clock.now(), &mut publishing);
         publishing.table.subscribers()
     }
 
-    /// Brings the table up to date: with the last burst, and with the nodes that are linked.
-    fn look(&self, node: &Node, now: Time, publishing: &mut Publishing) {
+    /// Updates the table with the last burst and the currently linked nodes.
+    fn refresh(&self, node: &Node, now: Time, publishing: &mut Publishing) {
         let Publishing { table, links, audience } = publishing;
         audience.take().into_iter().for_each(|audience| table.count(audience));
         let is_same = links.revision == Some(node.peers_revision());
-        if is_same && now.saturating_since(links.looked) < LOOK_AFTER {
+        if is_same && now.saturating_since(links.refreshed) < REFRESH_INTERVAL {
             return;
         }
         let mut found = Links::of(node, now);
-        found.nodes.insert(self.own.clone(), Link { life: self.life, subscribes: false });
+        found
+            .nodes
+            .insert(self.own.clone(), Link { incarnation: self.incarnation, subscribes: false });
         table.linked(now, &found.nodes);
         *links = Arc::new(found);
         self.changed.notify_waiters();
     }
 
-    /// Takes what a linked node wants to hear.
+    /// Applies the subscription changes of a linked node.
     pub(super) fn apply(
         &self,
         node: &Node,
@@ -305,21 +308,22 @@ impl Service {
         interest: Interest,
     ) -> Result<Answer, HandlerError> {
         let mut publishing = self.publishing.lock();
-        self.look(node, self.clock.now(), &mut publishing);
+        self.refresh(node, self.clock.now(), &mut publishing);
         let Publishing { table, links, .. } = &mut *publishing;
-        let unknown =
-            || HandlerError::new(ErrorCode::Busy, "its label _publish has not arrived yet");
+        let unknown = || {
+            HandlerError::new(ErrorCode::Busy, "the sender's _publish label has not arrived yet")
+        };
         let link = links.nodes.get(from).ok_or_else(unknown)?;
-        let answer = table.apply(from, link.life, interest);
+        let answer = table.apply(from, link.incarnation, interest);
         self.changed.notify_waiters();
         answer.map_err(|refusal| HandlerError::refused(refusal.to_string()))
     }
 
     // ---- subscribing -----------------------------------------------------------------------
 
-    /// Adds a subscription, and returns its id; none if there are too many.
+    /// Adds a subscription, and returns its id; `None` if there are too many.
     pub(super) fn subscribe(self: &Arc<Self>, node: &Node, options: Options) -> Option<u64> {
-        // Without it, publishers that join later may publish before they know what this node wants.
+        // Without this label, publishers that join later may publish before they know the subscriptions.
         if node.labels().len() < LABELS_MAX {
             node.set_system_label(SUBSCRIBES_LABEL, Some("1".to_owned()));
         }
@@ -327,7 +331,7 @@ impl Service {
         if !self.has_task.swap(true, Ordering::AcqRel) {
             tokio::spawn(Arc::clone(self).run(node.downgrade(), node.events()));
         }
-        self.ask(node);
+        self.send_updates(node);
         Some(id)
     }
 
@@ -339,7 +343,7 @@ impl Service {
         self.work.notify_one();
     }
 
-    /// The publishers that do not know of a subscription, and why one of them does not.
+    /// The publishers that have not confirmed a subscription, and the error from one of them.
     pub(super) fn unaware(&self, id: u64) -> (Vec<NodeId>, Option<String>) {
         let subscribing = self.subscribing.lock();
         let unaware: Vec<_> = subscribing.table.unaware(id).collect();
@@ -347,7 +351,7 @@ impl Service {
         (unaware.into_iter().map(|(node, _)| node.clone()).collect(), reason)
     }
 
-    /// The next message or loss of a subscription; none when it has ended.
+    /// The next message or loss of a subscription; `None` when it has ended.
     pub(super) fn poll(&self, cx: &Context<'_>, id: u64) -> Poll<Option<Result<Message, Loss>>> {
         let mut subscribing = self.subscribing.lock();
         let taken = subscribing.table.take(|| self.clock.now(), id);
@@ -363,7 +367,7 @@ impl Service {
         Poll::Ready(taken)
     }
 
-    /// Takes published messages.
+    /// Delivers received messages to the local subscriptions.
     pub(super) fn receive(&self, from: &NodeId, envelope: Envelope) {
         let mut subscribing = self.subscribing.lock();
         let taken = subscribing.table.receive(self.clock.now(), from, envelope);
@@ -381,7 +385,7 @@ impl Service {
 
     async fn run(self: Arc<Self>, node: WeakNode, mut events: Events) {
         while let Some(node) = node.upgrade().filter(|node| !node.is_stopped()) {
-            let until = self.ask(&node);
+            let until = self.send_updates(&node);
             drop(node);
             let sleep = async {
                 match until {
@@ -412,11 +416,11 @@ impl Service {
         self.answered.notify_waiters();
     }
 
-    /// Tells publishers what they have to know, and returns when there is more to do.
-    fn ask(self: &Arc<Self>, node: &Node) -> Option<Time> {
+    /// Sends the due interest updates to publishers, and returns the next wake-up time.
+    fn send_updates(self: &Arc<Self>, node: &Node) -> Option<Time> {
         let now = self.clock.now();
         let mut publishing = self.publishing.lock();
-        self.look(node, now, &mut publishing);
+        self.refresh(node, now, &mut publishing);
         let links = Arc::clone(&publishing.links);
         drop(publishing);
         let mut subscribing = self.subscribing.lock();
@@ -427,22 +431,22 @@ impl Service {
         drop(subscribing);
         wakers.into_iter().for_each(Waker::wake);
         loop {
-            let question = self.subscribing.lock().table.poll_question(now);
-            let Some(question) = question else { break };
-            if question.node == self.own {
-                let answer = self.apply(node, &self.own, question.interest.clone());
-                self.take_answer(&question, answer.map_err(|error| error.message));
+            let update = self.subscribing.lock().table.poll_update(now);
+            let Some(update) = update else { break };
+            if update.node == self.own {
+                let answer = self.apply(node, &self.own, update.interest.clone());
+                self.take_answer(&update, answer.map_err(|error| error.message));
                 continue;
             }
-            let announced = links.announced.get(&question.node).cloned();
-            let request = node.system_request(&question.node, INTEREST, question.interest.encode());
-            let response = request.provided(announced).timeout(ANSWER_MAX).into_future();
+            let announced = links.announced.get(&update.node).cloned();
+            let request = node.system_request(&update.node, INTEREST, update.interest.encode());
+            let response = request.provided(announced).timeout(INTEREST_TIMEOUT).into_future();
             let service = Arc::clone(self);
             tokio::spawn(async move {
                 let answer = response.await.map_err(|error: RequestError| error.to_string());
-                let malformed = |_| "its answer is malformed".to_owned();
+                let malformed = |_| "malformed response".to_owned();
                 let answer = answer.and_then(|bytes| Answer::decode(bytes).map_err(malformed));
-                service.take_answer(&question, answer);
+                service.take_answer(&update, answer);
             });
         }
         let mut subscribing = self.subscribing.lock();
@@ -450,18 +454,18 @@ impl Service {
         subscribing.wakes_at
     }
 
-    fn take_answer(&self, question: &Question, answer: Result<Answer, String>) {
-        self.subscribing.lock().table.answered(self.clock.now(), question, answer);
+    fn take_answer(&self, update: &Update, answer: Result<Answer, String>) {
+        self.subscribing.lock().table.answered(self.clock.now(), update, answer);
         self.answered.notify_waiters();
         self.work.notify_one();
     }
 }
 
-/// What a publisher makes of a tick that it has tried to send.
+/// Maps the result of sending a tick to the publisher's [`Sent`].
 fn sent(result: Result<(), TickError>) -> Result<Sent, TickError> {
     match result {
         Ok(()) => Ok(Sent::Yes),
-        Err(TickError::Full { .. }) => Ok(Sent::NoRoom),
+        Err(TickError::Full { .. }) => Ok(Sent::Full),
         Err(
             TickError::NoHeaders { .. } | TickError::NoNodesMatchFilter | TickError::NoPeer { .. },
         ) => Ok(Sent::Gone),
@@ -474,20 +478,20 @@ impl Links {
         let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
         let revision = node.look_at_peers(|peer, labels| {
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
-            // Later builds may say more behind it.
-            let life = value.split(' ').next().unwrap_or_default();
-            let Ok(life) = u64::from_str_radix(life, 16) else { return };
+            // Later builds may append fields.
+            let incarnation = value.split(' ').next().unwrap_or_default();
+            let Ok(incarnation) = u64::from_str_radix(incarnation, 16) else { return };
             let subscribes = labels.contains_key(SUBSCRIBES_LABEL);
-            nodes.insert(peer.clone(), Link { life: Incarnation(life), subscribes });
+            nodes.insert(peer.clone(), Link { incarnation: Incarnation(incarnation), subscribes });
             let label = PUBLISH_LABEL.into();
             announced.insert(peer.clone(), Announced { label, value: value.as_str().into() });
         });
-        Self { revision: Some(revision), looked: now, nodes, announced }
+        Self { revision: Some(revision), refreshed: now, nodes, announced }
     }
 }
 
 impl Subscribing {
-    /// Whether the task has to wake up earlier than it would.
+    /// Whether the task has to wake before its timer fires.
     fn is_due(&self) -> bool {
         self.table.is_due_before(self.wakes_at)
     }

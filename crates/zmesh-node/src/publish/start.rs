@@ -1,5 +1,4 @@
-//! Shell: Lets every node take part in publishing from its start, so that it knows who subscribes before it
-//! publishes for the first time.
+//! Shell: Starts pub/sub on every node, so that a node knows the subscribers before it first publishes.
 
 use std::sync::Arc;
 
@@ -14,42 +13,42 @@ use crate::error::ErrorCode;
 use crate::keys::Role;
 use crate::node::{HandlerError, Node, RegisterError, WeakNode};
 
-/// Messages that a node publishes for others at the same time.
+/// Maximum number of messages that a node relays concurrently.
 const RELAYED_MAX: usize = 1_024;
 
-/// Makes a node that has just started take part.
-pub(crate) fn take_part(node: &Node) -> Result<(), RegisterError> {
+/// Attaches the pub/sub service to a new node and registers its handlers.
+pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
     let service = Arc::new(Service::new(node));
     node.attach(Arc::clone(&service) as Arc<_>);
     handle(node, &service)
 }
 
 fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
-    // The first two never wait, so they are run in the order in which the messages come.
-    let (weak, taking) = (node.downgrade(), Arc::clone(service));
+    // The first two handlers never wait, so they run in arrival order.
+    let (weak, receiver) = (node.downgrade(), Arc::clone(service));
     let interest = node.on_system(INTEREST, Role::Client).concurrent(usize::MAX);
     interest.request_raw(move |call| {
         let interest = Interest::decode(call.payload).map_err(malformed);
-        let answer = interest.and_then(|it| taking.apply(&up(&weak)?, call.peer.id(), it));
+        let answer = interest.and_then(|it| receiver.apply(&upgrade(&weak)?, call.peer.id(), it));
         std::future::ready(answer.map(|answer| answer.encode()))
     })?;
-    let taking = Arc::clone(service);
+    let receiver = Arc::clone(service);
     let message = node.on_system(MESSAGE, Role::Client).concurrent(usize::MAX);
     message.tick_raw(move |call| {
         let taken = Envelope::decode(call.payload, call.peer.headers())
-            .map(|it| taking.receive(call.peer.id(), it));
+            .map(|it| receiver.receive(call.peer.id(), it));
         std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))
     })?;
-    let taking = Arc::clone(service);
+    let receiver = Arc::clone(service);
     node.on_system(BURST, Role::Client).concurrent(usize::MAX).tick_raw(move |call| {
         let taken =
-            Envelope::decode_burst(call.payload).map(|it| taking.receive(call.peer.id(), it));
+            Envelope::decode_burst(call.payload).map(|it| receiver.receive(call.peer.id(), it));
         std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))
     })?;
     let weak = node.downgrade();
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(move |call| {
-        let node = up(&weak);
+        let node = upgrade(&weak);
         async move {
             let (node, content) = (node?, Content::decode(call.payload).map_err(malformed)?);
             let content = Content { headers: call.peer.headers().clone(), ..content };
@@ -63,9 +62,9 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     Ok(())
 }
 
-fn up(node: &WeakNode) -> Result<Node, HandlerError> {
-    let stops = || HandlerError::new(ErrorCode::ShuttingDown, "the node stops");
-    node.upgrade().ok_or_else(stops)
+fn upgrade(node: &WeakNode) -> Result<Node, HandlerError> {
+    let stopping = || HandlerError::new(ErrorCode::ShuttingDown, "the node is stopping");
+    node.upgrade().ok_or_else(stopping)
 }
 
 fn malformed(_: Malformed) -> HandlerError {

@@ -1,8 +1,6 @@
 //! The subscribing side of a node: its subscriptions, and what each publisher knows of them.
 //!
-//! A publisher is told everything when it joins, and the differences afterwards. It confirms each revision,
-//! one at a time, so that the node knows who does not know of a subscription yet. The same requests say how
-//! far the subscriber has come.
+//! A publisher gets the full list of subscriptions when it joins, and deltas afterwards. It confirms each revision, one at a time, so the node knows which publishers lack a subscription. The same requests report the subscriber's progress.
 //!
 //! Pure: time enters as `now`.
 
@@ -17,35 +15,33 @@ use super::wire::{Answer, Content, Counts, Envelope, Interest, Progress, Wanted}
 use crate::id::{Incarnation, NodeId};
 use crate::time::{Time, earliest};
 
-/// Removed subscriptions that are remembered. Publishers that know less are told everything.
+/// Maximum number of remembered removals. A publisher that is further behind gets the full list.
 const REMOVED_MAX: usize = 1_000;
-/// How long a publisher that has refused or not answered is left alone.
-const REST: Duration = Duration::from_millis(200);
-/// How long a publisher that has lost its link is remembered: longer than it remembers us, so that it never
-/// counts messages of which we know nothing.
-const AWAY_MAX: Duration = Duration::from_secs(900);
-/// How long a report may wait for others, unless a publisher waits for it.
+/// The delay before retrying a publisher that refused or did not respond.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long a disconnected publisher is remembered: longer than it remembers us, so that its counts never refer to state that we have dropped.
+const DISCONNECTED_TTL: Duration = Duration::from_secs(900);
+/// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
 
-/// See the [module](self).
+/// The state machine of a node's subscribing side.
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
     /// By id, which is also the revision with which a subscription was added.
     subscriptions: BTreeMap<u64, Subscription>,
     revision: u64,
-    /// The last subscriptions that ended, with the revisions.
+    /// The most recently removed subscriptions, as (revision, id).
     removed: VecDeque<(u64, u64)>,
-    /// Publishers that know less than this revision lack a subscription that ended.
+    /// A publisher whose revision is lower than this has missed a forgotten removal.
     removed_since: u64,
     publishers: BTreeMap<NodeId, Publisher>,
-    /// Publishers that lost their link, and when; they may come back and go on.
+    /// Publishers that lost their link, and when; they may reconnect and resume.
     left: VecDeque<(Time, Incarnation)>,
-    /// The earliest time at which something has to be done, as far as it arose since the last
-    /// [`poll_timeout`](Self::poll_timeout).
+    /// The earliest deadline that arose since the last [`poll_timeout`](Self::poll_timeout).
     soonest: Option<Time>,
 }
 
-/// What a program has asked for.
+/// The options of a subscription.
 #[derive(Clone, Debug)]
 pub(super) struct Options {
     pub(super) pattern: Box<str>,
@@ -65,33 +61,33 @@ struct Subscription {
 /// A linked node that may publish.
 #[derive(Debug)]
 struct Publisher {
-    life: Incarnation,
+    incarnation: Incarnation,
     /// The revision that it has confirmed.
     known: u64,
-    /// It has not answered the last request.
-    is_asked: bool,
-    /// Its link has joined again since then.
+    /// An update to it is in flight.
+    is_updating: bool,
+    /// Its link has rejoined since that update was sent.
     has_rejoined: bool,
-    rests_until: Option<Time>,
-    /// Why it does not know the present revision.
+    retry_at: Option<Time>,
+    /// Why it has not confirmed the current revision.
     refusal: Option<String>,
-    /// Subscriptions of which it should hear, and by when.
+    /// The subscriptions whose progress must be reported to it, and by when.
     reports: BTreeSet<u64>,
     report_at: Option<Time>,
 }
 
-/// What one publisher is to be told.
+/// An interest update for one publisher.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct Update {
     pub(super) node: NodeId,
-    pub(super) life: Incarnation,
+    pub(super) incarnation: Incarnation,
     pub(super) interest: Interest,
 }
 
 impl Subscriber {
     // ---- subscriptions ---------------------------------------------------------------------
 
-    /// Adds a subscription, and returns its id; none if there are too many.
+    /// Adds a subscription, and returns its id; `None` if there are too many.
     pub(super) fn subscribe(&mut self, options: Options) -> Option<u64> {
         if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
             return None;
@@ -129,14 +125,14 @@ impl Subscriber {
         taken
     }
 
-    /// Whether nothing will come for a subscription any more.
+    /// Whether a subscription has ended.
     pub(super) fn has_ended(&self, id: u64) -> bool {
         self.subscriptions.get(&id).is_none_or(|subscription| subscription.inbox.has_ended())
     }
 
     // ---- messages --------------------------------------------------------------------------
 
-    /// Takes messages; returns the subscriptions that got them.
+    /// Delivers messages; returns the subscriptions that got them.
     pub(super) fn receive(&mut self, now: Time, sender: &NodeId, envelope: Envelope) -> Vec<u64> {
         let Envelope { origin, targets, from, contents } = envelope;
         let from = from.as_ref().unwrap_or(sender);
@@ -157,15 +153,17 @@ impl Subscriber {
         taken
     }
 
-    /// Plans the reports that a change of a subscription calls for.
+    /// Schedules the progress reports that a change of a subscription requires.
     fn note_progress(&mut self, now: Time, id: u64) {
         let Some(Subscription { inbox, .. }) = self.subscriptions.get_mut(&id) else { return };
-        for (node, life) in inbox.take_changed() {
+        for (node, incarnation) in inbox.take_changed() {
             let publisher = self.publishers.get_mut(&node);
-            let Some(publisher) = publisher.filter(|publisher| publisher.life == life) else {
+            let Some(publisher) =
+                publisher.filter(|publisher| publisher.incarnation == incarnation)
+            else {
                 continue;
             };
-            let delay = if inbox.is_urgent(life) { Duration::ZERO } else { REPORT_DELAY };
+            let delay = if inbox.is_urgent(incarnation) { Duration::ZERO } else { REPORT_DELAY };
             publisher.reports.insert(id);
             publisher.report_at = earliest(publisher.report_at, Some(now + delay));
             self.soonest = earliest(self.soonest, publisher.due(self.revision));
@@ -174,30 +172,34 @@ impl Subscriber {
 
     // ---- publishers ------------------------------------------------------------------------
 
-    /// Takes the nodes that are linked, with their incarnations.
+    /// Updates the set of linked nodes and their incarnations.
     pub(super) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, Link>) {
         let left = &mut self.left;
         self.publishers.retain(|node, publisher| {
-            let is_linked = linked.get(node).is_some_and(|link| link.life == publisher.life);
+            let is_linked =
+                linked.get(node).is_some_and(|link| link.incarnation == publisher.incarnation);
             if !is_linked {
-                left.push_back((now, publisher.life));
+                left.push_back((now, publisher.incarnation));
             }
             is_linked
         });
-        while left.front().is_some_and(|(since, _)| now.saturating_since(*since) >= AWAY_MAX) {
-            let Some((_, life)) = left.pop_front() else { break };
-            let is_back = linked.values().any(|link| link.life == life);
-            if !is_back && !left.iter().any(|(_, again)| *again == life) {
-                self.subscriptions.values_mut().for_each(|it| it.inbox.forget(life));
+        while left
+            .front()
+            .is_some_and(|(since, _)| now.saturating_since(*since) >= DISCONNECTED_TTL)
+        {
+            let Some((_, incarnation)) = left.pop_front() else { break };
+            let is_back = linked.values().any(|link| link.incarnation == incarnation);
+            if !is_back && !left.iter().any(|(_, again)| *again == incarnation) {
+                self.subscriptions.values_mut().for_each(|it| it.inbox.forget(incarnation));
             }
         }
         for (node, link) in linked {
             self.publishers.entry(node.clone()).or_insert_with(|| Publisher {
-                life: link.life,
+                incarnation: link.incarnation,
                 known: 0,
-                is_asked: false,
+                is_updating: false,
                 has_rejoined: false,
-                rests_until: None,
+                retry_at: None,
                 refusal: None,
                 reports: BTreeSet::new(),
                 report_at: None,
@@ -205,36 +207,40 @@ impl Subscriber {
         }
     }
 
-    /// A link to a node has joined, or any may have: what was on its way may be lost, so the node is told
-    /// everything again.
+    /// Handles a join of `node`, or of any node if `None`. Updates in transit may have been lost, so the node gets the full list again.
     pub(super) fn joined(&mut self, node: Option<&NodeId>) {
         for (known, publisher) in &mut self.publishers {
             if node.is_none_or(|node| node == known) {
-                (publisher.known, publisher.has_rejoined) = (0, publisher.is_asked);
+                (publisher.known, publisher.has_rejoined) = (0, publisher.is_updating);
             }
         }
     }
 
-    /// The next publisher that has to be told something. The caller reports what it
-    /// [answers](Self::answered).
-    pub(super) fn poll_question(&mut self, now: Time) -> Option<Question> {
+    /// The next update that is due. The caller reports the response with [`answered`](Self::answered).
+    pub(super) fn poll_update(&mut self, now: Time) -> Option<Update> {
         let revision = self.revision;
         let (node, publisher) = self
             .publishers
             .iter_mut()
             .find(|(_, publisher)| publisher.due(revision).is_some_and(|due| due <= now))?;
-        publisher.is_asked = true;
-        (publisher.rests_until, publisher.report_at) = (None, None);
+        publisher.is_updating = true;
+        (publisher.retry_at, publisher.report_at) = (None, None);
         let reports = std::mem::take(&mut publisher.reports);
-        let (node, life, known) = (node.clone(), publisher.life, publisher.known);
-        let interest = self.interest(life, known, &reports);
-        Some(Question { node, life, interest })
+        let (node, incarnation, known) = (node.clone(), publisher.incarnation, publisher.known);
+        let interest = self.interest(incarnation, known, &reports);
+        Some(Update { node, incarnation, interest })
     }
 
-    fn interest(&mut self, life: Incarnation, known: u64, reports: &BTreeSet<u64>) -> Interest {
+    fn interest(
+        &mut self,
+        incarnation: Incarnation,
+        known: u64,
+        reports: &BTreeSet<u64>,
+    ) -> Interest {
         let base = if known < self.removed_since { 0 } else { known };
         let wanted = self.subscriptions.range(base + 1..);
-        let added = wanted.map(|(id, subscription)| subscription.wanted(*id, life)).collect();
+        let added =
+            wanted.map(|(id, subscription)| subscription.wanted(*id, incarnation)).collect();
         let removed = self.removed.iter().filter(|(revision, _)| *revision > base && base > 0);
         let removed = removed.map(|(_, id)| *id).collect();
         let reported: Vec<u64> = match base {
@@ -243,47 +249,45 @@ impl Subscriber {
         };
         let progress = reported.into_iter().filter_map(|id| {
             let inbox = &mut self.subscriptions.get_mut(&id)?.inbox;
-            let progress = inbox.progress(life)?;
-            inbox.reported(life, progress);
+            let progress = inbox.progress(incarnation)?;
+            inbox.reported(incarnation, progress);
             Some(Progress { id, ..progress })
         });
         let progress = progress.collect();
-        Interest { base, revision: self.revision, added, removed, progress, takes_bursts: true }
+        Interest { base, revision: self.revision, added, removed, progress, supports_bursts: true }
     }
 
-    /// Takes the answer of a publisher to what it was told, or why there is none.
-    pub(super) fn answered(
-        &mut self,
-        now: Time,
-        question: &Question,
-        answer: Result<Answer, String>,
-    ) {
-        let life = question.life;
-        let publisher = self.publishers.get_mut(&question.node);
-        let Some(publisher) = publisher.filter(|publisher| publisher.life == life) else { return };
-        publisher.is_asked = false;
+    /// Handles a publisher's response to an update, or the error.
+    pub(super) fn answered(&mut self, now: Time, update: &Update, answer: Result<Answer, String>) {
+        let incarnation = update.incarnation;
+        let publisher = self.publishers.get_mut(&update.node);
+        let Some(publisher) = publisher.filter(|publisher| publisher.incarnation == incarnation)
+        else {
+            return;
+        };
+        publisher.is_updating = false;
         match answer {
             Ok(Answer::Known(counts)) => {
                 let has_rejoined = std::mem::take(&mut publisher.has_rejoined);
-                publisher.known = if has_rejoined { 0 } else { question.interest.revision };
+                publisher.known = if has_rejoined { 0 } else { update.interest.revision };
                 publisher.refusal = None;
                 for (id, counts) in counts {
                     if let Some(subscription) = self.subscriptions.get_mut(&id) {
-                        subscription.inbox.told(now, life, &question.node, counts);
+                        subscription.inbox.record_counts(now, incarnation, &update.node, counts);
                     }
                 }
             }
             Ok(Answer::Unknown) => publisher.known = 0,
             Err(refusal) => {
-                // It may have taken it or not.
+                // The publisher may or may not have applied the update.
                 publisher.known = 0;
                 publisher.refusal = Some(refusal);
-                publisher.rests_until = Some(now + REST);
+                publisher.retry_at = Some(now + RETRY_DELAY);
             }
         }
     }
 
-    /// The linked publishers that do not know of a subscription, each with its reason if it has one.
+    /// The linked publishers that have not confirmed a subscription, each with its last error, if any.
     pub(super) fn unaware(&self, id: u64) -> impl Iterator<Item = (&NodeId, Option<&str>)> {
         let unaware = self.publishers.iter().filter(move |(_, publisher)| publisher.known < id);
         unaware.map(|(node, publisher)| (node, publisher.refusal.as_deref()))
@@ -291,7 +295,7 @@ impl Subscriber {
 
     // ---- time ------------------------------------------------------------------------------
 
-    /// Gives up messages that have not come in time; returns the subscriptions that this concerns.
+    /// Declares overdue messages lost; returns the affected subscriptions.
     pub(super) fn handle_timeout(&mut self, now: Time) -> Vec<u64> {
         let is_due = |inbox: &Inbox| inbox.poll_timeout().is_some_and(|due| due <= now);
         let due = self.subscriptions.iter().filter(|(_, subscription)| is_due(&subscription.inbox));
@@ -305,32 +309,30 @@ impl Subscriber {
         due
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) or [`poll_question`](Self::poll_question) has something
-    /// to do next.
+    /// When [`handle_timeout`](Self::handle_timeout) or [`poll_update`](Self::poll_update) is next due.
     pub(super) fn poll_timeout(&mut self) -> Option<Time> {
         self.soonest = None;
         let inboxes = self.subscriptions.values().filter_map(|it| it.inbox.poll_timeout()).min();
-        let questions = self.publishers.values().filter_map(|it| it.due(self.revision)).min();
-        earliest(inboxes, questions)
+        let updates = self.publishers.values().filter_map(|it| it.due(self.revision)).min();
+        earliest(inboxes, updates)
     }
 
-    /// Whether there has to be done something before this time that was not known at the last
-    /// [`poll_timeout`](Self::poll_timeout).
+    /// Whether work became due before `time` since the last [`poll_timeout`](Self::poll_timeout).
     pub(super) fn is_due_before(&self, time: Option<Time>) -> bool {
         self.soonest.is_some_and(|soonest| time.is_none_or(|time| soonest < time))
     }
 }
 
 impl Publisher {
-    /// When it has to be told something, if it has.
+    /// When the next update to this publisher is due, if any.
     fn due(&self, revision: u64) -> Option<Time> {
         let at = if self.known < revision { Some(Time::ZERO) } else { self.report_at }?;
-        (!self.is_asked).then(|| at.max(self.rests_until.unwrap_or(at)))
+        (!self.is_updating).then(|| at.max(self.retry_at.unwrap_or(at)))
     }
 }
 
 impl Subscription {
-    fn wanted(&self, id: u64, life: Incarnation) -> Wanted {
+    fn wanted(&self, id: u64, incarnation: Incarnation) -> Wanted {
         let options = &self.options;
         let wait = match options.on_slow {
             OnSlow::Block(wait) => wait.max(Duration::from_millis(1)),
@@ -344,7 +346,7 @@ impl Subscription {
             wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
             messages_max: u32::try_from(options.messages_max).unwrap_or(u32::MAX),
             bytes_max: options.bytes_max as u64,
-            counts: self.inbox.counts(life),
+            counts: self.inbox.counts(incarnation),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Shell: What a program holds of a subscription.
+//! Shell: The application's API for creating and reading a subscription.
 
 use std::fmt;
 use std::future::{IntoFuture, poll_fn};
@@ -17,10 +17,10 @@ use crate::log::Topic;
 use crate::node::{Node, PUBLISH_LABEL};
 use crate::protocol::handlers::Pattern;
 
-/// The most bytes in the name of a queue group.
+/// The maximum length of a queue group name, in bytes.
 pub const GROUP_BYTES_MAX: usize = 255;
 
-/// A subscription that begins when it is awaited. See [`Node::subscribe`].
+/// A subscription that starts when it is awaited. See [`Node::subscribe`].
 #[must_use = "nothing is subscribed unless it is awaited"]
 pub struct Subscribe {
     node: Node,
@@ -54,16 +54,14 @@ impl Subscribe {
         self.with(|options| options.on_slow = on_slow)
     }
 
-    /// The most messages and bytes that may wait for the program [default: 10,000 and 64 MiB]. Larger: a slow
-    /// program costs more memory. Smaller: bursts are a loss, or a wait, sooner. One message may always wait.
+    /// The maximum number of messages and bytes queued for the program [default: 10,000 and 64 MiB]. Larger: a slow program costs more memory. Smaller: bursts cause loss or blocking sooner. One message is always allowed.
     pub fn queue(self, messages_max: usize, bytes_max: usize) -> Self {
         self.with(|options| {
             (options.messages_max, options.bytes_max) = (messages_max.max(1), bytes_max);
         })
     }
 
-    /// Shares the messages with all subscriptions of this group, on any node: each message goes to one of
-    /// them. They take turns; a member that has no room is passed over.
+    /// Joins a queue group: each message goes to one of the subscriptions with this name, on any node. They are served round-robin, skipping any whose queue is full.
     pub fn group(mut self, name: impl AsRef<str>) -> Self {
         let name = name.as_ref();
         if name.is_empty() || name.len() > GROUP_BYTES_MAX {
@@ -72,16 +70,14 @@ impl Subscribe {
         self.with(|options| options.group = name.into())
     }
 
-    /// Also takes what this very node publishes.
+    /// Also receives the messages that this node publishes.
     pub fn echo(self) -> Self {
         self.with(|options| options.echo = true)
     }
 
-    /// Reads the messages from a topic of the log, to which publishers [append](super::Publish::keep) them:
-    /// first those of the past, and then those that come, without a gap and without a repetition.
+    /// Reads the messages from a topic of the log, to which publishers [append](super::Publish::keep) them: first the historical messages and then the live ones, without gaps or duplicates.
     ///
-    /// It reads at its own pace, so neither a slow policy nor a group has a meaning. The queue limits how much
-    /// [`History::Latest`] may find. Records of the topic that are no published messages are skipped.
+    /// The subscriber pulls messages at its own rate, so the slow-subscriber policy and the queue group do not apply. The queue limits bound how much [`History::Latest`] may load. Records that are not published messages are skipped.
     pub fn history(mut self, topic: &Topic, history: History) -> Self {
         self.history = Some((topic.clone(), history));
         self
@@ -93,13 +89,13 @@ impl Subscribe {
         self
     }
 
-    async fn begin(self) -> Result<Subscription, SubscribeError> {
+    async fn start(self) -> Result<Subscription, SubscribeError> {
         let (node, options) = (self.node, self.options?);
         if node.is_stopped() {
             return Err(SubscribeError::Stopped);
         }
         if let Some((topic, history)) = self.history {
-            let reader = Reader::begin(&node, &options, topic, history).await?;
+            let reader = Reader::open(&node, &options, topic, history).await?;
             return Ok(Subscription(Source::Kept(Box::new(reader))));
         }
         if !node.labels().contains_key(PUBLISH_LABEL) {
@@ -107,7 +103,7 @@ impl Subscribe {
         }
         let service = Service::of(&node);
         let id = service.subscribe(&node, options).ok_or(SubscribeError::TooMany)?;
-        // If it is dropped before it is returned, it ends.
+        // Dropping `live` unsubscribes, also if this future is cancelled.
         let live = Live { node, service, id };
         let confirmed = tokio::time::timeout(self.timeout, live.confirmed()).await;
         match (confirmed, live.service.unaware(id)) {
@@ -134,7 +130,7 @@ impl IntoFuture for Subscribe {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.begin())
+        Box::pin(self.start())
     }
 }
 
@@ -144,7 +140,7 @@ impl fmt::Debug for Subscribe {
     }
 }
 
-/// The messages of some subjects, from all publishers that are linked or will be.
+/// A stream of the messages of matching subjects, from all current and future linked publishers.
 ///
 /// With the feature `stream` it is a stream of the same items as those of [`next`](Self::next). Dropping it
 /// ends the subscription.
@@ -165,15 +161,13 @@ struct Live {
 }
 
 impl Subscription {
-    /// The next message. Waits until there is one; none after the node has stopped, or after
-    /// [`Loss::TooSlow`].
+    /// Waits for the next message; `None` after the node has stopped, or after [`Loss::TooSlow`].
     ///
-    /// Messages of one publisher come in the order in which it published them, each once. There is no order
-    /// between publishers.
+    /// Messages of one publisher arrive in the order in which it published them, each once. There is no order between publishers.
     ///
     /// # Errors
     ///
-    /// [`Loss`]: once for every gap, at its place; the messages behind it follow.
+    /// [`Loss`]: once for every gap, at its position; later messages follow.
     ///
     /// # Cancel safety
     ///
@@ -191,11 +185,11 @@ impl Subscription {
 }
 
 impl Live {
-    /// Waits until every linked publisher knows of it.
+    /// Waits until every linked publisher has confirmed the subscription.
     async fn confirmed(&self) {
         loop {
             let mut answered = std::pin::pin!(self.service.answered.notified());
-            // From here on no answer is overlooked.
+            // From here on no response is missed.
             answered.as_mut().enable();
             if self.node.is_stopped() || self.service.unaware(self.id).0.is_empty() {
                 return;

@@ -1,8 +1,8 @@
-//! What publishers and subscribers send each other, as bytes: `docs/internals/publish.md` describes them.
+//! The wire format of pub/sub, specified in `docs/internals/publish.md`.
 //!
-//! Numbers are little endian. What follows the last field is skipped, so that later builds may add to it.
+//! Numbers are little-endian. Bytes after the last field are ignored, so that later builds may append fields.
 //!
-//! Pure; reading never panics, and reserves nothing for what is only announced.
+//! Pure; decoding never panics, and never allocates based on a declared length.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -11,19 +11,19 @@ use crate::id::{Incarnation, NODE_ID_BYTES_MAX, NodeId};
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 
-/// The request by which a subscriber tells a publisher what it wants.
+/// The request that sends a subscriber's interest to a publisher.
 pub(super) const INTEREST: &str = "_publish.interest";
 /// The request to publish a message for the sender.
 pub(super) const RELAY: &str = "_publish.relay";
 /// The tick that carries a published message.
 pub(super) const MESSAGE: &str = "_publish.message";
-/// The tick that carries several, for the same subscriptions.
+/// The tick that carries several messages for the same subscriptions.
 pub(super) const BURST: &str = "_publish.burst";
 
-/// What a node wants to hear, and how far it has come.
+/// A node's subscription changes and progress reports.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Interest {
-    /// The revision from which the differences count; 0 if this is everything.
+    /// The revision that this delta applies to; 0 for a full list.
     pub(super) base: u64,
     /// Counts the changes of the subscriptions of one incarnation.
     pub(super) revision: u64,
@@ -31,58 +31,58 @@ pub(super) struct Interest {
     pub(super) removed: Vec<u64>,
     pub(super) progress: Vec<Progress>,
     /// Whether the node understands [`BURST`].
-    pub(super) takes_bursts: bool,
+    pub(super) supports_bursts: bool,
 }
 
 /// One subscription.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Wanted {
-    /// Never used twice by one incarnation, and higher than those before.
+    /// Unique and increasing within one incarnation.
     pub(super) id: u64,
     pub(super) pattern: Box<str>,
-    /// Empty if it belongs to no group.
+    /// The queue group; empty if there is none.
     pub(super) group: Box<str>,
-    /// Whether the node also wants what it has published itself.
+    /// Whether the node also receives its own messages.
     pub(super) echo: bool,
-    /// How long the publisher waits for room; 0 if it never does.
+    /// How long the publisher waits for capacity; 0 if it never waits.
     pub(super) wait_ms: u32,
-    /// Messages that may be on their way or wait, if the publisher waits.
+    /// Maximum number of messages in transit or queued, if the publisher waits.
     pub(super) messages_max: u32,
-    /// The same in bytes.
+    /// The same limit in bytes.
     pub(super) bytes_max: u64,
-    /// What the subscriber knows already.
+    /// The counts that the subscriber has already accounted for.
     pub(super) counts: Counts,
 }
 
-/// The messages of one publisher for one subscription.
+/// The message counts of one publisher for one subscription.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Counts {
-    /// Those that were sent.
+    /// Messages sent.
     pub(super) sent: u64,
-    /// Those that the publisher had to drop.
+    /// Messages that the publisher had to drop.
     pub(super) dropped: u64,
 }
 
-/// What has become of the messages that were sent for a subscription.
+/// A subscription's progress through the messages sent to it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Progress {
     pub(super) id: u64,
-    /// Of those that were sent: how many do not wait any more.
+    /// The number of sent messages that were consumed or lost.
     pub(super) taken: u64,
-    /// Of these: how many the subscriber has never seen.
+    /// How many of those the subscriber never saw.
     pub(super) lost: u64,
 }
 
-/// The answer to an [`Interest`].
+/// The response to an [`Interest`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Answer {
-    /// The publisher knows it now, and says how far it is with each subscription that was added.
+    /// The publisher applied the update, and returns its counts for each added subscription.
     Known(Vec<(u64, Counts)>),
-    /// The differences do not fit to what the publisher knows: it needs everything.
+    /// The delta does not match the publisher's revision: it needs the full list.
     Unknown,
 }
 
-/// Published messages on their way to one node.
+/// Published messages for one node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Envelope {
     /// The incarnation that sends and counts it.
@@ -94,17 +94,17 @@ pub(super) struct Envelope {
     pub(super) contents: Vec<Content>,
 }
 
-/// What is published.
+/// The content of a published message.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Content {
     pub(super) format: Format,
     pub(super) subject: Subject,
     pub(super) payload: Bytes,
-    /// They travel beside these bytes: in the envelope of the tick or request, or in the record.
+    /// Not part of this encoding: they are carried in the envelope of the tick or request, or in the record.
     pub(super) headers: Headers,
 }
 
-/// A message that is kept in a topic.
+/// A message that is stored in a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Kept {
     /// The incarnation that published it.
@@ -134,7 +134,7 @@ impl Interest {
             out.put_u64_le(progress.taken);
             out.put_u64_le(progress.lost);
         });
-        if self.takes_bursts {
+        if self.supports_bursts {
             out.put_u8(1);
         }
         out.freeze()
@@ -161,7 +161,7 @@ impl Interest {
             progress: input.list(|input| {
                 Ok(Progress { id: input.u64()?, taken: input.u64()?, lost: input.u64()? })
             })?,
-            takes_bursts: input.first() == Some(&1),
+            supports_bursts: input.first() == Some(&1),
         })
     }
 }
@@ -200,7 +200,7 @@ impl Envelope {
         out.freeze()
     }
 
-    /// What stands before the [content](Content::encode), which is the same for all nodes.
+    /// Encodes the per-node head that precedes the [content](Content::encode), which all nodes share.
     pub(super) fn head(
         origin: Incarnation,
         targets: &[(u64, Counts)],
@@ -284,7 +284,7 @@ impl Content {
         Ok(Self { format, subject, payload: input, headers: Headers::new() })
     }
 
-    /// The bytes that it takes in a burst; none if it has to travel alone.
+    /// The encoded size in a burst; `None` if the message must be sent unbatched.
     pub(super) fn bytes_in_burst(&self) -> Option<usize> {
         (self.headers.is_empty() && self.payload.len() <= COPIED_MAX).then(|| self.len() + 2)
     }
@@ -335,13 +335,13 @@ impl Kept {
     }
 }
 
-/// Subscriptions that one message names at most; if a node has more of them, it gets several.
+/// Maximum number of subscriptions per message; a node with more gets several messages.
 pub(super) const TARGETS_MAX: usize = 1_000;
-/// The most messages of a burst.
+/// Maximum number of messages in a burst.
 pub(super) const BURST_MESSAGES_MAX: usize = 512;
-/// Payloads up to this size are copied: they would keep the whole frame in memory in which they came.
+/// Payloads up to this size are copied, so that they do not keep their whole frame in memory.
 const COPIED_MAX: usize = 4_096;
-/// Bytes of a kept message without its content, at most.
+/// Maximum size of a stored message without its content.
 const KEPT_BYTES: usize = 8 + 1 + NODE_ID_BYTES_MAX;
 /// Bytes of a message without targets, publisher and content.
 const FIXED_BYTES: usize = 8 + 4 + 1;
@@ -391,7 +391,7 @@ mod tests {
             }],
             removed: vec![1],
             progress: vec![Progress { id: 2, taken: 5, lost: 1 }],
-            takes_bursts: false,
+            supports_bursts: false,
         }
     }
 
@@ -443,16 +443,16 @@ mod tests {
         assert_eq!(Kept::decode(kept.encode()), Ok(kept));
     }
 
-    /// Later builds may say more, and whatever ends too early is refused.
+    /// Later builds may append fields; truncated input is rejected.
     #[test]
-    fn more_is_skipped_and_less_is_refused() {
+    fn trailing_bytes_are_ignored_and_truncation_is_rejected() {
         let whole = interest().encode();
         for end in 0..whole.len() {
             assert_eq!(Interest::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
         }
         let longer = [&whole[..], b"more"].concat();
         assert_eq!(Interest::decode(longer.into()), Ok(interest()));
-        // A list of four billion subscriptions that are not there takes no memory.
+        // A bogus list length of four billion allocates no memory.
         let announced = [&[0; 16][..], &[0xff; 4]].concat();
         assert_eq!(Interest::decode(announced.into()), Err(Malformed));
     }

@@ -1,10 +1,8 @@
-//! Shell: What connects the sites on a node: it tells the tables what the node sees and others say, and does what
-//! these decide.
+//! Shell: Inter-site routing on a node: feeds links and route advertisements into the state machines, and performs their actions.
 //!
-//! A task looks after the uplink and the neighbours. Another one for each neighbour that leads to other sites asks it
-//! which nodes these are: the answer comes when something has changed.
+//! One task manages the uplink and the neighbours. For each neighbour with routes to other sites, another task long-polls for changes to those routes.
 //!
-//! The lock of the state is taken before that of the node.
+//! Lock order: the state before the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,33 +29,32 @@ use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::{Clock, Time};
 use crate::transport::Address;
 
-/// The label of a node that leads from its site to others.
+/// The label of a node that links its site to others.
 const LEADS_LABEL: &str = "_site.leads";
-/// The label of a node that is nobody's hub.
+/// The label of a node that does not act as a hub.
 const NO_HUB_LABEL: &str = "_site.no-hub";
-/// How long a question for changes is held if there are none.
-const HOLD: Duration = Duration::from_secs(20);
-/// How long the one who asks waits for that.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// The time between two questions of which the first has failed.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// Nodes that may ask for changes at the same time.
-const ASKING_MAX: usize = 8_192;
-/// A step looks at all links. With many, it waits this long for each and takes the changes of that time together;
-/// otherwise the time that nodes need to join would grow with the square of their number.
+/// How long a poll for changes is held open if there are none.
+const POLL_HOLD: Duration = Duration::from_secs(20);
+/// The request timeout of such a poll.
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay before a failed poll is retried.
+const POLL_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Maximum number of concurrent polls served.
+const POLLS_MAX: usize = 8_192;
+/// A step scans all links. With many links, it waits this long per link and batches the changes; otherwise the time for nodes to join would grow with the square of their number.
 const PAUSE_PER_LINK: Duration = Duration::from_micros(50);
 const MANY_LINKS: u32 = 100;
 
-/// See the [module](self).
+/// The inter-site routing service of one node.
 pub(super) struct Service {
     own: NodeId,
     clock: Clock,
     address: Option<Address>,
     settings: SiteSettings,
     state: Mutex<State>,
-    /// Ways have changed.
+    /// Notified when routes change.
     changed: Notify,
-    /// There is something to do for the task.
+    /// Wakes the main task.
     work: Notify,
     has_stopped: AtomicBool,
 }
@@ -67,32 +64,32 @@ struct State {
     uplinks: Option<Uplinks>,
     /// Nodes whose hub this one is.
     joined: BTreeMap<NodeId, Behind>,
-    /// Neighbours that are asked.
-    asked: BTreeSet<(NodeId, Incarnation)>,
+    /// Neighbours that are being polled.
+    polled: BTreeSet<(NodeId, Incarnation)>,
     linked: Vec<Link>,
-    /// The revision of the node's peers at which they were seen.
+    /// The revision of the node's peer table from which `linked` was read.
     seen: Option<u64>,
 }
 
 struct Behind {
-    life: Incarnation,
+    incarnation: Incarnation,
     address: Option<Address>,
 }
 
 /// A linked node.
 struct Link {
     node: NodeId,
-    life: Incarnation,
+    incarnation: Incarnation,
     labels: Arc<Labels>,
     address: Option<Address>,
-    /// Where it was dialed as a hub.
+    /// The address at which it was dialed as a hub.
     uplink: Option<Address>,
-    /// It has dialed this one as a hub.
+    /// It dialed this node as its hub.
     wants_hub: bool,
-    /// It leads from this site to others.
+    /// It links this site to others.
     leads: bool,
     is_visitor: bool,
-    /// Nobody may be behind it.
+    /// It does not act as a hub.
     is_no_hub: bool,
 }
 
@@ -110,7 +107,7 @@ impl Service {
                 table: Table::new(node.id().clone()),
                 uplinks,
                 joined: BTreeMap::new(),
-                asked: BTreeSet::new(),
+                polled: BTreeSet::new(),
                 linked: Vec::new(),
                 seen: None,
             }),
@@ -120,8 +117,8 @@ impl Service {
         }
     }
 
-    /// Answers others, and looks for a hub if there is to be one.
-    pub(super) fn begin(self: &Arc<Self>, node: &Node) -> Result<(), RegisterError> {
+    /// Registers the handlers and spawns the task that connects to a hub, if one is configured.
+    pub(super) fn start(self: &Arc<Self>, node: &Node) -> Result<(), RegisterError> {
         self.handle(node)?;
         if self.settings.joined_max == 0 && node.labels().len() < LABELS_MAX {
             node.set_system_label(NO_HUB_LABEL, Some("1".to_owned()));
@@ -164,44 +161,44 @@ impl Service {
         self.changed.notify_waiters();
     }
 
-    /// Does all that is due, and returns when there is more.
+    /// Does all work that is due, and returns the next wake-up time.
     fn step(self: &Arc<Self>, node: &Node) -> Option<Time> {
         let now = self.clock.now();
         let mut state = self.state.lock();
         if state.seen != Some(node.peers_revision()) {
-            state.look(node);
+            state.read_links(node);
         }
         let State { uplinks, table, linked, .. } = &mut *state;
         let actions = match uplinks {
-            Some(uplinks) => uplinks.step(now, &Sight { table, linked }),
+            Some(uplinks) => uplinks.step(now, &NodeView { table, linked }),
             None => Vec::new(),
         };
-        self.settle(node, &mut state);
+        self.propagate(node, &mut state);
         drop(state);
         self.perform(node, actions);
         self.state.lock().uplinks.as_ref().and_then(Uplinks::poll_timeout)
     }
 
-    /// Lets the node and its neighbours know what has changed.
-    fn settle(self: &Arc<Self>, node: &Node, state: &mut State) {
+    /// Propagates changes to the node and its neighbours.
+    fn propagate(self: &Arc<Self>, node: &Node, state: &mut State) {
         state.take_neighbours();
         for duplicate in state.table.take_duplicates() {
-            let [first, second] = duplicate.ways.map(|way| path(&way));
+            let [first, second] = duplicate.routes.map(|route| path(&route));
             let name = &duplicate.node;
-            tracing::warn!(node = %name, %first, %second, "two processes have this name: give one another");
+            tracing::warn!(node = %name, %first, %second, "two processes use this node name: rename one of them");
         }
-        let far = state.table.take_far();
-        if !far.is_empty() {
-            node.set_far(far);
+        let remote = state.table.take_remote();
+        if !remote.is_empty() {
+            node.set_remote(remote);
             self.changed.notify_waiters();
         }
         let leads = state.table.leads_outside();
         if !leads || node.labels().len() < LABELS_MAX {
             node.set_system_label(LEADS_LABEL, leads.then(|| "1".to_owned()));
         }
-        for (neighbour, life) in state.take_unasked() {
+        for (neighbour, incarnation) in state.take_unpolled() {
             let service = Arc::clone(self);
-            tokio::spawn(service.follow(node.downgrade(), neighbour, life));
+            tokio::spawn(service.follow(node.downgrade(), neighbour, incarnation));
         }
     }
 
@@ -210,7 +207,7 @@ impl Service {
             match action {
                 Action::Dial(address) => {
                     if let Err(error) = node.connect_outside(address) {
-                        tracing::warn!(%error, "this hub is not dialed");
+                        tracing::warn!(%error, "cannot dial hub");
                     }
                 }
                 Action::HangUp(address) => node.disconnect(&address),
@@ -227,7 +224,7 @@ impl Service {
 
     // ---- behind a hub ----------------------------------------------------------------------
 
-    /// Asks a linked node to be the hub of this one.
+    /// Asks a linked node to be this node's hub.
     fn join(self: &Arc<Self>, node: &Node, hub: NodeId) {
         let address = self.address.clone().filter(|_| self.settings.joined_max > 0);
         let request = node.system_request(&hub, JOIN, Join { address }.encode()).into_future();
@@ -249,18 +246,16 @@ impl Service {
         });
     }
 
-    /// Asks a neighbour whom it leads to, again and again, until it is gone.
-    async fn follow(self: Arc<Self>, node: WeakNode, neighbour: NodeId, life: Incarnation) {
+    /// Long-polls a neighbour for its routes until it disconnects.
+    async fn follow(self: Arc<Self>, node: WeakNode, neighbour: NodeId, incarnation: Incarnation) {
         loop {
-            let seen = self.state.lock().table.seen(&neighbour, life);
+            let seen = self.state.lock().table.seen(&neighbour, incarnation);
             let (Some(seen), Some(running)) = (seen, node.upgrade()) else { break };
-            let question = running.system_request(&neighbour, NODES, seen.encode());
-            let question = question.timeout(ANSWER_MAX).into_future();
+            let request = running.system_request(&neighbour, NODES, seen.encode());
+            let request = request.timeout(POLL_TIMEOUT).into_future();
             drop(running);
-            let page = match question.await {
-                Ok(bytes) => {
-                    Page::decode(bytes).map_err(|Malformed| "its answer is malformed".into())
-                }
+            let page = match request.await {
+                Ok(bytes) => Page::decode(bytes).map_err(|Malformed| "malformed response".into()),
                 Err(RequestError::Stopped) => break,
                 Err(error) => Err(error.to_string()),
             };
@@ -271,33 +266,33 @@ impl Service {
                     page.nodes.retain(|(node, _)| running.may_speak_for(&neighbour, node));
                     let forbidden = all - page.nodes.len();
                     let mut state = self.state.lock();
-                    let too_many = state.table.offered(&neighbour, life, seen, page);
-                    self.settle(&running, &mut state);
-                    // There may be another way to the hub, or none any more.
+                    let too_many = state.table.offered(&neighbour, incarnation, seen, page);
+                    self.propagate(&running, &mut state);
+                    // An alternative route to the hub may have appeared or disappeared.
                     if state.uplinks.is_some() {
                         self.work.notify_one();
                     }
                     drop(state);
                     if too_many > 0 {
-                        tracing::warn!(%neighbour, too_many, "it leads to more nodes than this one can keep");
+                        tracing::warn!(%neighbour, too_many, "neighbour advertises more nodes than this node can store");
                     }
                     if forbidden > 0 {
                         tracing::warn!(
                             %neighbour, forbidden,
-                            "it leads to nodes that it may not speak for: allow it with a line \
+                            "neighbour advertises nodes that it may not speak for: allow it with a line \
                              `{neighbour} speaks-for NAMES` in the allow-list"
                         );
                     }
                 }
                 Err(reason) => {
                     drop(running);
-                    tracing::debug!(%neighbour, reason, "it does not say whom it leads to");
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tracing::debug!(%neighbour, reason, "failed to fetch routes from neighbour");
+                    tokio::time::sleep(POLL_RETRY_DELAY).await;
                 }
             }
         }
-        self.state.lock().asked.remove(&(neighbour, life));
-        // It may be back already.
+        self.state.lock().polled.remove(&(neighbour, incarnation));
+        // The neighbour may have reconnected already.
         self.work.notify_one();
     }
 
@@ -308,91 +303,101 @@ impl Service {
         let join = node.on_system(JOIN, Role::Client).concurrent(usize::MAX);
         join.request_raw(move |call| {
             let node = weak.upgrade();
-            let answer = node.ok_or_else(stops).and_then(|node| service.admit(&node, &call));
+            let answer =
+                node.ok_or_else(shutting_down).and_then(|node| service.admit(&node, &call));
             std::future::ready(answer.map(|answer| answer.encode()))
         })?;
         let service = Arc::clone(self);
-        let nodes = node.on_system(NODES, Role::Client).concurrent(ASKING_MAX);
-        nodes.request_raw(move |call| Arc::clone(&service).tell(call))?;
+        let nodes = node.on_system(NODES, Role::Client).concurrent(POLLS_MAX);
+        nodes.request_raw(move |call| Arc::clone(&service).answer_poll(call))?;
         Ok(())
     }
 
-    /// Lets a node be behind this one, or says why not and where it could go instead.
+    /// Admits a node behind this hub, or returns the reason for refusal and alternative hubs.
     fn admit(self: &Arc<Self>, node: &Node, call: &Call) -> Result<Joined, HandlerError> {
         let join = Join::decode(call.payload.clone()).map_err(malformed)?;
-        let who = call.peer.id();
+        let requester = call.peer.id();
         let mut state = self.state.lock();
-        state.look(node);
-        let link = state.linked.iter().find(|link| link.node == *who && link.wants_hub);
-        let Some(Link { life, labels, .. }) = link else {
+        state.read_links(node);
+        let link = state.linked.iter().find(|link| link.node == *requester && link.wants_hub);
+        let Some(Link { incarnation, labels, .. }) = link else {
             let message = format!("announce the label {UPLINK_LABEL} to this node first");
             return Err(HandlerError::refused(message));
         };
-        let (life, labels) = (*life, Arc::clone(labels));
+        let (incarnation, labels) = (*incarnation, Arc::clone(labels));
         let candidate =
-            Candidate { node: who, labels: &labels, up: false, down: true, in_flight: 0 };
-        let is_new = state.joined.get(who).is_none_or(|behind| behind.life != life);
-        // If two ways arose at the same time, both ends see it, and one of them gives up.
-        let other_way = if is_new { state.table.other_way(who, life) } else { None };
-        let refusal = if let Some(way) = other_way {
-            let text = format!("there is a way to {who} already: {}", path(&way));
+            Candidate { node: requester, labels: &labels, up: false, down: true, in_flight: 0 };
+        let is_new =
+            state.joined.get(requester).is_none_or(|behind| behind.incarnation != incarnation);
+        // If two routes appeared concurrently, both ends detect it and one of them disconnects.
+        let other_route =
+            if is_new { state.table.other_route(requester, incarnation) } else { None };
+        let refusal = if let Some(route) = other_route {
+            let text = format!("a route to {requester} already exists: {}", path(&route));
             Some((Reason::Loop, text))
         } else if !self.settings.admits.accepts(&candidate) {
-            Some((Reason::Rule, format!("{} takes no nodes like {who}", self.own)))
+            Some((Reason::Rule, format!("{} does not admit {requester} as an uplink", self.own)))
         } else if self.settings.joined_max == 0 {
-            Some((Reason::Rule, format!("{} is no hub", self.own)))
+            Some((Reason::Rule, format!("{} is not a hub", self.own)))
         } else if is_new && state.joined.len() >= self.settings.joined_max {
             let max = self.settings.joined_max;
-            Some((Reason::Full, format!("{} is the hub of {max} nodes already", self.own)))
+            Some((Reason::Full, format!("{} is already the hub of {max} nodes", self.own)))
         } else {
             None
         };
         match &refusal {
-            None => drop(state.joined.insert(who.clone(), Behind { life, address: join.address })),
-            Some(_) => drop(state.joined.remove(who)),
+            None => drop(
+                state
+                    .joined
+                    .insert(requester.clone(), Behind { incarnation, address: join.address }),
+            ),
+            Some(_) => drop(state.joined.remove(requester)),
         }
         let hubs = state.other_hubs();
-        self.settle(node, &mut state);
+        self.propagate(node, &mut state);
         Ok(Joined { refusal, hubs })
     }
 
-    /// Tells a neighbour whom this node leads to, as soon as there is news.
-    async fn tell(self: Arc<Self>, call: Call) -> Result<Bytes, HandlerError> {
+    /// Answers a neighbour's poll with this node's routes, as soon as there are changes.
+    async fn answer_poll(self: Arc<Self>, call: Call) -> Result<Bytes, HandlerError> {
         let mut seen = Seen::decode(call.payload.clone()).map_err(malformed)?;
-        let until = self.clock.now() + HOLD;
+        let until = self.clock.now() + POLL_HOLD;
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
-            // From here on no change is overlooked.
+            // From here on no notification is missed.
             changed.as_mut().enable();
             if self.has_stopped.load(Ordering::Acquire) {
-                return Err(stops());
+                return Err(shutting_down());
             }
             let page = self.state.lock().table.page(call.peer.id(), seen);
             let page = page.ok_or_else(|| {
-                HandlerError::new(ErrorCode::Busy, "this node does not know the one who asks yet")
+                HandlerError::new(
+                    ErrorCode::Busy,
+                    "the requester is not a neighbour of this node yet",
+                )
             })?;
-            let is_news = !page.nodes.is_empty() || page.anew && page.revision > 0;
-            if is_news || self.clock.now() >= until {
+            let has_changes = !page.nodes.is_empty() || page.is_full && page.revision > 0;
+            if has_changes || self.clock.now() >= until {
                 return Ok(page.encode());
             }
             seen.revision = page.revision;
             tokio::select! {
                 () = &mut changed => {}
                 () = tokio::time::sleep_until(self.clock.instant(until)) => {}
-                () = call.peer.cancelled() => return Err(HandlerError::refused("nobody waits")),
+                () = call.peer.cancelled() => return Err(HandlerError::refused("the request was cancelled")),
             }
         }
     }
 }
 
 impl State {
-    /// Takes in which nodes are linked.
-    fn look(&mut self, node: &Node) {
+    /// Reads the current links from the node.
+    fn read_links(&mut self, node: &Node) {
         let mut linked = Vec::new();
-        let seen = node.look_at_linked(|link| {
+        let seen = node.for_each_linked(|link| {
             linked.push(Link {
                 node: link.node.clone(),
-                life: link.life,
+                incarnation: link.incarnation,
                 labels: Arc::new(for_other_sites(link.labels)),
                 address: link.address.cloned(),
                 uplink: link.uplink.cloned(),
@@ -403,16 +408,18 @@ impl State {
             });
         });
         self.seen = Some(seen);
-        let is_linked =
-            |node: &NodeId, life| linked.iter().any(|link| link.node == *node && link.life == life);
-        self.joined.retain(|node, behind| is_linked(node, behind.life));
+        let is_linked = |node: &NodeId, incarnation| {
+            linked.iter().any(|link| link.node == *node && link.incarnation == incarnation)
+        };
+        self.joined.retain(|node, behind| is_linked(node, behind.incarnation));
         self.linked = linked;
     }
 
-    /// Where a linked node belongs; none while it is open whether one is the hub of the other.
+    /// The side of a linked node; `None` while a hub join between the two is still pending.
     fn side(&self, link: &Link) -> Option<Side> {
         let hub = self.uplinks.as_ref().and_then(Uplinks::hub);
-        let is_joined = self.joined.get(&link.node).is_some_and(|it| it.life == link.life);
+        let is_joined =
+            self.joined.get(&link.node).is_some_and(|it| it.incarnation == link.incarnation);
         if is_joined || hub == Some(&link.node) {
             return Some(Side::Outside);
         }
@@ -426,24 +433,24 @@ impl State {
     fn take_neighbours(&mut self) {
         let neighbours = self.linked.iter().filter_map(|link| {
             let (side, labels) = (self.side(link)?, Arc::clone(&link.labels));
-            Some((link.node.clone(), Neighbour { life: link.life, side, labels }))
+            Some((link.node.clone(), Neighbour { incarnation: link.incarnation, side, labels }))
         });
         let neighbours = neighbours.collect();
         self.table.linked(neighbours);
     }
 
-    /// Neighbours that lead to other sites and are not asked yet.
-    fn take_unasked(&mut self) -> Vec<(NodeId, Incarnation)> {
-        let asks = self.linked.iter().filter(|link| match self.side(link) {
+    /// Returns the neighbours with routes to other sites that are not polled yet, and marks them polled.
+    fn take_unpolled(&mut self) -> Vec<(NodeId, Incarnation)> {
+        let to_poll = self.linked.iter().filter(|link| match self.side(link) {
             Some(Side::Outside) => true,
             Some(Side::Inside) => link.leads,
             Some(Side::Visitor) | None => false,
         });
-        let asks: Vec<_> = asks.map(|link| (link.node.clone(), link.life)).collect();
-        asks.into_iter().filter(|one| self.asked.insert(one.clone())).collect()
+        let to_poll: Vec<_> = to_poll.map(|link| (link.node.clone(), link.incarnation)).collect();
+        to_poll.into_iter().filter(|one| self.polled.insert(one.clone())).collect()
     }
 
-    /// Hubs that could take the place of this node: first others of its site, then those behind it.
+    /// Hubs that could replace this node: first others of its site, then nodes behind it.
     fn other_hubs(&self) -> Vec<Address> {
         let is_hub = |link: &&Link| !link.is_no_hub && self.side(link) == Some(Side::Inside);
         let of_site = self.linked.iter().filter(is_hub);
@@ -453,24 +460,24 @@ impl State {
     }
 }
 
-/// What an [`Uplinks`] sees of the node.
-struct Sight<'a> {
+/// The [`View`] of the node that is passed to [`Uplinks`].
+struct NodeView<'a> {
     table: &'a Table,
     linked: &'a [Link],
 }
 
-impl View for Sight<'_> {
+impl View for NodeView<'_> {
     fn linked(&self, address: &Address) -> Option<NodeId> {
         let at = self.linked.iter().find(|link| link.uplink.as_ref() == Some(address));
         at.map(|link| link.node.clone())
     }
 
-    fn has_other_way(&self, node: &NodeId) -> bool {
-        self.table.has_other_way(node)
+    fn has_other_route(&self, node: &NodeId) -> bool {
+        self.table.has_other_route(node)
     }
 }
 
-/// A hub that has refused the question itself does not know it, or may not be asked.
+/// Maps a handler error to a refusal: the hub does not support the join request, or does not permit it.
 fn refusal(error: &RequestError) -> Option<Joined> {
     let RequestError::Handler { code, message, .. } = error else { return None };
     let text = match *code == ErrorCode::NoHandler {
@@ -480,15 +487,15 @@ fn refusal(error: &RequestError) -> Option<Joined> {
     Some(Joined { refusal: Some((Reason::Rule, text)), hubs: Vec::new() })
 }
 
-/// The names on a way, as people read them.
-fn path(way: &[NodeId]) -> String {
-    way.iter().map(NodeId::as_str).collect::<Vec<_>>().join(" > ")
+/// Formats a route for humans.
+fn path(route: &[NodeId]) -> String {
+    route.iter().map(NodeId::as_str).collect::<Vec<_>>().join(" > ")
 }
 
 fn malformed(_: Malformed) -> HandlerError {
     HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/internals/sites.md")
 }
 
-fn stops() -> HandlerError {
-    HandlerError::new(ErrorCode::ShuttingDown, "the node stops")
+fn shutting_down() -> HandlerError {
+    HandlerError::new(ErrorCode::ShuttingDown, "the node is stopping")
 }

@@ -1,95 +1,93 @@
-//! Who is reached through whom.
+//! The inter-site routing table.
 //!
-//! Each neighbour may offer nodes that it leads to, with the names of those who pass a message on. This table keeps
-//! what all of them offer, chooses one way to each node, and says what this node offers in turn:
+//! Each neighbour may offer nodes that it can reach, with the path of relays to each. This table stores all offers, chooses one route to each node, and computes what this node offers in turn:
 //!
 //! ```text
-//! neighbours of the own site ──┐            ┌──> to other sites: everybody
-//!                              ├─> one way ─┤
-//! neighbours of other sites ───┘   to each  └──> to the own site: only nodes of others
+//! neighbours in this site ─────┐              ┌──> to other sites: all nodes
+//!                              ├─> one route ─┤
+//! neighbours in other sites ───┘   per node   └──> to this site: only remote nodes
 //! ```
 //!
-//! Nodes of one site are all linked to each other, so they need nobody to tell them of each other. Every change has
-//! a number; whoever asks is told what has changed since he asked last.
+//! Nodes of one site are all linked to each other, so they need no routes to each other. Every change has a revision; a poll returns the changes since the revision that the requester saw last.
 //!
 //! Pure.
 //!
-//! Invariant: no way leads through this node, or twice through another.
+//! Invariant: no route passes through this node, or twice through another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::id::{Incarnation, NodeId};
-use crate::node::{Far, HOPS_MAX};
+use crate::node::{HOPS_MAX, Remote};
 use crate::protocol::system::Labels;
 
-/// The most nodes that one neighbour may offer.
+/// Maximum number of nodes that one neighbour may offer.
 pub(crate) const OFFERS_MAX: usize = 10_000;
-/// Nodes that are gone and remembered, so that others can be told. Whoever knows less is told everything.
-const GONE_MAX: usize = 1_000;
-/// The most nodes in one answer, and about the most bytes.
+/// Maximum number of tombstones of removed nodes. A requester that missed a dropped one gets a full list.
+const TOMBSTONES_MAX: usize = 1_000;
+/// Maximum number of nodes in one response, and its approximate maximum size.
 const PAGE_NODES_MAX: usize = 1_000;
 const PAGE_BYTES_MAX: usize = 256 * 1024;
 
-/// Where a neighbour belongs.
+/// Which site a neighbour belongs to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Side {
-    /// To the site of this node.
+    /// This node's site.
     Inside,
-    /// To another one.
+    /// Another site.
     Outside,
-    /// To none: it is there for a moment, and nobody else hears of it.
+    /// No site: it is connected briefly and is not advertised to other nodes.
     Visitor,
 }
 
 /// A linked node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Neighbour {
-    pub(crate) life: Incarnation,
+    pub(crate) incarnation: Incarnation,
     pub(crate) side: Side,
     pub(crate) labels: Arc<Labels>,
 }
 
-/// A node that somebody leads to.
+/// An advertised route to a node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Offer {
-    pub(crate) life: Incarnation,
-    /// Who passes messages on between the one who offers it and the node itself.
+    pub(crate) incarnation: Incarnation,
+    /// The relays between the advertiser and the node itself.
     pub(crate) path: Vec<NodeId>,
     pub(crate) labels: Arc<Labels>,
 }
 
-/// What somebody is told who asks which nodes this one leads to.
+/// One response to a poll for this node's routes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Page {
-    /// Whether it begins a list of everything, instead of what has changed.
-    pub(crate) anew: bool,
-    /// The last change that is in it.
+    /// Whether this page starts a full list instead of a delta.
+    pub(crate) is_full: bool,
+    /// The last revision included in this page.
     pub(crate) revision: u64,
-    /// The last change that there is. If it is later, another page follows.
+    /// The table's latest revision. If it is greater than `revision`, another page follows.
     pub(crate) last: u64,
-    /// Nodes with the way to them; none for those to which there is none any more.
+    /// Nodes with their routes; `None` for a withdrawn route.
     pub(crate) nodes: Vec<(NodeId, Option<Offer>)>,
 }
 
-/// How much of another node's changes is known.
+/// A position in another node's sequence of changes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Seen {
-    /// All changes up to this one are.
+    /// All changes up to this revision have been received.
     pub(crate) revision: u64,
-    /// The last change that there was when the last list of everything began.
+    /// The table's latest revision when the last full list started.
     pub(crate) began: u64,
 }
 
-/// A name that two processes have.
+/// A name that two processes use.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Duplicate {
     pub(crate) node: NodeId,
-    /// The ways to both, with their ends.
-    pub(crate) ways: [Vec<NodeId>; 2],
+    /// The routes to both, including the destination.
+    pub(crate) routes: [Vec<NodeId>; 2],
 }
 
-/// See the [module](self).
+/// The offers of all neighbours, and the chosen route to each node.
 #[derive(Debug)]
 pub(crate) struct Table {
     own: NodeId,
@@ -97,14 +95,14 @@ pub(crate) struct Table {
     /// The neighbours that have offered something; most never do.
     offering: BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, Known>,
-    /// The last change of each node.
+    /// The latest change of each node, by revision.
     changes: BTreeMap<u64, NodeId>,
     gone: usize,
-    /// Changes up to this one may be forgotten.
+    /// Changes up to this revision may have been dropped.
     forgotten: u64,
     revision: u64,
-    /// Nodes whose way has changed since the last [`take_far`](Self::take_far).
-    far_changed: BTreeSet<NodeId>,
+    /// Nodes whose route has changed since the last [`take_remote`](Self::take_remote).
+    remote_changed: BTreeSet<NodeId>,
     duplicates: BTreeMap<NodeId, Duplicate>,
     new_duplicates: Vec<Duplicate>,
 }
@@ -113,7 +111,7 @@ pub(crate) struct Table {
 struct Offering {
     neighbour: Neighbour,
     offers: BTreeMap<NodeId, Offer>,
-    /// Those that were not named again since a list of everything began.
+    /// Offers that have not been repeated since the current full list started.
     stale: BTreeSet<NodeId>,
     seen: Seen,
 }
@@ -121,12 +119,12 @@ struct Offering {
 #[derive(Debug)]
 struct Known {
     changed: u64,
-    way: Option<Way>,
+    route: Option<Route>,
 }
 
-/// The way that was chosen.
+/// A route to a node.
 #[derive(Clone, Debug, Eq, PartialEq)]
-struct Way {
+struct Route {
     via: NodeId,
     offer: Offer,
 }
@@ -142,18 +140,19 @@ impl Table {
             gone: 0,
             forgotten: 0,
             revision: 0,
-            far_changed: BTreeSet::new(),
+            remote_changed: BTreeSet::new(),
             duplicates: BTreeMap::new(),
             new_duplicates: Vec::new(),
         }
     }
 
-    // ---- what others say -------------------------------------------------------------------
+    // ---- incoming offers -------------------------------------------------------------------
 
-    /// Takes the nodes that are linked.
+    /// Replaces the set of linked nodes.
     pub(crate) fn linked(&mut self, linked: BTreeMap<NodeId, Neighbour>) {
-        let is_same =
-            |known: &Neighbour, new: &Neighbour| known.life == new.life && known.side == new.side;
+        let is_same = |known: &Neighbour, new: &Neighbour| {
+            known.incarnation == new.incarnation && known.side == new.side
+        };
         let gone = self.neighbours.iter().filter(|(node, known)| {
             linked.get(*node).is_none_or(|new| !is_same(&known.neighbour, new))
         });
@@ -178,28 +177,27 @@ impl Table {
         }
     }
 
-    /// How much a neighbour has told, to ask it for what follows; none if it is not linked.
-    pub(crate) fn seen(&self, neighbour: &NodeId, life: Incarnation) -> Option<Seen> {
+    /// The position from which to poll a neighbour next; `None` if it is not linked.
+    pub(crate) fn seen(&self, neighbour: &NodeId, incarnation: Incarnation) -> Option<Seen> {
         let offering = self.neighbours.get(neighbour)?;
-        (offering.neighbour.life == life).then_some(offering.seen)
+        (offering.neighbour.incarnation == incarnation).then_some(offering.seen)
     }
 
-    /// Takes what a neighbour offers that was asked for what follows `seen`. Returns how many nodes were left out
-    /// because it offers too many.
+    /// Applies a neighbour's response to a poll from `seen`. Returns how many nodes were dropped because it offers too many.
     pub(crate) fn offered(
         &mut self,
         neighbour: &NodeId,
-        life: Incarnation,
+        incarnation: Incarnation,
         seen: Seen,
         page: Page,
     ) -> usize {
         let Some(offering) = self.neighbours.get_mut(neighbour) else { return 0 };
-        // It may have been lost and linked again since it was asked.
-        if offering.neighbour.life != life || offering.seen != seen {
+        // The neighbour may have reconnected since the poll was sent.
+        if offering.neighbour.incarnation != incarnation || offering.seen != seen {
             return 0;
         }
         self.offering.insert(neighbour.clone());
-        if page.anew {
+        if page.is_full {
             offering.stale = offering.offers.keys().cloned().collect();
             offering.seen.began = page.last;
         }
@@ -225,15 +223,19 @@ impl Table {
         left_out
     }
 
-    // ---- ways ------------------------------------------------------------------------------
+    // ---- routes ----------------------------------------------------------------------------
 
-    /// All ways to a node: by its own link, and through those who offer it.
-    fn ways<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = Way> + 'a {
+    /// All routes to a node: its direct link, and the neighbours that offer it.
+    fn routes<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = Route> + 'a {
         let linked = self.neighbours.get(node).map(|offering| &offering.neighbour);
         let linked = linked.filter(|neighbour| neighbour.side != Side::Visitor);
-        let linked = linked.map(|Neighbour { life, labels, .. }| Way {
+        let linked = linked.map(|Neighbour { incarnation, labels, .. }| Route {
             via: node.clone(),
-            offer: Offer { life: *life, path: Vec::new(), labels: Arc::clone(labels) },
+            offer: Offer {
+                incarnation: *incarnation,
+                path: Vec::new(),
+                labels: Arc::clone(labels),
+            },
         });
         let offered = self.offering.iter().filter_map(move |via| {
             let offer = self
@@ -242,7 +244,7 @@ impl Table {
                 .offers
                 .get(node)
                 .filter(|offer| self.is_usable(via, offer))?;
-            Some(Way { via: via.clone(), offer: offer.clone() })
+            Some(Route { via: via.clone(), offer: offer.clone() })
         });
         linked.into_iter().chain(offered)
     }
@@ -253,45 +255,45 @@ impl Table {
             && !offer.path.contains(via)
     }
 
-    /// Chooses the way to a node anew. A name stays with the process that has it, as long as there is a way to it;
-    /// of its ways the shortest is taken.
+    /// Recomputes the route to a node. A name stays with its current incarnation as long as that is reachable, and the shortest route to it is chosen.
     fn choose(&mut self, node: &NodeId) {
         if *node == self.own {
             return;
         }
-        let present = self.nodes.get(node).and_then(|known| known.way.as_ref());
-        let rank = |way: &Way| {
-            let is_linked = way.via == *node;
-            let is_other = present.is_some_and(|present| present.offer.life != way.offer.life);
-            let moves = present.is_some_and(|present| present.via != way.via);
-            (!is_linked, is_other, way.offer.path.len(), moves, way.via.clone())
+        let present = self.nodes.get(node).and_then(|known| known.route.as_ref());
+        let rank = |route: &Route| {
+            let is_linked = route.via == *node;
+            let is_other =
+                present.is_some_and(|present| present.offer.incarnation != route.offer.incarnation);
+            let moves = present.is_some_and(|present| present.via != route.via);
+            (!is_linked, is_other, route.offer.path.len(), moves, route.via.clone())
         };
-        let best = self.ways(node).min_by_key(rank);
-        let other = best
-            .as_ref()
-            .and_then(|best| self.ways(node).find(|way| way.offer.life != best.offer.life));
+        let best = self.routes(node).min_by_key(rank);
+        let other = best.as_ref().and_then(|best| {
+            self.routes(node).find(|route| route.offer.incarnation != best.offer.incarnation)
+        });
         let is_same = present == best.as_ref();
         self.note_duplicate(node, best.as_ref(), other.as_ref());
         if is_same {
             return;
         }
         self.revision += 1;
-        let former = self.nodes.get(node).map(|known| (known.changed, known.way.is_none()));
+        let former = self.nodes.get(node).map(|known| (known.changed, known.route.is_none()));
         if let Some((changed, was_gone)) = former {
             self.changes.remove(&changed);
             self.gone -= usize::from(was_gone);
         }
         self.gone += usize::from(best.is_none());
         self.changes.insert(self.revision, node.clone());
-        self.nodes.insert(node.clone(), Known { changed: self.revision, way: best });
-        self.far_changed.insert(node.clone());
+        self.nodes.insert(node.clone(), Known { changed: self.revision, route: best });
+        self.remote_changed.insert(node.clone());
         self.forget();
     }
 
-    /// Forgets the nodes that have been gone for longest, if there are too many.
+    /// Drops the oldest tombstones if there are too many.
     fn forget(&mut self) {
-        while self.gone > GONE_MAX {
-            let is_gone = |node: &NodeId| self.nodes.get(node).is_none_or(|it| it.way.is_none());
+        while self.gone > TOMBSTONES_MAX {
+            let is_gone = |node: &NodeId| self.nodes.get(node).is_none_or(|it| it.route.is_none());
             let oldest = self.changes.iter().find(|(_, node)| is_gone(node));
             let Some((revision, node)) = oldest.map(|(at, node)| (*at, node.clone())) else {
                 return;
@@ -303,81 +305,87 @@ impl Table {
         }
     }
 
-    fn note_duplicate(&mut self, node: &NodeId, best: Option<&Way>, other: Option<&Way>) {
+    fn note_duplicate(&mut self, node: &NodeId, best: Option<&Route>, other: Option<&Route>) {
         let (Some(best), Some(other)) = (best, other) else {
             self.duplicates.remove(node);
             return;
         };
-        let ways = [best, other].map(|way| whole_path(node, way));
-        let duplicate = Duplicate { node: node.clone(), ways };
+        let routes = [best, other].map(|route| whole_path(node, route));
+        let duplicate = Duplicate { node: node.clone(), routes };
         if self.duplicates.insert(node.clone(), duplicate.clone()).is_none() {
             self.new_duplicates.push(duplicate);
         }
     }
 
-    /// Names that two processes have, as far as they were not returned before.
+    /// Returns the duplicate names detected since the last call.
     pub(crate) fn take_duplicates(&mut self) -> Vec<Duplicate> {
         std::mem::take(&mut self.new_duplicates)
     }
 
-    /// The way to a node that does not use its own link, with both ends; for the one who asks to be linked.
-    pub(crate) fn other_way(&self, node: &NodeId, life: Incarnation) -> Option<Vec<NodeId>> {
-        let mut ways = self.ways(node).filter(|way| way.via != *node && way.offer.life == life);
-        let way = ways.next()?;
+    /// An indirect route to a node that requester to join, including both endpoints.
+    pub(crate) fn other_route(
+        &self,
+        node: &NodeId,
+        incarnation: Incarnation,
+    ) -> Option<Vec<NodeId>> {
+        let mut routes = self
+            .routes(node)
+            .filter(|route| route.via != *node && route.offer.incarnation == incarnation);
+        let route = routes.next()?;
         let mut path = vec![self.own.clone()];
-        path.extend(whole_path(node, &way));
+        path.extend(whole_path(node, &route));
         Some(path)
     }
 
-    /// Whether there is a way to a node that does not use its own link.
-    pub(crate) fn has_other_way(&self, node: &NodeId) -> bool {
-        self.ways(node).any(|way| way.via != *node)
+    /// Whether there is a route to a node other than its direct link.
+    pub(crate) fn has_other_route(&self, node: &NodeId) -> bool {
+        self.routes(node).any(|route| route.via != *node)
     }
 
-    /// Whether this node leads from its site to another.
+    /// Whether this node links its site to another.
     pub(crate) fn leads_outside(&self) -> bool {
         self.neighbours.values().any(|offering| offering.neighbour.side == Side::Outside)
     }
 
-    /// The nodes without a link whose way has changed since the last call.
-    pub(crate) fn take_far(&mut self) -> Vec<(NodeId, Option<Far>)> {
-        let changed = std::mem::take(&mut self.far_changed).into_iter();
-        let far = changed.map(|node| {
-            let way = self.nodes.get(&node).and_then(|known| known.way.as_ref());
-            let far = way.filter(|way| way.via != node).map(|way| Far {
-                via: way.via.clone(),
-                incarnation: way.offer.life,
-                hops: u8::try_from(way.offer.path.len() + 1).unwrap_or(u8::MAX),
-                labels: Labels::clone(&way.offer.labels),
+    /// Returns the nodes whose route changed since the last call, with the route if it is indirect.
+    pub(crate) fn take_remote(&mut self) -> Vec<(NodeId, Option<Remote>)> {
+        let changed = std::mem::take(&mut self.remote_changed).into_iter();
+        let remote = changed.map(|node| {
+            let route = self.nodes.get(&node).and_then(|known| known.route.as_ref());
+            let remote = route.filter(|route| route.via != node).map(|route| Remote {
+                via: route.via.clone(),
+                incarnation: route.offer.incarnation,
+                hops: u8::try_from(route.offer.path.len() + 1).unwrap_or(u8::MAX),
+                labels: Labels::clone(&route.offer.labels),
             });
-            (node, far)
+            (node, remote)
         });
-        far.collect()
+        remote.collect()
     }
 
-    // ---- what this node says ---------------------------------------------------------------
+    // ---- outgoing offers -------------------------------------------------------------------
 
-    /// What a neighbour is told that has seen so much; none if it is not linked.
-    pub(crate) fn page(&self, asks: &NodeId, seen: Seen) -> Option<Page> {
-        let side = self.neighbours.get(asks)?.neighbour.side;
-        // A list of everything has nobody in it who was gone when it began.
+    /// The response to a neighbour's poll from `seen`; `None` if it is not linked.
+    pub(crate) fn page(&self, requester: &NodeId, seen: Seen) -> Option<Page> {
+        let side = self.neighbours.get(requester)?.neighbour.side;
+        // A full list contains no node that was already removed when the list started.
         let has_missed = seen.revision.max(seen.began) < self.forgotten;
-        let anew = seen.revision == 0 || seen.revision > self.revision || has_missed;
-        let since = if anew { 0 } else { seen.revision };
+        let is_full = seen.revision == 0 || seen.revision > self.revision || has_missed;
+        let since = if is_full { 0 } else { seen.revision };
         let last = self.revision;
-        let mut page = Page { anew, revision: last, last, nodes: Vec::new() };
+        let mut page = Page { is_full, revision: last, last, nodes: Vec::new() };
         let mut bytes = 0;
         for (revision, node) in self.changes.range(since + 1..) {
             if page.nodes.len() >= PAGE_NODES_MAX || bytes > PAGE_BYTES_MAX {
                 page.revision = revision - 1;
                 break;
             }
-            if node == asks {
+            if node == requester {
                 continue;
             }
-            let way = self.nodes.get(node).and_then(|known| known.way.as_ref());
-            let offer = way.and_then(|way| self.offer(asks, side, node, way));
-            if anew && offer.is_none() {
+            let route = self.nodes.get(node).and_then(|known| known.route.as_ref());
+            let offer = route.and_then(|route| self.offer(requester, side, node, route));
+            if is_full && offer.is_none() {
                 continue;
             }
             bytes += NODE_BYTES + offer.as_ref().map_or(0, Offer::bytes);
@@ -386,19 +394,18 @@ impl Table {
         Some(page)
     }
 
-    /// What this node offers to one who asks, if it is of use there.
-    fn offer(&self, asks: &NodeId, side: Side, node: &NodeId, way: &Way) -> Option<Offer> {
-        let via = self.neighbours.get(&way.via)?;
-        let is_news = side == Side::Outside || via.neighbour.side == Side::Outside;
-        if way.via == *asks || !is_news || way.offer.path.contains(asks) {
+    /// The offer of `node` to `requester`, if the requester can use it.
+    fn offer(&self, requester: &NodeId, side: Side, node: &NodeId, route: &Route) -> Option<Offer> {
+        let via = self.neighbours.get(&route.via)?;
+        let crosses_sites = side == Side::Outside || via.neighbour.side == Side::Outside;
+        if route.via == *requester || !crosses_sites || route.offer.path.contains(requester) {
             return None;
         }
-        let passes_on = (way.via != *node).then(|| way.via.clone());
-        let path: Vec<NodeId> =
-            passes_on.into_iter().chain(way.offer.path.iter().cloned()).collect();
-        let Offer { life, labels, .. } = &way.offer;
+        let relay = (route.via != *node).then(|| route.via.clone());
+        let path: Vec<NodeId> = relay.into_iter().chain(route.offer.path.iter().cloned()).collect();
+        let Offer { incarnation, labels, .. } = &route.offer;
         let is_near = path.len() < usize::from(HOPS_MAX);
-        is_near.then(|| Offer { life: *life, path, labels: Arc::clone(labels) })
+        is_near.then(|| Offer { incarnation: *incarnation, path, labels: Arc::clone(labels) })
     }
 }
 
@@ -409,15 +416,15 @@ impl Offer {
     }
 }
 
-/// About what a name costs on the wire.
+/// The approximate encoded size of a node name.
 const NODE_BYTES: usize = 24;
 
-/// Who is on a way, the node at its end included.
-fn whole_path(node: &NodeId, way: &Way) -> Vec<NodeId> {
+/// The nodes on a route, including the destination.
+fn whole_path(node: &NodeId, route: &Route) -> Vec<NodeId> {
     let mut path = Vec::new();
-    if way.via != *node {
-        path.push(way.via.clone());
-        path.extend(way.offer.path.iter().cloned());
+    if route.via != *node {
+        path.push(route.via.clone());
+        path.extend(route.offer.path.iter().cloned());
     }
     path.push(node.clone());
     path

@@ -1,16 +1,15 @@
-//! Which hub a node is behind, when it goes to the next one, and when it leaves that to others of its site.
+//! Uplink selection: which hub a node joins, when it fails over, and when it stands by for another node of its site.
 //!
 //! ```text
 //! Dialing ──linked──> Joining ──accepted──> Joined ──lost──> Dialing the next
-//!    ^                   │  refused: full           │ others of the site have a way there too
+//!    ^                   │  refused: full           │ the site has another route to the hub
 //!    ├───────────────────┘                          v
-//!    └──the others have none any more──────── StandingBy <── refused: there is a way already
+//!    └──the other route is lost────────────── StandingBy <── refused: a route already exists
 //! ```
 //!
-//! The sites and their uplinks must form a tree. A hub refuses whom it reaches in another way. If two uplinks of one
-//! circle were made at the same moment, both ends notice a little later, and the first to do so gives up.
+//! The sites and their uplinks must form a tree. A hub refuses a node that it already reaches by another route. If two concurrent uplinks create a cycle, both ends detect it shortly afterwards, and the first to do so disconnects.
 //!
-//! Pure: time enters as `now`, and what the node sees as a [`View`].
+//! Pure: time enters as `now`, and the node's links and routes as a [`View`].
 
 use std::time::Duration;
 
@@ -20,32 +19,32 @@ use crate::time::{Time, earliest};
 use crate::transport::Address;
 
 /// How long a hub has to answer before the next one is tried.
-const DIAL_MAX: Duration = Duration::from_secs(3);
-/// How long all hubs are left alone when each of them has refused.
-const REST: Duration = Duration::from_secs(5);
-/// The time between two looks at the hub's list of others, and at whether it still knows this node.
-const RENEW: Duration = Duration::from_secs(30);
-/// How long a node that was refused for another way waits to hear of that way itself.
-const NEWS_MAX: Duration = Duration::from_secs(1);
-/// How long there may be a second way to the hub: ways take a moment to disappear everywhere.
-const SECOND_WAY_MAX: Duration = Duration::from_secs(3);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The backoff after every hub has refused.
+const BACKOFF: Duration = Duration::from_secs(5);
+/// The interval at which the join is renewed, which also refreshes the list of alternative hubs.
+const RENEW_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a node that was refused because of an existing route waits to learn that route.
+const ROUTE_WAIT: Duration = Duration::from_secs(1);
+/// How long a second route to the hub is tolerated: withdrawals take time to propagate.
+const SECOND_ROUTE_GRACE: Duration = Duration::from_secs(3);
 
-/// What the node sees.
+/// The node's links and routes.
 pub(super) trait View {
-    /// Who is linked at an address of a hub.
+    /// The node that is linked at a hub address.
     fn linked(&self, address: &Address) -> Option<NodeId>;
-    /// Whether a node can be reached, other than by a link that was dialed to it as a hub.
-    fn has_other_way(&self, node: &NodeId) -> bool;
+    /// Whether a node is reachable other than through the uplink dialed to it.
+    fn has_other_route(&self, node: &NodeId) -> bool;
 }
 
-/// What the shell has to do.
+/// An action for the shell to perform.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Action {
     Dial(Address),
     HangUp(Address),
     /// Ask this node to be the hub.
     Join(NodeId),
-    /// For people: a hub did not let this node in.
+    /// Log that a hub refused this node.
     Refused {
         address: Address,
         reason: Reason,
@@ -53,44 +52,44 @@ pub(super) enum Action {
     },
 }
 
-/// How a node is connected with other sites.
+/// The state of a node's connection to other sites.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Uplink {
-    /// It looks for a hub that lets it in.
+    /// The node is looking for a hub that admits it.
     Connecting {
-        /// The address that it tries.
+        /// The address being tried.
         address: Address,
     },
-    /// It is behind a hub.
+    /// The node has joined a hub.
     Joined {
         /// The hub.
         hub: NodeId,
-        /// Its address.
+        /// The hub's address.
         address: Address,
     },
-    /// Other nodes of its site lead there.
+    /// The hub is reached through other nodes of this site.
     StandingBy {
         /// The hub.
         hub: NodeId,
     },
-    /// No hub lets it in; it tries again in a moment.
+    /// Every hub refused the node; it retries after a backoff.
     Resting,
 }
 
-/// See the [module](self).
+/// The state machine that selects a node's hub.
 #[derive(Debug)]
 pub(super) struct Uplinks {
-    /// Hubs that this node was given, the preferred one first.
-    given: Vec<Address>,
-    /// Hubs that the last one has named.
-    named: Vec<Address>,
-    /// Where this node is dialed: when it comes to itself in the list, it is the hub of those behind it.
+    /// The configured hubs, in order of preference.
+    configured: Vec<Address>,
+    /// Alternative hubs advertised by the last hub.
+    advertised: Vec<Address>,
+    /// This node's address. When it reaches itself in the list, it becomes the hub of the nodes after it.
     own: Option<Address>,
-    /// The place in the list of both.
+    /// The current index in `configured` followed by `advertised`.
     at: usize,
-    /// Hubs that have refused, one after the other.
+    /// The number of consecutive refusals.
     refusals: usize,
     state: State,
     rng: fastrand::Rng,
@@ -112,7 +111,7 @@ enum State {
     Resting {
         until: Time,
     },
-    /// It looks at the other way from then on, whenever something changes.
+    /// After `until`, the other route is rechecked on every change.
     StandingBy {
         hub: NodeId,
         until: Option<Time>,
@@ -120,21 +119,21 @@ enum State {
 }
 
 impl Uplinks {
-    /// Hubs in the order in which they are tried. There must be one.
-    pub(super) fn new(given: Vec<Address>, own: Option<Address>, rng: fastrand::Rng) -> Self {
+    /// `configured` lists the hubs in the order in which they are tried, and must not be empty.
+    pub(super) fn new(configured: Vec<Address>, own: Option<Address>, rng: fastrand::Rng) -> Self {
         let state = State::Resting { until: Time::ZERO };
-        Self { given, named: Vec::new(), own, at: 0, refusals: 0, state, rng }
+        Self { configured, advertised: Vec::new(), own, at: 0, refusals: 0, state, rng }
     }
 
     fn hubs(&self) -> impl Iterator<Item = &Address> {
-        self.given.iter().chain(&self.named)
+        self.configured.iter().chain(&self.advertised)
     }
 
     fn address(&self) -> &Address {
-        self.hubs().nth(self.at).unwrap_or(&self.given[0])
+        self.hubs().nth(self.at).unwrap_or(&self.configured[0])
     }
 
-    /// The hub, and where it is.
+    /// The hub that this node has joined.
     pub(super) fn hub(&self) -> Option<&NodeId> {
         match &self.state {
             State::Joined { hub, .. } => Some(hub),
@@ -155,7 +154,7 @@ impl Uplinks {
         }
     }
 
-    /// Looks at what has changed, and at the time.
+    /// Advances the state machine for the current view and time.
     pub(super) fn step(&mut self, now: Time, view: &impl View) -> Vec<Action> {
         let address = self.address().clone();
         let linked = view.linked(&address);
@@ -174,24 +173,24 @@ impl Uplinks {
             State::Joining { .. } => Vec::new(),
             State::Joined { hub, renew_at, leave_at } => {
                 let hub = hub.clone();
-                if !view.has_other_way(&hub) {
+                if !view.has_other_route(&hub) {
                     *leave_at = None;
                 } else {
-                    let patience = SECOND_WAY_MAX.mul_f64(1.0 + self.rng.f64());
-                    if now >= *leave_at.get_or_insert(now + patience) {
-                        self.state = State::StandingBy { hub, until: Some(now + REST) };
+                    let grace = SECOND_ROUTE_GRACE.mul_f64(1.0 + self.rng.f64());
+                    if now >= *leave_at.get_or_insert(now + grace) {
+                        self.state = State::StandingBy { hub, until: Some(now + BACKOFF) };
                         return vec![Action::HangUp(address)];
                     }
                 }
                 if now < *renew_at {
                     return Vec::new();
                 }
-                *renew_at = now + RENEW;
+                *renew_at = now + RENEW_INTERVAL;
                 vec![Action::Join(hub)]
             }
             State::Resting { until } if now >= *until => self.dial(now),
             State::StandingBy { hub, until } if until.is_none_or(|until| now >= until) => {
-                if !view.has_other_way(hub) {
+                if !view.has_other_route(hub) {
                     return self.dial(now);
                 }
                 *until = None;
@@ -201,7 +200,7 @@ impl Uplinks {
         }
     }
 
-    /// Takes what a hub has answered; none if it has not.
+    /// Handles a hub's response to a join; `None` if there was no response.
     pub(super) fn answered(
         &mut self,
         now: Time,
@@ -217,14 +216,14 @@ impl Uplinks {
         let (hub, address) = (hub.clone(), self.address().clone());
         let was_joined = matches!(self.state, State::Joined { .. });
         let Some(Joined { refusal, hubs }) = answer else {
-            // A hub that knows this node may be slow for once. If it is lost, its link is too.
+            // A joined hub may just be slow. If it is lost, its link goes down too.
             return if was_joined { Vec::new() } else { self.refused(now, address) };
         };
-        self.take_named(&address, hubs);
+        self.set_advertised(&address, hubs);
         let Some((reason, text)) = refusal else {
             self.refusals = 0;
             if !was_joined {
-                let renew_at = now + RENEW;
+                let renew_at = now + RENEW_INTERVAL;
                 self.state = State::Joined { hub, renew_at, leave_at: None };
             }
             return Vec::new();
@@ -232,8 +231,8 @@ impl Uplinks {
         let refused = Action::Refused { address: address.clone(), reason, text };
         let mut actions = match reason {
             Reason::Loop => {
-                // Its own table may not have the other way yet.
-                let until = now + NEWS_MAX.mul_f64(1.0 + self.rng.f64());
+                // This node's table may not have the other route yet.
+                let until = now + ROUTE_WAIT.mul_f64(1.0 + self.rng.f64());
                 self.state = State::StandingBy { hub, until: Some(until) };
                 vec![Action::HangUp(address)]
             }
@@ -243,14 +242,14 @@ impl Uplinks {
         actions
     }
 
-    /// Takes the hubs that the present one names, without losing the place in the list.
-    fn take_named(&mut self, present: &Address, hubs: Vec<Address>) {
-        let is_new = |hub: &Address| !self.given.contains(hub);
-        self.named = hubs.into_iter().filter(is_new).take(HUBS_MAX).collect();
+    /// Stores the hubs that the current hub advertises, keeping the position in the list.
+    fn set_advertised(&mut self, present: &Address, hubs: Vec<Address>) {
+        let is_new = |hub: &Address| !self.configured.contains(hub);
+        self.advertised = hubs.into_iter().filter(is_new).take(HUBS_MAX).collect();
         let place = self.hubs().position(|hub| hub == present);
         self.at = place.unwrap_or_else(|| {
-            self.named.insert(0, present.clone());
-            self.given.len()
+            self.advertised.insert(0, present.clone());
+            self.configured.len()
         });
     }
 
@@ -260,20 +259,20 @@ impl Uplinks {
             return self.next(now);
         }
         (self.refusals, self.at) = (0, 0);
-        self.state = State::Resting { until: now + REST.mul_f64(1.0 + self.rng.f64()) };
+        self.state = State::Resting { until: now + BACKOFF.mul_f64(1.0 + self.rng.f64()) };
         vec![Action::HangUp(address)]
     }
 
-    /// Goes to the next hub of the list.
+    /// Fails over to the next hub in the list.
     fn next(&mut self, now: Time) -> Vec<Action> {
         let former = self.address().clone();
         self.at = (self.at + 1) % self.hubs().count();
         if self.own.as_ref() == Some(self.address()) {
-            // All before this node are lost. Those behind it in the list come here, while it looks for the former.
+            // All hubs before this node are lost. Nodes after it in the list join it, while it keeps trying the earlier hubs.
             self.at = 0;
         }
         if *self.address() == former {
-            self.state = State::Dialing { until: now + DIAL_MAX };
+            self.state = State::Dialing { until: now + DIAL_TIMEOUT };
             return Vec::new();
         }
         let mut actions = vec![Action::HangUp(former)];
@@ -282,11 +281,11 @@ impl Uplinks {
     }
 
     fn dial(&mut self, now: Time) -> Vec<Action> {
-        self.state = State::Dialing { until: now + DIAL_MAX };
+        self.state = State::Dialing { until: now + DIAL_TIMEOUT };
         vec![Action::Dial(self.address().clone())]
     }
 
-    /// When [`step`](Self::step) has something to do, whatever happens.
+    /// When [`step`](Self::step) is due even if the view does not change.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         match &self.state {
             State::Dialing { until } => self.hubs().nth(1).map(|_| *until),

@@ -1,4 +1,4 @@
-//! What sites say to each other, as bytes. `docs/internals/sites.md` describes them for other languages.
+//! The wire format of inter-site routing. `docs/internals/sites.md` specifies it for other languages.
 //!
 //! Pure.
 
@@ -13,37 +13,37 @@ use crate::link::greeting::labels_within_limits;
 use crate::protocol::system::Labels;
 use crate::transport::Address;
 
-/// The request of a node that wants this one for its hub.
+/// The subject of a request to use this node as a hub.
 pub(super) const JOIN: &str = "_site.join";
-/// The request for the nodes that this one leads to.
+/// The subject of a poll for this node's routes.
 pub(super) const NODES: &str = "_site.nodes";
-/// The most other hubs that an answer names.
+/// Maximum number of alternative hubs in a response.
 pub(super) const HUBS_MAX: usize = 16;
 
-/// Who wants to join.
+/// A request to join a hub.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Join {
-    /// Where others could dial it, if it may be their hub.
+    /// The sender's address, if it can act as a hub for others.
     pub(super) address: Option<Address>,
 }
 
-/// What a hub says to that.
+/// A hub's response to a [`Join`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Joined {
-    /// Why not, if it refuses.
+    /// The reason and a message, if the hub refuses.
     pub(super) refusal: Option<(Reason, String)>,
     /// Other hubs, in the order in which they are to be tried when this one is lost or refuses.
     pub(super) hubs: Vec<Address>,
 }
 
-/// Why a node is not let in.
+/// Why a hub refuses a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Reason {
-    /// There is a way to it already: a second one would be a loop.
+    /// A route to the node already exists: a second one would create a loop.
     Loop,
-    /// The hub has as many as it may.
+    /// The hub is at its limit of uplinks.
     Full,
-    /// The hub does not take such nodes.
+    /// The hub's policy does not admit the node.
     Rule,
 }
 
@@ -118,16 +118,16 @@ impl Seen {
 impl Page {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u8(u8::from(self.anew));
+        out.put_u8(u8::from(self.is_full));
         out.put_u64_le(self.revision);
         out.put_u64_le(self.last);
         out.put_list(&self.nodes, |out, (node, offer)| {
             out.put_name(node.as_str().as_bytes());
             out.put_u8(u8::from(offer.is_some()));
             let Some(offer) = offer else { return };
-            out.put_u64_le(offer.life.0);
-            out.put_list(&offer.path, |out, on_the_way| {
-                out.put_name(on_the_way.as_str().as_bytes());
+            out.put_u64_le(offer.incarnation.0);
+            out.put_list(&offer.path, |out, relay| {
+                out.put_name(relay.as_str().as_bytes());
             });
             let labels: Vec<_> = offer.labels.iter().collect();
             out.put_list(&labels, |out, (name, value)| {
@@ -139,23 +139,23 @@ impl Page {
     }
 
     pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        let (anew, revision, last) = (input.flag()?, input.u64()?, input.u64()?);
+        let (is_full, revision, last) = (input.flag()?, input.u64()?, input.u64()?);
         let nodes = input.list(|input| {
             let node = name(input)?;
             Ok((node, if input.flag()? { Some(offer(input)?) } else { None }))
         })?;
-        Ok(Self { anew, revision, last, nodes })
+        Ok(Self { is_full, revision, last, nodes })
     }
 }
 
 fn offer(input: &mut Bytes) -> Result<Offer, Malformed> {
-    let life = Incarnation(input.u64()?);
+    let incarnation = Incarnation(input.u64()?);
     let path = input.list(name)?;
     let text = |input: &mut Bytes| String::from_utf8(input.key()?.into()).map_err(|_| Malformed);
     let labels = input.list(|input| Ok((text(input)?, text(input)?)))?;
     let labels: Labels = labels.into_iter().collect();
     match labels_within_limits(&labels) {
-        true => Ok(Offer { life, path, labels: Arc::new(labels) }),
+        true => Ok(Offer { incarnation, path, labels: Arc::new(labels) }),
         false => Err(Malformed),
     }
 }
@@ -175,9 +175,9 @@ mod tests {
     fn page() -> Page {
         let labels: Labels = [("zone".to_owned(), "b".to_owned())].into_iter().collect();
         let path = vec!["hub".parse().unwrap()];
-        let offer = Offer { life: Incarnation(0x1122), path, labels: Arc::new(labels) };
+        let offer = Offer { incarnation: Incarnation(0x1122), path, labels: Arc::new(labels) };
         let nodes = vec![("ada".parse().unwrap(), Some(offer)), ("bob".parse().unwrap(), None)];
-        Page { anew: true, revision: 3, last: 4, nodes }
+        Page { is_full: true, revision: 3, last: 4, nodes }
     }
 
     /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with them.
@@ -207,15 +207,15 @@ mod tests {
         assert_eq!(Page::decode(page().encode()), Ok(page()));
     }
 
-    /// Later builds may say more, and whatever ends too early is refused.
+    /// Later builds may append fields; truncated input is rejected.
     #[test]
-    fn more_is_skipped_and_less_is_refused() {
+    fn trailing_bytes_are_ignored_and_truncation_is_rejected() {
         let whole = page().encode();
         for end in 0..whole.len() {
             assert_eq!(Page::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
         }
         assert_eq!(Page::decode([&whole[..], b"more"].concat().into()), Ok(page()));
-        // A list of four billion nodes that are not there takes no memory.
+        // A bogus list length of four billion allocates no memory.
         let announced = [&[0; 17][..], &[0xff; 4]].concat();
         assert_eq!(Page::decode(announced.into()), Err(Malformed));
     }

@@ -1,4 +1,4 @@
-//! Shell: What every node answers to whoever asks for its status: its peers, queues, drops and missing links.
+//! Shell: The status handler of every node: reports its peers, queues, drops and missing links.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::node::{HandlerError, Node, NodeStatus, PeerView, RegisterError};
 use crate::time::histogram::Durations;
 use crate::transport::Kind;
 
-/// Requests for a status that are answered at once.
+/// Maximum number of concurrent status requests.
 pub(super) const ANSWERS_MAX: usize = 64;
-/// Less specific than [`SUBJECT`], so a program that has more to say about itself is asked first.
+/// Less specific than [`SUBJECT`], so that a program's own, more detailed handler takes precedence.
 const PATTERN: &str = "_mesh.*";
 
-/// Answers `_mesh.status` on a node that has just started.
-pub(crate) fn introduce(node: &Node, transport: Kind) -> Result<(), RegisterError> {
+/// Registers the default `_mesh.status` handler on a new node.
+pub(crate) fn serve_default(node: &Node, transport: Kind) -> Result<(), RegisterError> {
     let weak = node.downgrade();
     let on = node.on_system(PATTERN, keys::Role::Client).concurrent(ANSWERS_MAX);
     on.request_raw(move |call| {
@@ -31,7 +31,7 @@ pub(crate) fn introduce(node: &Node, transport: Kind) -> Result<(), RegisterErro
                 let build = Build::of(&status, transport);
                 encode(&Overview::new(&node, Status::new(status, None, Vec::new(), build)))
             }
-            None => Err(gone()),
+            None => Err(shutting_down()),
         };
         std::future::ready(answer)
     })?;
@@ -59,18 +59,18 @@ pub(super) fn encode(overview: &Overview) -> Result<Bytes, HandlerError> {
     }
 }
 
-pub(super) fn gone() -> HandlerError {
+pub(super) fn shutting_down() -> HandlerError {
     HandlerError::new(ErrorCode::ShuttingDown, "the node is stopping")
 }
 
 impl Build {
-    /// What the library knows by itself about a node without replicas.
+    /// The details that the library can determine for a node without replicas.
     fn of(node: &NodeStatus, transport: Kind) -> Self {
         #[cfg(feature = "libzmq")]
         let (libzmq, curve) = crate::transport::libzmq::version();
         #[cfg(not(feature = "libzmq"))]
         let (libzmq, curve) = ("none".to_owned(), false);
-        // It would not listen there if it had not been allowed to.
+        // The node would not listen on such an address unless insecure mode was allowed.
         let insecure = !node.encrypted && node.address.as_ref().is_some_and(|it| !it.is_local());
         let version = env!("CARGO_PKG_VERSION").to_owned();
         Self { version, libzmq, curve, insecure, transport, read_leases: false, sync: None }
@@ -105,15 +105,15 @@ impl Status {
     }
 }
 
-/// The counters of everything that went wrong, under the names of their fields.
+/// All drop and error counters, keyed by field name.
 fn drops(node: &NodeStatus) -> BTreeMap<String, u64> {
     let mut drops = BTreeMap::new();
     let of_node = serde_json::to_value(&node.counters);
     let of_transport = serde_json::to_value(node.transport);
     for value in [of_node, of_transport] {
-        let fields = value.expect("counters are numbers under names");
+        let fields = value.expect("counters serialize as named numbers");
         for (name, value) in fields.as_object().into_iter().flatten() {
-            // What went well is not a drop.
+            // These count successes, not drops.
             if !["received", "sent", "accepted"].contains(&name.as_str()) {
                 collect(&mut drops, name, value);
             }
@@ -122,7 +122,7 @@ fn drops(node: &NodeStatus) -> BTreeMap<String, u64> {
     drops
 }
 
-/// A counter, or one for each reason.
+/// Adds a single counter, or one counter per reason.
 fn collect(drops: &mut BTreeMap<String, u64>, name: &str, value: &serde_json::Value) {
     if let Some(count) = value.as_u64() {
         drops.insert(name.to_owned(), count);
@@ -154,18 +154,21 @@ mod tests {
     use crate::node::route::Filter;
     use crate::status::overview;
 
-    /// `zmesh status` answers for any program with a node, whatever else the program does.
+    /// `zmesh status` works for any program that runs a node.
     #[tokio::test]
-    async fn every_node_tells_its_status() {
+    async fn every_node_reports_its_status() {
         let timeout = Duration::from_secs(20);
         let plain = Node::builder("plain").bind("tcp://127.0.0.1:0").start().unwrap();
         let asker = Node::builder("asker").connect(plain.address().unwrap()).start().unwrap();
         asker.wait_for_peers(&Filter::any(), 1, timeout).await.unwrap();
 
-        let told = overview(&asker, plain.id(), timeout).await.unwrap().status;
-        let peers: Vec<_> = told.peers.iter().map(|peer| peer.node.as_str()).collect();
-        assert_eq!((told.node.as_str(), peers), ("plain", vec!["asker"]));
-        assert_eq!((told.build.version.as_str(), told.replica), (env!("CARGO_PKG_VERSION"), None));
+        let status = overview(&asker, plain.id(), timeout).await.unwrap().status;
+        let peers: Vec<_> = status.peers.iter().map(|peer| peer.node.as_str()).collect();
+        assert_eq!((status.node.as_str(), peers), ("plain", vec!["asker"]));
+        assert_eq!(
+            (status.build.version.as_str(), status.replica),
+            (env!("CARGO_PKG_VERSION"), None)
+        );
 
         let other = asker.system_request(plain.id(), "_mesh.other", Bytes::new());
         let refused = other.timeout(timeout).await.unwrap_err();

@@ -1,20 +1,20 @@
-//! Shell: The status of a node with replicas, and of these.
+//! Shell: The status of a node that runs replicas, including the status of each replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::answer::{ANSWERS_MAX, encode, gone};
+use super::answer::{ANSWERS_MAX, encode, shutting_down};
 use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status};
 use crate::id::NodeId;
 use crate::keys;
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
 
-/// Answers `_mesh.status` on `node` from here on. Keeps neither the node nor the replica running.
+/// Registers a `_mesh.status` handler on `node`. It keeps neither the node nor the replicas running.
 ///
 /// # Errors
 ///
-/// [`RegisterError::Taken`]: the node answers already.
+/// [`RegisterError::Taken`]: the node already has such a handler.
 pub fn serve(
     node: &Node,
     replica: Option<&replica::Replica>,
@@ -28,7 +28,7 @@ pub fn serve(
             let (weak, replica, build) = (weak.clone(), replica.clone(), build.clone());
             let log = Arc::clone(&log);
             async move {
-                let node = weak.upgrade().ok_or_else(gone)?;
+                let node = weak.upgrade().ok_or_else(shutting_down)?;
                 let replica = replica.and_then(|replica| replica.upgrade());
                 let log: Vec<_> = log.iter().filter_map(|replica| replica.upgrade()).collect();
                 encode(&Overview::of(&node, replica.as_ref(), &log, build).await)
@@ -39,7 +39,7 @@ pub fn serve(
 }
 
 impl Overview {
-    /// As [`Status::of`].
+    /// Collects [`Status::of`], the unlinked addresses and the latencies.
     #[doc(hidden)]
     pub async fn of(
         node: &Node,
@@ -57,7 +57,7 @@ impl Overview {
 }
 
 impl Status {
-    /// The status of `node`, of its replica of the store and of those of the log.
+    /// The status of `node`, its store replica and its log replicas.
     ///
     /// # Cancel safety
     ///

@@ -1,7 +1,6 @@
-//! Puts a large envelope together from the [parts](crate::protocol::part) in which it arrives.
+//! Reassembles a large envelope from its [parts](crate::protocol::part).
 //!
-//! One link has at most one unfinished envelope: parts of one follow each other, though other frames may come in
-//! between.
+//! A link has at most one incomplete envelope. Its parts arrive in order, though other frames may be interleaved.
 //!
 //! Pure: time enters as `now`.
 
@@ -12,70 +11,72 @@ use bytes::Bytes;
 use crate::protocol::part::Part;
 use crate::time::Time;
 
-/// The unfinished envelope of a link.
+/// The incomplete envelope of a link.
 #[derive(Debug, Default)]
 pub(crate) struct Assembly {
     total: usize,
-    /// Where the next part begins.
+    /// Offset of the next expected part.
     next: usize,
-    /// What has come; nothing if the envelope is refused.
-    kept: Option<Vec<u8>>,
-    /// When the sender was last told that we live.
-    told: Time,
+    /// The bytes received so far; `None` if the envelope was refused.
+    buffer: Option<Vec<u8>>,
+    /// When we last sent a heartbeat to the sender.
+    heartbeat_at: Time,
 }
 
-/// What a part means.
+/// The result of adding a part.
 #[derive(Debug, Eq, PartialEq)]
 #[doc(hidden)]
 pub enum Added {
     /// The envelope is complete.
     Whole(Bytes),
-    /// More has to come, or it belongs to an envelope that was refused.
+    /// More parts are expected, or the part belongs to a refused envelope.
     More,
-    /// There is no room for the envelope, which begins with these bytes.
+    /// There is no capacity for the envelope. Contains its leading bytes.
     Refused(Bytes),
-    /// The part does not follow the one before.
+    /// The part does not follow the previous one.
     Misplaced,
 }
 
 impl Assembly {
-    /// Takes the next part. If it does not fit, the whole envelope is refused.
+    /// Adds the next part. If it does not fit, the whole envelope is refused.
     pub(crate) fn add(&mut self, now: Time, part: &Part, fits: bool) -> Added {
         if part.at == 0 {
-            *self = Self { total: part.total, next: 0, kept: Some(Vec::new()), told: now };
+            *self =
+                Self { total: part.total, next: 0, buffer: Some(Vec::new()), heartbeat_at: now };
         } else if (part.at, part.total) != (self.next, self.total) {
             *self = Self::default();
             return Added::Misplaced;
         }
         self.next = part.end();
-        if !fits && let Some(kept) = self.kept.take() {
-            let begin = if kept.is_empty() { part.bytes.clone() } else { kept.into() };
+        if !fits && let Some(buffer) = self.buffer.take() {
+            let begin = if buffer.is_empty() { part.bytes.clone() } else { buffer.into() };
             return Added::Refused(begin);
         }
-        let Some(kept) = &mut self.kept else { return Added::More };
-        if kept.capacity() - kept.len() < part.bytes.len() {
-            // Memory grows with what has come, not with what the sender has announced, and not beyond that.
-            kept.reserve_exact((part.total - kept.len()).min(kept.len().max(part.bytes.len())));
+        let Some(buffer) = &mut self.buffer else { return Added::More };
+        if buffer.capacity() - buffer.len() < part.bytes.len() {
+            // Grow with the bytes received, not with the announced size, and never beyond that size.
+            buffer
+                .reserve_exact((part.total - buffer.len()).min(buffer.len().max(part.bytes.len())));
         }
-        kept.extend_from_slice(&part.bytes);
+        buffer.extend_from_slice(&part.bytes);
         match part.is_last() {
-            true => Added::Whole(std::mem::take(self).kept.unwrap_or_default().into()),
+            true => Added::Whole(std::mem::take(self).buffer.unwrap_or_default().into()),
             false => Added::More,
         }
     }
 
-    /// Whether it is time to tell the sender that we live, after so long.
+    /// Whether the sender is due a heartbeat, at most one per `after`. If so, restarts the interval.
     pub(crate) fn is_due(&mut self, now: Time, after: Duration) -> bool {
-        let is_due = now.saturating_since(self.told) >= after;
+        let is_due = now.saturating_since(self.heartbeat_at) >= after;
         if is_due {
-            self.told = now;
+            self.heartbeat_at = now;
         }
         is_due
     }
 
-    /// Bytes that it keeps.
+    /// Number of buffered bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.kept.as_ref().map_or(0, Vec::len)
+        self.buffer.as_ref().map_or(0, Vec::len)
     }
 }
 
@@ -96,12 +97,12 @@ mod tests {
     }
 
     #[test]
-    fn parts_become_the_whole_in_no_more_memory() {
+    fn parts_are_reassembled_without_excess_memory() {
         let (envelope, parts) = parts(7, 5 * PART_BYTES_MAX + 1);
         let mut assembly = Assembly::default();
         for part in &parts[..5] {
             assert_eq!(assembly.add(at(0), part, true), Added::More);
-            let capacity = assembly.kept.as_ref().unwrap().capacity();
+            let capacity = assembly.buffer.as_ref().unwrap().capacity();
             assert!(capacity <= envelope.len().min(2 * part.end()), "{capacity}");
         }
         assert_eq!(assembly.bytes(), 5 * PART_BYTES_MAX);
@@ -109,29 +110,29 @@ mod tests {
         assert_eq!(assembly.bytes(), 0);
     }
 
-    /// A refusal is one, however many parts there are, and the next envelope has its own chance.
+    /// An envelope is refused once, however many parts it has, and the next envelope is unaffected.
     #[test]
     fn refused_envelope_takes_no_memory() {
         let (_, refused) = parts(1, 3 * PART_BYTES_MAX);
         let mut assembly = Assembly::default();
         for full_at in [0, PART_BYTES_MAX] {
             let add = |part: &Part| assembly.add(at(0), part, part.at != full_at);
-            let said: Vec<Added> = refused.iter().map(add).collect();
+            let results: Vec<Added> = refused.iter().map(add).collect();
             let begin = refused[0].bytes.clone();
             let expected = match full_at {
                 0 => [Added::Refused(begin), Added::More, Added::More],
                 _ => [Added::More, Added::Refused(begin), Added::More],
             };
-            assert_eq!(said, expected);
+            assert_eq!(results, expected);
             assert_eq!(assembly.bytes(), 0);
         }
         let (envelope, single) = parts(2, 9);
         assert_eq!(assembly.add(at(0), &single[0], true), Added::Whole(envelope));
     }
 
-    /// What has a hole, or a piece of something else, is no envelope.
+    /// A missing part, or a part of another envelope, invalidates the envelope.
     #[test]
-    fn part_out_of_its_place_ends_the_envelope() {
+    fn misplaced_part_discards_the_envelope() {
         let ((_, first), (_, other)) = (parts(1, 3 * PART_BYTES_MAX), parts(2, 4 * PART_BYTES_MAX));
         for wrong in [&first[2], &first[1], &other[1]] {
             let mut assembly = Assembly::default();
@@ -144,18 +145,18 @@ mod tests {
         }
     }
 
-    /// A quick message needs no signs of life, and a slow one gets them at the pace that is asked for.
+    /// A fast transfer needs no heartbeats; a slow one gets them at the requested interval.
     #[test]
-    fn sender_is_told_at_times() {
+    fn sender_gets_periodic_heartbeats() {
         let (_, parts) = parts(1, 9 * PART_BYTES_MAX);
         let mut assembly = Assembly::default();
-        let mut told = Vec::new();
+        let mut heartbeats = Vec::new();
         for (second, part) in (10..).zip(&parts[..8]) {
             assembly.add(at(second), part, true);
             if assembly.is_due(at(second), Duration::from_secs(3)) {
-                told.push(second);
+                heartbeats.push(second);
             }
         }
-        assert_eq!(told, [13, 16]);
+        assert_eq!(heartbeats, [13, 16]);
     }
 }

@@ -1,17 +1,13 @@
-//! The dialing side of a link: greets the listener, sends signs of life, and notices when the link ends.
+//! The dialing side of a link: performs the handshake, sends heartbeats and detects link failure.
 //!
-//! A connected socket says nothing about who is on the other side, so a link is up only from the listener's
-//! [`System::Welcome`] to the first goodbye, silence, lost connection or refusal. A lost link comes back by
-//! itself: the transport reconnects, and every reconnect starts with a new handshake.
+//! A connected socket does not identify the other side, so a link is up only from the listener's [`System::Welcome`] until the first goodbye, heartbeat timeout, lost connection or refusal. A lost link recovers automatically: the transport reconnects, and every reconnect starts a new handshake.
 //!
 //! ```text
-//! Down --Ready--> Greeting --Welcome--> Joined        Closed, GiveUp, Stop --> Ended
+//! Down --Ready--> Handshake --Welcome--> Joined       Closed, GiveUp, Stop --> Ended
 //!   ^---NotReady-----'  ^--Goodbye, ghost, refusal--'
 //! ```
 //!
-//! Pure: time enters as `now`, effects leave through [`Dialer::poll_output`]. Invariants: `Joined` and `Left`
-//! outputs alternate, starting with `Joined`, and [`Dialer::listener`] is some exactly between them. There is
-//! no output after `Ended`.
+//! Pure: time enters as `now`, effects leave through [`Dialer::poll_output`]. Invariants: `Joined` and `Left` outputs alternate, starting with `Joined`, and [`Dialer::listener`] is `Some` exactly between them. There is no output after `Ended`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,33 +18,33 @@ use crate::id::NodeId;
 use crate::protocol::system::{Greeting, KnownPeers, LabelsUpdate, Ping, RefuseReason, System};
 use crate::time::Time;
 
-/// Moments in an interval at which pings are sent.
-const MOMENTS: u32 = 50;
-/// Longest wait before a greeting that got no answer is repeated.
-const GREETING_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Wait after a refusal that only time or an operator can change, and after a goodbye.
+/// Number of slots per ping interval to which pings are aligned.
+const PING_SLOTS: u32 = 50;
+/// Maximum backoff before an unanswered handshake is retried.
+const HANDSHAKE_BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Retry delay after a goodbye, or after a refusal that only time or an operator can resolve.
 const REFUSED_WAIT: Duration = Duration::from_secs(30);
-/// Doublings after which the wait between greetings is at its limit for any setting.
+/// Number of doublings after which the handshake backoff is at its maximum for any setting.
 const DOUBLINGS_MAX: u32 = 16;
 
-/// One link that we dialed. See the [module](self).
+/// The state machine of one outbound link. The [module](self) documents its phases.
 #[derive(Debug)]
 pub struct Dialer {
     identity: Arc<Identity>,
     heartbeat: Heartbeat,
     rng: fastrand::Rng,
     phase: Phase,
-    /// Handshakes in a row that got no answer.
+    /// Consecutive unanswered handshakes.
     unanswered: u32,
-    /// Counts the pings of this link.
+    /// Number of pings sent on this link.
     pings: u64,
-    /// When and with which identity we greeted last.
-    greeted: Option<(Time, Arc<Identity>)>,
+    /// When the last `Hello` was sent, and the identity last announced.
+    last_hello: Option<(Time, Arc<Identity>)>,
     outputs: VecDeque<Output>,
 }
 
 impl Dialer {
-    /// A dialer whose transport has not connected yet. The generator spreads retries.
+    /// Creates a dialer whose transport has not connected yet. `rng` adds jitter to retries.
     pub fn new(identity: Arc<Identity>, heartbeat: Heartbeat, rng: fastrand::Rng) -> Self {
         Self {
             identity,
@@ -57,15 +53,14 @@ impl Dialer {
             phase: Phase::Down,
             unanswered: 0,
             pings: 0,
-            greeted: None,
+            last_hello: None,
             outputs: VecDeque::new(),
         }
     }
 
-    /// Takes one input; its effects are read with [`Self::poll_output`].
+    /// Handles one input; its effects are read with [`Self::poll_output`].
     ///
-    /// [`Input::Timeout`] may come at any time and only does what is due. Pass messages that have arrived
-    /// first, or a pause of our own looks like silence of the peer.
+    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received messages first, or a local pause is mistaken for silence of the peer.
     pub fn handle(&mut self, now: Time, input: Input) {
         match (&self.phase, input) {
             (Phase::Ended, _) => {}
@@ -77,7 +72,7 @@ impl Dialer {
             }
             (_, Input::Identity(identity)) => {
                 self.identity = identity;
-                self.send_news(now);
+                self.announce_changes(now);
             }
             (_, Input::NotReady) => {
                 self.event(DialerEvent::NotReady);
@@ -87,29 +82,29 @@ impl Dialer {
             (_, Input::Ready) => {
                 self.leave(LeaveReason::ConnectionLost);
                 self.event(DialerEvent::Ready);
-                self.greet_after(now, Duration::ZERO);
+                self.schedule_handshake(now, Duration::ZERO);
                 self.timeout(now);
             }
             (_, Input::Stop) => self.stop(),
             // Contract 4 of the transport: nothing sent before a loss arrives after it.
             (Phase::Down, Input::System(_)) => {}
-            (Phase::Greeting { .. } | Phase::Joined(_), Input::System(message)) => {
+            (Phase::Handshake { .. } | Phase::Joined(_), Input::System(message)) => {
                 self.system(now, message);
             }
             (_, Input::Timeout) => self.timeout(now),
         }
     }
 
-    /// The next effect, in the order in which they are to happen.
+    /// Returns the next effect. Effects must be performed in this order.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When [`Input::Timeout`] is due; none while only the outside can change anything.
+    /// When [`Input::Timeout`] is due; `None` while only external input can change the state.
     pub fn poll_timeout(&self) -> Option<Time> {
         match &self.phase {
             Phase::Down | Phase::Ended => None,
-            Phase::Greeting { hello_at, timeout_at } => Some(*hello_at.min(timeout_at)),
+            Phase::Handshake { hello_at, timeout_at } => Some(*hello_at.min(timeout_at)),
             Phase::Joined(joined) => Some(joined.ping_at.min(joined.ghost_at)),
         }
     }
@@ -118,18 +113,18 @@ impl Dialer {
     pub fn listener(&self) -> Option<&PeerInfo> {
         match &self.phase {
             Phase::Joined(joined) => Some(&joined.listener),
-            Phase::Down | Phase::Ended | Phase::Greeting { .. } => None,
+            Phase::Down | Phase::Ended | Phase::Handshake { .. } => None,
         }
     }
 
-    /// Whether nothing was heard of the listener for so long that another process may have its name.
+    /// Whether the listener has been silent long enough for another process to take over its name.
     pub fn is_silent(&self, now: Time) -> bool {
         let Phase::Joined(joined) = &self.phase else { return true };
         let left = joined.ghost_at.saturating_since(now);
         left + self.heartbeat.takeover_after() <= self.heartbeat.ghost_timeout
     }
 
-    /// Whether the link has ended for good: closed, given up or stopped.
+    /// Whether the link has ended permanently: closed, refused for good or stopped.
     pub fn is_ended(&self) -> bool {
         matches!(self.phase, Phase::Ended)
     }
@@ -138,8 +133,8 @@ impl Dialer {
         match message {
             System::Goodbye => {
                 self.leave(LeaveReason::Goodbye);
-                // The connection breaks next. If it does not, the listener may serve again one day.
-                self.greet_after(now, REFUSED_WAIT);
+                // The connection normally closes next. If it stays open, the listener may resume later.
+                self.schedule_handshake(now, REFUSED_WAIT);
             }
             System::HelloAgain => self.hello_again(now),
             System::Labels(update) => self.labels(now, update),
@@ -155,7 +150,7 @@ impl Dialer {
             }
             System::Refuse(refusal) => self.refused(now, refusal.reason),
             System::Welcome(greeting) => self.welcome(now, greeting),
-            // What only a dialer says; from a listener it means nothing.
+            // Only dialers send these; ignore them from a listener.
             System::Hello(_) | System::Ping(_) => {}
         }
     }
@@ -170,7 +165,7 @@ impl Dialer {
         let revision = greeting.revision;
         let listener = PeerInfo::from(greeting);
         match &mut self.phase {
-            Phase::Joined(joined) if same_life(&joined.listener, &listener) => {
+            Phase::Joined(joined) if same_incarnation(&joined.listener, &listener) => {
                 joined.ghost_at = self.heartbeat.ghost_at(now);
                 joined.revision = revision;
                 if joined.listener != listener {
@@ -178,15 +173,15 @@ impl Dialer {
                     self.labels_changed(listener);
                 }
             }
-            Phase::Down | Phase::Ended | Phase::Greeting { .. } | Phase::Joined(_) => {
+            Phase::Down | Phase::Ended | Phase::Handshake { .. } | Phase::Joined(_) => {
                 self.leave(LeaveReason::Superseded);
                 self.join(now, listener, revision);
             }
         }
-        self.send_news(now);
+        self.announce_changes(now);
     }
 
-    /// Stores the listener and starts the pings before the join is reported.
+    /// Stores the listener and schedules pings before the join is reported.
     fn join(&mut self, now: Time, listener: PeerInfo, revision: u64) {
         self.unanswered = 0;
         self.phase = Phase::Joined(Joined {
@@ -217,7 +212,7 @@ impl Dialer {
         match retry_wait(reason, &self.heartbeat) {
             Some(wait) => {
                 let wait = jittered(&mut self.rng, wait);
-                self.greet_after(now, wait);
+                self.schedule_handshake(now, wait);
             }
             None => {
                 self.phase = Phase::Ended;
@@ -226,18 +221,17 @@ impl Dialer {
         }
     }
 
-    /// The listener lost track of us, or we of it. We stay joined, since it is the same listener until its
-    /// welcome says otherwise. But this is not a sign of life: a listener that never welcomes us must not
-    /// stay joined.
+    /// Repeats the handshake because one side lost track of the other. The link stays joined, since the listener is the same until its welcome shows otherwise. This does not count as activity: a listener that never welcomes us must not stay joined.
     fn hello_again(&mut self, now: Time) {
         let recently = |at: Time| now.saturating_since(at) < self.heartbeat.ping_interval / 2;
-        if self.listener().is_some() && !self.greeted.as_ref().is_some_and(|(at, _)| recently(*at))
+        if self.listener().is_some()
+            && !self.last_hello.as_ref().is_some_and(|(at, _)| recently(*at))
         {
             self.hello(now);
         }
     }
 
-    /// An update of the listener's labels that was lost comes with its next welcome.
+    /// Repeats the handshake if a labels update was lost; the next welcome carries the labels.
     fn compare_revision(&mut self, now: Time, revision: u64) {
         let is_behind = |joined: &Joined| joined.revision < revision;
         if matches!(&self.phase, Phase::Joined(joined) if is_behind(joined)) {
@@ -265,15 +259,14 @@ impl Dialer {
         self.event(DialerEvent::ServerLabels { node });
     }
 
-    /// Tells a joined listener what has changed since our last greeting. Only a greeting contains the
-    /// address; repeating it is harmless.
-    fn send_news(&mut self, now: Time) {
+    /// Sends a joined listener the changes to our identity since it was last announced. Only a `Hello` contains the address; repeating it is harmless.
+    fn announce_changes(&mut self, now: Time) {
         let Phase::Joined(_) = self.phase else { return };
-        let Some((_, told)) = &mut self.greeted else { return };
-        if told.address != self.identity.address {
+        let Some((_, announced)) = &mut self.last_hello else { return };
+        if announced.address != self.identity.address {
             self.hello(now);
-        } else if told.revision < self.identity.revision {
-            *told = Arc::clone(&self.identity);
+        } else if announced.revision < self.identity.revision {
+            *announced = Arc::clone(&self.identity);
             let update = self.identity.labels_update();
             self.send(System::Labels(update));
         }
@@ -296,31 +289,31 @@ impl Dialer {
     fn timeout(&mut self, now: Time) {
         match &self.phase {
             Phase::Down | Phase::Ended => {}
-            Phase::Greeting { hello_at, timeout_at } => {
+            Phase::Handshake { hello_at, timeout_at } => {
                 let (hello_at, timeout_at) = (*hello_at, *timeout_at);
                 if now >= timeout_at {
                     self.handshake_timed_out(now);
                 } else if now >= hello_at {
                     self.hello(now);
                     let hello_at = now + self.heartbeat.ping_interval;
-                    self.phase = Phase::Greeting { hello_at, timeout_at };
+                    self.phase = Phase::Handshake { hello_at, timeout_at };
                 }
             }
-            Phase::Joined(_) => self.ping_or_bury(now),
+            Phase::Joined(_) => self.ping_or_expire(now),
         }
     }
 
-    fn ping_or_bury(&mut self, now: Time) {
+    fn ping_or_expire(&mut self, now: Time) {
         let next_ping = self.next_ping(now);
         let Phase::Joined(joined) = &mut self.phase else { return };
         let due = joined.ping_at.min(joined.ghost_at);
         if now.saturating_since(due) > self.heartbeat.ping_interval {
-            // We were away ourselves, so the silence proves nothing: ask once more.
+            // This process was paused, so the silence proves nothing: ping once more.
             joined.ghost_at = joined.ghost_at.max(now + self.heartbeat.ping_interval);
         }
         if now >= joined.ghost_at {
             self.leave(LeaveReason::Ghost);
-            self.greet_after(now, Duration::ZERO);
+            self.schedule_handshake(now, Duration::ZERO);
             self.timeout(now);
         } else if now >= joined.ping_at {
             joined.ping_at = next_ping;
@@ -330,12 +323,11 @@ impl Dialer {
         }
     }
 
-    /// An interval from now, or a little earlier: the pings of all links fall on the same few moments,
-    /// so that a node with many of them does not wake up for each.
+    /// Returns a time one interval from now, rounded down to a slot. The pings of all links share a few slots, so a node with many links does not wake up for each.
     fn next_ping(&self, now: Time) -> Time {
-        let moment = self.heartbeat.ping_interval / MOMENTS;
+        let slot = self.heartbeat.ping_interval / PING_SLOTS;
         let at = (now + self.heartbeat.ping_interval).since_start();
-        let past = at.as_nanos().checked_rem(moment.as_nanos()).unwrap_or(0);
+        let past = at.as_nanos().checked_rem(slot.as_nanos()).unwrap_or(0);
         Time::from_start(at - Duration::from_nanos(u64::try_from(past).unwrap_or(0)))
     }
 
@@ -343,19 +335,19 @@ impl Dialer {
         self.event(DialerEvent::HandshakeTimeout);
         let doubled = 1_u32 << self.unanswered.min(DOUBLINGS_MAX);
         self.unanswered = self.unanswered.saturating_add(1);
-        let wait = self.heartbeat.ping_interval.saturating_mul(doubled).min(GREETING_WAIT_MAX);
+        let wait = self.heartbeat.ping_interval.saturating_mul(doubled).min(HANDSHAKE_BACKOFF_MAX);
         let wait = jittered(&mut self.rng, wait);
-        self.greet_after(now, wait);
+        self.schedule_handshake(now, wait);
     }
 
-    fn greet_after(&mut self, now: Time, wait: Duration) {
+    fn schedule_handshake(&mut self, now: Time, wait: Duration) {
         let hello_at = now + wait;
         let timeout_at = hello_at + self.heartbeat.handshake_timeout;
-        self.phase = Phase::Greeting { hello_at, timeout_at };
+        self.phase = Phase::Handshake { hello_at, timeout_at };
     }
 
     fn hello(&mut self, now: Time) {
-        self.greeted = Some((now, Arc::clone(&self.identity)));
+        self.last_hello = Some((now, Arc::clone(&self.identity)));
         let greeting = self.identity.greeting();
         self.send(System::Hello(greeting));
     }
@@ -369,66 +361,66 @@ impl Dialer {
     }
 }
 
-/// What a dialer reacts to.
+/// An input to a [`Dialer`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Input {
-    /// A valid envelope of the joined listener arrived that is no system message.
+    /// A valid non-system envelope arrived from the joined listener.
     Alive,
-    /// The transport gave the link up.
+    /// The transport closed the link permanently.
     Closed {
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// Our labels or our address changed.
     Identity(Arc<Identity>),
     /// The connection broke; the transport is dialing again.
     NotReady,
-    /// The connection is there.
+    /// The connection is established.
     Ready,
-    /// We leave this listener.
+    /// Disconnect from this listener.
     Stop,
     /// A system message arrived on this link.
     System(System),
-    /// The time of [`Dialer::poll_timeout`] has come.
+    /// The time returned by [`Dialer::poll_timeout`] has been reached.
     Timeout,
 }
 
-/// What a dialer wants done.
+/// An effect requested by a [`Dialer`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
-    /// Something that observers want to know; nothing has to be done.
+    /// A notification for observers; no action is required.
     Event(DialerEvent),
-    /// The refusal is final: hang up, and do not dial this address again without need.
+    /// The refusal is final: disconnect, and avoid dialing this address again.
     GiveUp(RefuseReason),
     /// The listener is routable from here on.
     Joined(PeerInfo),
-    /// The listener announced other labels or another address.
+    /// The listener announced new labels or a new address.
     Labels(PeerInfo),
     /// The listener is not routable from here on; requests in flight to it have failed.
     Left(LeaveReason),
-    /// The listener told whom it knows.
+    /// The listener sent its list of known peers.
     Peers(KnownPeers),
-    /// Send this on the link. If the transport does not take it, drop it: important messages are repeated.
+    /// Send this on the link. Drop it if the transport does not accept it: important messages are repeated.
     Send(System),
 }
 
-/// What happens to a link, for observers.
+/// A link event, for observers.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum DialerEvent {
-    /// The transport gave the link up.
+    /// The transport closed the link permanently.
     Closed {
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// A greeting got no answer in time; it is repeated.
+    /// The handshake timed out and will be retried.
     HandshakeTimeout,
     /// The connection broke; pings have stopped.
     NotReady,
-    /// The connection is there; the handshake begins.
+    /// The connection is established; the handshake starts.
     Ready,
     /// The listener refused us, or we refused it.
     Refused {
-        /// Why.
+        /// The reason for the refusal.
         reason: RefuseReason,
     },
     /// The handshake is complete.
@@ -436,7 +428,7 @@ pub enum DialerEvent {
         /// The listener.
         node: NodeId,
     },
-    /// The listener announced other labels.
+    /// The listener announced new labels.
     ServerLabels {
         /// The listener.
         node: NodeId,
@@ -445,7 +437,7 @@ pub enum DialerEvent {
     ServerLeft {
         /// The listener.
         node: NodeId,
-        /// Why.
+        /// Why the link went down.
         reason: LeaveReason,
     },
 }
@@ -454,10 +446,10 @@ pub enum DialerEvent {
 enum Phase {
     /// No connection.
     Down,
-    /// Over for good.
+    /// Ended permanently.
     Ended,
-    /// Connected, not acknowledged. The next greeting and the report of failure are due then.
-    Greeting { hello_at: Time, timeout_at: Time },
+    /// Connected but not yet welcomed. Holds the times of the next `Hello` and of the handshake timeout.
+    Handshake { hello_at: Time, timeout_at: Time },
     /// The link is up.
     Joined(Joined),
 }
@@ -465,21 +457,21 @@ enum Phase {
 #[derive(Debug)]
 struct Joined {
     listener: PeerInfo,
-    /// Of the listener's last labels update in this life; 0 after a welcome.
+    /// Revision of the labels last received from this incarnation of the listener.
     revision: u64,
     ping_at: Time,
-    /// When the listener is a ghost unless it is heard before.
+    /// When the listener times out unless a message from it arrives first.
     ghost_at: Time,
 }
 
-fn same_life(a: &PeerInfo, b: &PeerInfo) -> bool {
+fn same_incarnation(a: &PeerInfo, b: &PeerInfo) -> bool {
     a.node == b.node && a.incarnation == b.incarnation
 }
 
-/// How long to wait before greeting again after a refusal; none if it is final.
+/// The delay before retrying the handshake after a refusal; `None` if the refusal is final.
 fn retry_wait(reason: RefuseReason, heartbeat: &Heartbeat) -> Option<Duration> {
     match reason {
-        // Most often our own former life, which the listener buries after a ping and a half.
+        // Usually our own previous incarnation, whose name is free after 1.5 ping intervals.
         RefuseReason::DuplicateId => Some(heartbeat.ping_interval.min(REFUSED_WAIT)),
         RefuseReason::Application
         | RefuseReason::Capacity
@@ -493,7 +485,7 @@ fn retry_wait(reason: RefuseReason, heartbeat: &Heartbeat) -> Option<Duration> {
     }
 }
 
-/// Between half of `wait` and all of it, so that many dialers do not return in step.
+/// A random duration between half of `wait` and `wait`, so that dialers do not retry in lockstep.
 fn jittered(rng: &mut fastrand::Rng, wait: Duration) -> Duration {
     wait.mul_f64(0.5 + rng.f64() / 2.0)
 }

@@ -1,16 +1,10 @@
-//! Which addresses a node dials, and which peers it tells others about.
+//! Peer discovery: which addresses a node dials, and which peers it gossips about.
 //!
-//! A node that is given one address finds the whole mesh: peers tell each other which nodes they are linked
-//! to, and every node dials every address that it hears of. Addresses from the application (seeds) are dialed
-//! forever; the others are given up when they have been unreachable for [`FORGET_AFTER`] and no peer has
-//! mentioned them for as long.
+//! One address is enough to find the whole mesh: peers gossip the nodes they are linked to, and every node dials every address that it learns. Addresses from the application (seeds) are dialed forever. Others are dropped when they have been unreachable for [`FORGET_AFTER`] and no peer has mentioned them for as long.
 //!
-//! A node only tells of nodes that it is linked to. So dead nodes disappear from the gossip after the ghost
-//! timeout, and rumours cannot keep each other alive.
+//! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip after the ghost timeout, and stale entries cannot circulate forever.
 //!
-//! Pure: time enters as `now`, effects leave through [`Discovery::poll_output`].
-//! Invariants: an address is dialed at most once between its `Dial` and its `HangUp`; we dial
-//! neither our own address nor our own id; what peers tell fills at most [`TARGETS_MAX`] places.
+//! Pure: time enters as `now`, effects leave through [`Discovery::poll_output`]. Invariants: an address is dialed at most once between its `Dial` and its `HangUp`; we dial neither our own address nor our own id; gossip adds at most [`TARGETS_MAX`] addresses.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,47 +16,46 @@ use crate::protocol::system::{KNOWN_PEERS_MAX, KnownPeer, KnownPeers, RefuseReas
 use crate::time::{Time, earliest};
 use crate::transport::Address;
 
-/// The most addresses kept; only seeds are added beyond.
+/// Maximum number of addresses kept; only seeds may exceed it.
 pub const TARGETS_MAX: usize = 1_024;
-/// How long an address that a peer told us may be unreachable and unmentioned.
+/// How long a gossiped address is kept while it is unreachable and unmentioned.
 pub const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// The time between two gossip messages when nothing has changed.
-const TELL_INTERVAL: Duration = Duration::from_secs(10);
-/// With many peers, only one in this many is sent gossip at a time when nothing has changed, since the
-/// traffic grows with the square of their number. Each still gets it within [`FORGET_AFTER`].
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
+/// With many peers, a periodic gossip round reaches only one in this many, since the traffic grows with the square of their number. Each peer still gets gossip within [`FORGET_AFTER`].
 const PARTS_MAX: usize = 4;
-/// Peers that are told at a time in any case.
+/// Minimum number of peers in one gossip round.
 const PART_PEERS: usize = 16;
-/// How long several changes are collected for one gossip message.
-const TELL_DEBOUNCE: Duration = Duration::from_millis(100);
-/// Longest wait before an address that was heard of is dialed: many nodes hear of it at once.
+/// How long changes are batched into one gossip message.
+const GOSSIP_DEBOUNCE: Duration = Duration::from_millis(100);
+/// Maximum delay before a gossiped address is dialed: many nodes learn it at the same time.
 const DIAL_JITTER: Duration = Duration::from_millis(200);
-/// Time a node that was linked has to come back by the same address before another is tried.
+/// How long a lost node has to return at the same address before another address is tried.
 const RETURN_WAIT: Duration = Duration::from_secs(5);
-/// Wait before an address that led to a refusal, or to a node that we reach otherwise, is tried.
+/// Delay before redialing an address that refused us, or whose node is linked by another address.
 const REDIAL_WAIT: Duration = Duration::from_secs(30);
 
-/// What a node knows about where others are. See the [module](self).
+/// A node's view of the addresses of other nodes. The [module](self) describes the protocol.
 #[derive(Debug)]
 pub struct Discovery {
     node: NodeId,
     address: Option<Address>,
-    /// Whether nodes that were heard of are dialed too, or only seeds.
-    dials_heard: bool,
+    /// Whether gossiped addresses are dialed too, or only seeds.
+    dials_gossiped: bool,
     trust: Trust,
     rng: fastrand::Rng,
     targets: BTreeMap<Address, Target>,
-    /// Addresses of other sites, whose nodes stay apart.
+    /// Addresses in other sites, whose nodes do not join this site.
     outside: BTreeSet<Address>,
-    /// Removed by a person, so not to be learned again from peers.
+    /// Addresses removed by the user, which must not be relearned from gossip.
     avoided: BTreeSet<Address>,
-    /// Peers we are linked to, by either side or both.
+    /// Peers we are linked to, in either direction or both.
     linked: BTreeMap<NodeId, Linked>,
-    tell_at: Option<Time>,
-    /// Whether something has changed since all were told, and else whose turn it is.
-    has_news: bool,
+    gossip_at: Option<Time>,
+    /// Whether anything changed since the last gossip to all peers. If not, `turn` selects the recipients.
+    has_changes: bool,
     turn: usize,
-    /// Nothing is due before this time. Computed once per input, since it is asked every turn.
+    /// Nothing is due before this time. Cached per input, since the driver polls it every turn.
     wake_at: Option<Time>,
     outputs: VecDeque<Output>,
 }
@@ -73,36 +66,36 @@ impl Discovery {
         Self {
             node,
             address,
-            dials_heard: true,
+            dials_gossiped: true,
             trust: Trust::Open { insecure: true },
             rng,
             targets: BTreeMap::new(),
             outside: BTreeSet::new(),
             avoided: BTreeSet::new(),
             linked: BTreeMap::new(),
-            tell_at: None,
-            has_news: false,
+            gossip_at: None,
+            has_changes: false,
             turn: 0,
             wake_at: None,
             outputs: VecDeque::new(),
         }
     }
 
-    /// Only dials seeds. Other nodes are still told about our peers.
+    /// Dials only seeds. Our peers are still gossiped to other nodes.
     #[must_use]
     pub fn seeds_only(mut self) -> Self {
-        self.dials_heard = false;
+        self.dials_gossiped = false;
         self
     }
 
-    /// Dials only what this allows.
+    /// Dials only addresses that `trust` allows.
     #[must_use]
     pub fn trusting(mut self, trust: Trust) -> Self {
         self.trust = trust;
         self
     }
 
-    /// Takes one input; its effects are read with [`Self::poll_output`].
+    /// Handles one input; its effects are read with [`Self::poll_output`].
     pub fn handle(&mut self, now: Time, input: Input) {
         match input {
             Input::AddOutside { address } => {
@@ -117,8 +110,8 @@ impl Discovery {
             Input::Changed { peer } => self.changed(now, &peer),
             Input::GaveUp { address, reason } => self.gave_up(now, &address, reason),
             Input::Heard(known) => {
-                if !self.heard(now, known) && self.wake_at.is_none_or(|at| now < at) {
-                    // As before: with many peers this is nearly all that is ever heard.
+                if !self.merge_gossip(now, known) && self.wake_at.is_none_or(|at| now < at) {
+                    // Nothing changed, which is true of nearly all gossip in a large mesh.
                     return;
                 }
             }
@@ -134,7 +127,7 @@ impl Discovery {
         self.act(now);
     }
 
-    /// The next effect, in the order in which they are to happen.
+    /// Returns the next effect. Effects must be performed in this order.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -150,7 +143,7 @@ impl Discovery {
         dialed.map(|(address, _)| address)
     }
 
-    /// Whether the application wants a link to this address, and it leads to somebody else.
+    /// Whether the application wants a link to this address, and it does not lead to this node.
     pub fn is_seed(&self, address: &Address) -> bool {
         self.targets.get(address).is_some_and(Target::is_wanted)
     }
@@ -160,9 +153,9 @@ impl Discovery {
         self.outside.contains(address)
     }
 
-    /// What we tell others about a node that we are linked to.
+    /// The gossip entry for a node that we are linked to.
     pub fn known(&self, node: &NodeId) -> Option<&KnownPeer> {
-        self.linked.get(node)?.told.as_ref()
+        self.linked.get(node)?.entry.as_ref()
     }
 
     /// The seeds that neither have a link nor lead to a node that is linked by another address.
@@ -186,7 +179,7 @@ impl Discovery {
         }
     }
 
-    /// Whether an address is our own, as far as it shows. For other spellings, dialing them does.
+    /// Whether an address is recognizably our own. Aliases are detected only by dialing them.
     pub fn is_ours(&self, address: &Address) -> bool {
         leads_to(self.address.as_ref(), address)
     }
@@ -205,7 +198,7 @@ impl Discovery {
         }
     }
 
-    /// Hangs up on whom we may no longer dial, and tries those whom we may now.
+    /// Disconnects from addresses that the new policy forbids, and dials those that it allows.
     fn set_trust(&mut self, now: Time, trust: Trust) {
         self.trust = trust;
         for (address, target) in &mut self.targets {
@@ -221,19 +214,19 @@ impl Discovery {
         }
     }
 
-    /// Whether any of it was new.
-    fn heard(&mut self, now: Time, known: KnownPeers) -> bool {
+    /// Merges received gossip; returns whether any of it was new.
+    fn merge_gossip(&mut self, now: Time, known: KnownPeers) -> bool {
         let mut is_new = false;
         for peer in known.peers.into_iter().take(KNOWN_PEERS_MAX) {
-            is_new |= self.heard_of(now, peer.node, peer.address);
+            is_new |= self.learn(now, peer.node, peer.address);
         }
         is_new
     }
 
-    /// Whether it is new.
-    fn heard_of(&mut self, now: Time, node: NodeId, address: Address) -> bool {
+    /// Merges one gossip entry; returns whether it was new.
+    fn learn(&mut self, now: Time, node: NodeId, address: Address) -> bool {
         let ourselves = node == self.node || self.is_ours(&address);
-        if !self.dials_heard
+        if !self.dials_gossiped
             || ourselves
             || !address.is_dialable()
             || self.trust.may_dial(&address).is_err()
@@ -243,7 +236,7 @@ impl Discovery {
         }
         if let Some(target) = self.targets.get_mut(&address) {
             target.mentioned = now;
-            // Hearsay does not overrule what the address itself has told us.
+            // Gossip does not override the name learned from the address itself.
             let may_differ = !target.state.is_linked() && !target.seed;
             let is_other = may_differ && target.node.as_ref() != Some(&node);
             if is_other {
@@ -264,7 +257,7 @@ impl Discovery {
     fn joined(&mut self, now: Time, dialed: Option<Address>, peer: &PeerInfo) {
         match dialed {
             Some(address) => {
-                self.hang_up_twins(now, &address, &peer.node);
+                self.hang_up_duplicates(now, &address, &peer.node);
                 let target = self.targets.entry(address).or_insert_with(|| Target::new(now));
                 target.node = Some(peer.node.clone());
                 target.state = State::Linked;
@@ -273,27 +266,27 @@ impl Discovery {
             None => self.linked.entry(peer.node.clone()).or_default().down = true,
         }
         self.changed(now, peer);
-        // Also for a peer that cannot be dialed, since it wants to hear of the others.
-        self.tell_soon(now);
+        // Also for a peer that cannot be dialed, since it needs to learn about the others.
+        self.gossip_soon(now);
     }
 
-    fn tell_soon(&mut self, now: Time) {
-        self.has_news = true;
-        self.tell_at = earliest(self.tell_at, Some(now + TELL_DEBOUNCE));
+    fn gossip_soon(&mut self, now: Time) {
+        self.has_changes = true;
+        self.gossip_at = earliest(self.gossip_at, Some(now + GOSSIP_DEBOUNCE));
     }
 
-    /// One link per node: the newest stays, because the listener has moved the peer to it already.
-    fn hang_up_twins(&mut self, now: Time, address: &Address, node: &NodeId) {
-        for (twin, target) in &mut self.targets {
-            let same = target.node.as_ref() == Some(node) && twin != address;
-            // If a seed does not answer, it is unknown which node is there now.
+    /// Keeps one link per node: the newest, because the listener has already moved the peer to it.
+    fn hang_up_duplicates(&mut self, now: Time, address: &Address, node: &NodeId) {
+        for (duplicate, target) in &mut self.targets {
+            let same = target.node.as_ref() == Some(node) && duplicate != address;
+            // While a seed does not answer, the node behind it is unknown.
             let dialed = match target.seed {
                 true => target.state.is_linked(),
                 false => target.state.is_dialed(),
             };
             if same && dialed {
                 target.state = State::Waiting { dial_at: now + REDIAL_WAIT };
-                self.outputs.push_back(Output::HangUp { address: twin.clone() });
+                self.outputs.push_back(Output::HangUp { address: duplicate.clone() });
             }
         }
     }
@@ -301,16 +294,16 @@ impl Discovery {
     fn changed(&mut self, now: Time, peer: &PeerInfo) {
         let Some(linked) = self.linked.get_mut(&peer.node) else { return };
         let address = peer.address.clone();
-        let told = address.filter(|address| self.trust.may_dial(address).is_ok()).map(|address| {
+        let entry = address.filter(|address| self.trust.may_dial(address).is_ok()).map(|address| {
             KnownPeer { node: peer.node.clone(), incarnation: peer.incarnation, address }
         });
-        if linked.told == told {
+        if linked.entry == entry {
             return;
         }
-        linked.told.clone_from(&told);
-        if let Some(told) = told {
-            self.heard_of(now, told.node, told.address);
-            self.tell_soon(now);
+        linked.entry.clone_from(&entry);
+        if let Some(entry) = entry {
+            self.learn(now, entry.node, entry.address);
+            self.gossip_soon(now);
         }
     }
 
@@ -321,7 +314,7 @@ impl Discovery {
         let Some(linked) = self.linked.get_mut(node) else { return };
         match dialed {
             Some(address) => {
-                // This may be the duplicate link that was closed; then the newer one is still there.
+                // This may be a closed duplicate link, in which case the newer one is still up.
                 if let Some(target) = self.targets.get_mut(&address)
                     && target.state.is_linked()
                 {
@@ -339,7 +332,7 @@ impl Discovery {
         }
     }
 
-    /// Holds back other addresses of a node that has just left: it mostly returns by the same one.
+    /// Delays dialing other addresses of a node that just left: it usually returns at the same one.
     fn hold_back(&mut self, now: Time, node: &NodeId) {
         for target in self.targets.values_mut() {
             if let (State::Waiting { dial_at }, Some(there)) = (&mut target.state, &target.node)
@@ -355,7 +348,7 @@ impl Discovery {
         if reason == Some(RefuseReason::Itself) {
             target.state = State::Ourselves;
         } else if target.state.is_dialed() {
-            // A listener that closes before greeting may be about to learn our key, or we its key.
+            // A listener that closes before the handshake may be about to learn our key, or we its key.
             let wait = if reason.is_some() { REDIAL_WAIT } else { RETURN_WAIT };
             target.state = State::Waiting { dial_at: now + wait };
         }
@@ -370,18 +363,18 @@ impl Discovery {
         }
     }
 
-    /// Does all work that is due, and computes when there is more.
+    /// Does all work that is due, and computes the next wake-up time.
     fn act(&mut self, now: Time) {
         self.forget(now);
         self.dial(now);
-        self.tell(now);
+        self.gossip(now);
         let due = |target: &Target| match target.state {
             State::Waiting { dial_at } if !target.is_reached(&self.linked) => Some(dial_at),
             State::Dialed { .. } | State::Linked | State::Ourselves | State::Waiting { .. } => None,
         };
         let targets = self.targets.values();
         let next = targets.map(|target| earliest(due(target), target.forget_at()));
-        self.wake_at = next.fold(self.tell_at, earliest);
+        self.wake_at = next.fold(self.gossip_at, earliest);
     }
 
     fn forget(&mut self, now: Time) {
@@ -407,17 +400,17 @@ impl Discovery {
         }
     }
 
-    fn tell(&mut self, now: Time) {
-        if self.tell_at.is_none_or(|at| now < at) {
+    fn gossip(&mut self, now: Time) {
+        if self.gossip_at.is_none_or(|at| now < at) {
             return;
         }
-        let mut peers: Vec<_> = self.linked.values().filter_map(|l| l.told.clone()).collect();
+        let mut peers: Vec<_> = self.linked.values().filter_map(|l| l.entry.clone()).collect();
         if peers.is_empty() {
-            self.tell_at = None;
+            self.gossip_at = None;
             return;
         }
-        self.tell_at = Some(now + TELL_INTERVAL.mul_f64(0.75 + self.rng.f64() / 2.0));
-        // Not all of them fit. A different choice each time reaches all peers in the end.
+        self.gossip_at = Some(now + GOSSIP_INTERVAL.mul_f64(0.75 + self.rng.f64() / 2.0));
+        // Not all peers fit. A new random sample each round eventually covers them all.
         if peers.len() > KNOWN_PEERS_MAX {
             self.rng.shuffle(&mut peers);
             peers.truncate(KNOWN_PEERS_MAX);
@@ -427,7 +420,7 @@ impl Discovery {
     }
 
     fn next_part(&mut self) -> Part {
-        let of = match std::mem::take(&mut self.has_news) {
+        let of = match std::mem::take(&mut self.has_changes) {
             true => 1,
             false => (self.linked.len() / PART_PEERS).clamp(1, PARTS_MAX),
         };
@@ -440,7 +433,7 @@ fn may_dial(trust: &Trust, address: &Address, is_outside: bool) -> Result<(), No
     if is_outside { trust.may_dial_outside(address) } else { trust.may_dial(address) }
 }
 
-/// Whether `address` leads to the node that listens at `ours`: to the same place, or to the same key.
+/// Whether `address` leads to the node listening at `ours`: same host and port, or same key.
 fn leads_to(ours: Option<&Address>, address: &Address) -> bool {
     let Some(ours) = ours else { return false };
     match (ours, address) {
@@ -451,12 +444,12 @@ fn leads_to(ours: Option<&Address>, address: &Address) -> bool {
     }
 }
 
-/// Some of the peers: those whose place in a list of all, modulo `of`, is `number`.
+/// A subset of the peers: those whose index in the full list, modulo `of`, is `number`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Part {
-    /// Which part.
+    /// The index of this part.
     pub number: usize,
-    /// How many there are.
+    /// The number of parts.
     pub of: usize,
 }
 
@@ -467,7 +460,7 @@ impl Part {
     }
 }
 
-/// What discovery reacts to. `dialed` is the address we dialed; none for a peer that dialed us.
+/// An input to [`Discovery`]. `dialed` is the address we dialed; `None` for a peer that dialed us.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The application wants a link to this address, which belongs to another site.
@@ -482,7 +475,7 @@ pub enum Input {
     },
     /// Our own address changed.
     Address(Option<Address>),
-    /// A joined peer announced another address or labels.
+    /// A joined peer announced a new address or new labels.
     Changed {
         /// The peer.
         peer: PeerInfo,
@@ -491,37 +484,37 @@ pub enum Input {
     GaveUp {
         /// The address that was dialed.
         address: Address,
-        /// Why; none if the transport closed it.
+        /// The reason for the refusal; `None` if the transport closed the link.
         reason: Option<RefuseReason>,
     },
-    /// A joined peer told whom it knows.
+    /// A joined peer sent its list of known peers.
     Heard(KnownPeers),
     /// A link is up.
     Joined {
         /// The address that was dialed.
         dialed: Option<Address>,
-        /// Who is there.
+        /// The peer that joined.
         peer: PeerInfo,
     },
     /// A link is down.
     Left {
         /// The address that was dialed.
         dialed: Option<Address>,
-        /// The node that was there.
+        /// The node that left.
         node: NodeId,
     },
-    /// The person has no more wish to be linked to this address.
+    /// The user no longer wants a link to this address.
     RemoveSeed {
         /// The address.
         address: Address,
     },
-    /// The time of [`Discovery::poll_timeout`] has come.
+    /// The time returned by [`Discovery::poll_timeout`] has been reached.
     Timeout,
     /// The addresses that may be dialed have changed.
     Trust(Trust),
 }
 
-/// What discovery wants done.
+/// An effect requested by [`Discovery`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
     /// Open a link to this address, and keep it until `HangUp`.
@@ -534,11 +527,11 @@ pub enum Output {
         /// The address.
         address: Address,
     },
-    /// Send this to a part of the joined peers.
+    /// Send gossip to a subset of the joined peers.
     Tell {
-        /// What to say.
+        /// The peer list to send.
         known: KnownPeers,
-        /// To whom.
+        /// The recipients.
         part: Part,
     },
 }
@@ -547,14 +540,14 @@ pub enum Output {
 struct Linked {
     up: bool,
     down: bool,
-    /// What we tell about it; none if it cannot be dialed.
-    told: Option<KnownPeer>,
+    /// The peer's gossip entry; `None` if it cannot be dialed.
+    entry: Option<KnownPeer>,
 }
 
 #[derive(Debug)]
 struct Target {
     seed: bool,
-    /// Who is there: as the address told us, or else as we heard.
+    /// The node at this address, learned from the handshake or else from gossip.
     node: Option<NodeId>,
     mentioned: Time,
     state: State,
@@ -562,13 +555,13 @@ struct Target {
 
 #[derive(Debug)]
 enum State {
-    /// A link exists and is not up.
+    /// Dialed, but the link is not up.
     Dialed { since: Time },
     /// A link is up.
     Linked,
     /// Leads back to us; kept so that it is not dialed again.
     Ourselves,
-    /// No link; to be dialed then, unless its node is reached by another address.
+    /// No link. Dialed at `dial_at`, unless its node is linked by another address.
     Waiting { dial_at: Time },
 }
 
@@ -596,7 +589,7 @@ impl Target {
         self.node.as_ref().and_then(|node| linked.get(node)).is_some_and(|linked| linked.up)
     }
 
-    /// When it is given up; none for a seed and for a link that is up.
+    /// When the address is dropped; `None` for a seed and for a link that is up.
     fn forget_at(&self) -> Option<Time> {
         let unlinked_since = match self.state {
             State::Dialed { since } => since,

@@ -1,4 +1,4 @@
-//! What both sides of a link say and keep of each other: who we are, who a peer is, why it left.
+//! Handshake types shared by both sides of a link: our identity, a peer's identity, and why a peer left.
 //!
 //! Pure: no state and no clock. The two state machines are [`super::dialer`] (the side that dials) and
 //! [`super::listener`] (the side that is dialed).
@@ -13,7 +13,7 @@ use crate::protocol::system::{
 };
 use crate::transport::Address;
 
-/// The identity of this node, which its greetings contain.
+/// The identity of this node, which it announces in handshakes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Identity {
     /// The mesh we belong to.
@@ -22,11 +22,11 @@ pub struct Identity {
     pub node: NodeId,
     /// Our incarnation.
     pub incarnation: Incarnation,
-    /// Where we can be dialed; none while we listen nowhere.
+    /// Where we can be dialed; `None` while we are not listening.
     pub address: Option<Address>,
-    /// Facts about us.
+    /// Our labels.
     pub labels: Labels,
-    /// How often the labels have changed since the start.
+    /// Number of label changes since the node started.
     pub revision: u64,
 }
 
@@ -37,7 +37,7 @@ impl Identity {
         Self { cluster, node, incarnation, address: None, labels: Labels::new(), revision: 0 }
     }
 
-    /// Replaces the labels and counts the change.
+    /// Replaces the labels and increments the revision.
     pub fn set_labels(&mut self, labels: Labels) {
         self.labels = labels;
         self.revision += 1;
@@ -50,24 +50,23 @@ impl Identity {
             cluster: self.cluster.clone(),
             node: self.node.clone(),
             incarnation: self.incarnation,
-            // Elsewhere the zone would name another network, and the released build cannot read it.
+            // On another host the zone would name a different network, and the released build cannot parse it.
             address: self.address.clone().filter(|address| !address.has_zone()),
             labels: self.labels.clone(),
             revision: self.revision,
         }
     }
 
-    /// Our labels, for peers that have joined.
+    /// The update that announces our labels to joined peers.
     pub fn labels_update(&self) -> LabelsUpdate {
         LabelsUpdate { revision: self.revision, labels: self.labels.clone() }
     }
 
-    /// Whether we may be linked to the sender of `greeting`, as far as the greeting shows.
+    /// Checks whether the handshake message `greeting` permits a link to its sender.
     ///
     /// # Errors
     ///
-    /// The first reason against it. The version is checked first, since in another version the rest may have
-    /// another meaning.
+    /// The first reason for refusal that applies. The version is checked first, since the other fields may have a different meaning in another version.
     pub fn admits(&self, greeting: &Greeting) -> Result<(), RefuseReason> {
         if greeting.version != PROTOCOL_VERSION {
             return Err(RefuseReason::Version);
@@ -89,22 +88,22 @@ impl Identity {
     }
 }
 
-/// Whether a peer's labels keep to [`LABELS_MAX`] and [`LABEL_BYTES_MAX`].
+/// Whether a peer's labels are within [`LABELS_MAX`] and [`LABEL_BYTES_MAX`].
 pub fn labels_within_limits(labels: &Labels) -> bool {
     let fits = |text: &String| text.len() <= LABEL_BYTES_MAX;
     labels.len() <= LABELS_MAX && labels.iter().all(|(name, value)| fits(name) && fits(value))
 }
 
-/// What a peer has announced in its last greeting, with its present labels.
+/// What a peer announced in its last handshake, with its current labels.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PeerInfo {
-    /// Its name.
+    /// The peer's name.
     pub node: NodeId,
-    /// Its incarnation.
+    /// The peer's incarnation.
     pub incarnation: Incarnation,
-    /// Where it can be dialed; none if it only dials, or announced a wildcard.
+    /// Where the peer can be dialed; `None` if it only dials, or announced a wildcard address.
     pub address: Option<Address>,
-    /// Facts about it.
+    /// The peer's labels.
     pub labels: Labels,
 }
 
@@ -119,22 +118,22 @@ impl From<Greeting> for PeerInfo {
     }
 }
 
-/// Why a peer is no longer routable. The names are stable: they stand in output and events.
+/// Why a peer is no longer routable. The names are stable: they appear in output and events.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum LeaveReason {
     /// The link can never be used again.
     Closed,
-    /// The connection broke, or the peer made a new one in its place.
+    /// The connection broke, or the peer replaced it with a new one.
     ConnectionLost,
-    /// No sign of life within the ghost timeout.
+    /// No activity within the ghost timeout.
     Ghost,
-    /// The peer left on purpose.
+    /// The peer left gracefully.
     Goodbye,
     /// One side refused the link after it had been up.
     Refused,
     /// We left: disconnected, unlinked or stopped.
     Stopped,
-    /// Another incarnation of the peer took its place.
+    /// Another incarnation of the peer replaced it.
     Superseded,
 }
 
@@ -169,9 +168,9 @@ impl serde::Serialize for LeaveReason {
 mod tests {
     use super::*;
 
-    /// Each reason has one cause, and the version is looked at before anything else.
+    /// Each reason has one cause, and the version is checked first.
     #[test]
-    fn greetings_are_refused_for_the_first_reason_that_holds() {
+    fn handshake_is_refused_for_the_first_reason_that_applies() {
         let ours = Identity::new("c", "a".parse().unwrap(), Incarnation(1));
         let theirs = Identity::new("c", "b".parse().unwrap(), Incarnation(2)).greeting();
         assert_eq!(ours.admits(&theirs), Ok(()));
@@ -196,7 +195,7 @@ mod tests {
         }
     }
 
-    /// A wildcard handed on by gossip would send others to themselves.
+    /// A gossiped wildcard address would make other nodes dial themselves.
     #[test]
     fn wildcard_address_of_a_peer_is_not_kept() {
         let mut theirs = Identity::new("c", "b".parse().unwrap(), Incarnation(2));

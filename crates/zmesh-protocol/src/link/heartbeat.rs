@@ -1,15 +1,15 @@
-//! Heartbeats: how often nodes say that they live, and after how much silence a peer is gone.
+//! Heartbeat settings: the ping interval and the timeouts of failure detection.
 //!
-//! Pure. The two ends of a link apply it: [`super::dialer`] and [`super::listener`].
+//! Pure. Used by both ends of a link: [`super::dialer`] and [`super::listener`].
 
 use std::time::Duration;
 
 use crate::time::Time;
 
-/// Pings a peer may miss before it can be a ghost: one lost message must never be enough.
+/// Pings a peer may miss before it can time out: one lost message must never be enough.
 const PINGS_MISSED_MIN: u32 = 2;
 
-/// How often nodes send signs of life, and after how much silence a peer has left.
+/// How often nodes send heartbeats, and how long a peer may be silent before it is considered dead.
 ///
 /// All nodes of a mesh should use the same settings: a listener judges a dialer's silence by its own
 /// intervals.
@@ -18,39 +18,35 @@ pub struct Heartbeat {
     /// Time between two pings of a dialer [default: 2 s]. Larger: less traffic. Smaller: a
     /// restarted node takes over its id sooner.
     pub ping_interval: Duration,
-    /// Longest time between two checks of a listener for silent dialers [default: 2 s]. A check runs
-    /// at the earliest moment at which a dialer can expire anyway, so this adds nothing to the
-    /// time in which a silent dialer is found.
+    /// Maximum time between two checks of a listener for silent dialers [default: 2 s]. A check also runs at the earliest time a dialer can expire, so this does not delay failure detection.
     pub health_check_interval: Duration,
-    /// Silence after which a peer has left [default: 10 s]: it leaves when exactly this much time
-    /// has passed since its last sign of life. Larger: dead peers are noticed later. Smaller: busy
-    /// or paused peers are taken for dead.
+    /// How long a peer may be silent [default: 10 s]: it leaves exactly this long after its last activity. Larger: dead peers are detected later. Smaller: busy or paused peers are declared dead.
     pub ghost_timeout: Duration,
-    /// Time a listener has to answer a greeting before the dialer reports it [default: 10 s].
+    /// Time a listener has to answer a handshake before the dialer reports a timeout [default: 10 s].
     pub handshake_timeout: Duration,
 }
 
 impl Heartbeat {
-    /// Finds a dead peer in 3 s, for one ping a second.
+    /// Detects a dead peer in 3 s, with one ping per second.
     pub const fn low_latency() -> Self {
         Self::of_secs(1, 1, 3)
     }
 
-    /// Finds a dead peer in 10 s, for one ping in two seconds.
+    /// Detects a dead peer in 10 s, with one ping every two seconds.
     pub const fn balanced() -> Self {
         Self::of_secs(2, 2, 10)
     }
 
-    /// Finds a dead peer in a minute, for one ping in ten seconds.
+    /// Detects a dead peer in a minute, with one ping every ten seconds.
     pub const fn efficient() -> Self {
         Self::of_secs(10, 30, 60)
     }
 
-    /// Checks the relations between the settings.
+    /// Validates the settings.
     ///
     /// # Errors
     ///
-    /// [`InvalidHeartbeat`] names the first one that does not hold.
+    /// [`InvalidHeartbeat`] names the first violated constraint.
     pub fn check(&self) -> Result<(), InvalidHeartbeat> {
         for (name, value) in [
             ("ping_interval", self.ping_interval),
@@ -69,13 +65,12 @@ impl Heartbeat {
         }
     }
 
-    /// Silence after which another incarnation may take over an id: a ping and a half, since a
-    /// ping that is merely late must not cost a live node its name.
+    /// Silence after which another incarnation may take over an id: 1.5 ping intervals, since a ping that is merely late must not cost a live node its name.
     pub(crate) fn takeover_after(&self) -> Duration {
         self.ping_interval.saturating_add(self.ping_interval / 2)
     }
 
-    /// When a peer is gone whose last sign of life came at this time.
+    /// When a peer times out whose last activity was at `last_seen`.
     pub(crate) fn ghost_at(&self, last_seen: Time) -> Time {
         last_seen + self.ghost_timeout
     }
@@ -96,22 +91,22 @@ impl Default for Heartbeat {
     }
 }
 
-/// Why heartbeat settings make no sense.
+/// Why heartbeat settings are invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidHeartbeat {
-    /// A peer would be a ghost after one lost ping.
+    /// A peer would time out after one lost ping.
     #[error("ghost_timeout is {ghost:?} and must be at least two pings: {shortest:?}")]
     GhostTooShort {
         /// The ghost timeout as given.
         ghost: Duration,
-        /// The shortest one that goes with the ping interval.
+        /// The shortest ghost timeout that the ping interval allows.
         shortest: Duration,
     },
-    /// An interval of nothing.
+    /// A duration is zero.
     #[error("{name} must be longer than zero")]
     Zero {
-        /// The setting.
+        /// The name of the setting.
         name: &'static str,
     },
 }
@@ -120,7 +115,7 @@ pub enum InvalidHeartbeat {
 mod tests {
     use super::*;
 
-    /// One lost ping must not make a ghost: two pings are the limit, and the limit is allowed.
+    /// One lost ping must not cause a timeout: the minimum is two ping intervals, inclusive.
     #[test]
     fn ghost_timeout_below_two_pings_is_refused() {
         let two_pings = Heartbeat { ghost_timeout: Duration::from_secs(4), ..Heartbeat::default() };
@@ -132,7 +127,7 @@ mod tests {
         assert_eq!(zero.check(), Err(InvalidHeartbeat::Zero { name: "handshake_timeout" }));
     }
 
-    /// The presets are the table of the architecture guide; each must pass its own check.
+    /// The presets match the table in the architecture guide, and each is valid.
     #[test]
     fn presets_are_valid_and_as_documented() {
         for (preset, ping, check, ghost) in [

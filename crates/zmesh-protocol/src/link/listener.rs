@@ -1,29 +1,23 @@
-//! The listening side of links: who is connected to us, and who has gone silent.
+//! The listening side of links: tracks which peers are connected and detects silent ones.
 //!
-//! A listening socket never reports that a peer is gone, so presence is decided from messages alone: a peer
-//! joins by greeting, stays by signs of life, and leaves by goodbye, by silence, or when another incarnation
-//! replaces it.
+//! A listening socket never reports that a peer is gone, so presence is derived from messages only: a peer joins by handshake, stays by sending messages, and leaves by goodbye, by timeout, or when another incarnation replaces it.
 //!
-//! # Which of two greetings wins
+//! # Conflicting handshakes
 //!
-//! Incarnations are random numbers and have no order, so "newer" is decided by what is heard:
+//! Incarnations are random numbers and have no order, so conflicts are decided by activity:
 //!
-//! | the id is held by | and | the greeting is |
+//! | the id is held by | and | the handshake is |
 //! |---|---|---|
-//! | anybody, or nobody | the greeting is of an incarnation that was replaced | refused, `Stale` |
-//! | nobody | | welcomed |
-//! | the same incarnation, same route | | welcomed again; nobody joins or leaves |
+//! | any peer, or none | the handshake is from a replaced incarnation | refused, `Stale` |
+//! | no peer | | accepted |
+//! | the same incarnation, same route | | accepted again; no join or leave |
 //! | the same incarnation, other route | | `Left(ConnectionLost)`, `Joined` |
-//! | another incarnation | heard within a ping and a half | refused, `DuplicateId` |
-//! | another incarnation | silent for a ping and a half | `Left(Superseded)`, `Joined` |
+//! | another incarnation | active within 1.5 ping intervals | refused, `DuplicateId` |
+//! | another incarnation | silent for 1.5 ping intervals | `Left(Superseded)`, `Joined` |
 //!
-//! An incarnation that was replaced is remembered, within limits, and not let in again: it would take its
-//! name back from its successor.
+//! A bounded number of replaced incarnations is remembered and not admitted again: they would take the name back from their successor.
 //!
-//! Pure: time enters as `now`, effects leave through [`Listener::poll_output`]. One timer serves all
-//! peers, and a sign of life costs one lookup.
-//! Invariant: the `Joined` and `Left` outputs of one node alternate, starting with `Joined`; a peer
-//! is known by route and by id exactly between them.
+//! Pure: time enters as `now`, effects leave through [`Listener::poll_output`]. One timer serves all peers, and recording activity costs one lookup. Invariant: the `Joined` and `Left` outputs of one node alternate, starting with `Joined`; a peer is known by route and by id exactly between them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,17 +32,16 @@ use crate::time::{Time, earliest};
 use crate::transport::RoutingId;
 
 /// Replaced incarnations remembered per node.
-const LIVES_MAX: usize = 16;
-/// Unknown routes remembered, so that none is asked to greet again more often than once a second.
-const STRANGERS_MAX: usize = 256;
-/// Shortest time between two requests to one unknown route to greet again.
-const STRANGER_WAIT: Duration = Duration::from_secs(1);
+const PAST_INCARNATIONS_MAX: usize = 16;
+/// Unknown routes remembered, so that each gets at most one `HelloAgain` per second.
+const UNKNOWN_ROUTES_MAX: usize = 256;
+/// Minimum time between two `HelloAgain` messages to one unknown route.
+const HELLO_AGAIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limits of a listener.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// The most peers that may have joined at a time [default: 4,096]. Larger: more memory, about a kilobyte
-    /// and the labels for each peer. Smaller: peers are refused.
+    /// Maximum number of joined peers [default: 4,096]. Larger: more memory, about a kilobyte plus the labels per peer. Smaller: peers are refused.
     pub peers_max: usize,
     /// Nodes that the application refuses [default: none].
     pub denied: BTreeSet<NodeId>,
@@ -60,34 +53,32 @@ impl Default for Options {
     }
 }
 
-/// All peers that dialed us. See the [module](self).
+/// The state machine of all inbound links. The [module](self) documents how peers join and leave.
 #[derive(Debug)]
 pub struct Listener {
     identity: Arc<Identity>,
     heartbeat: Heartbeat,
     options: Options,
-    /// Looked up by route on every message: comparing is quicker than a hash that a stranger, who
-    /// chooses the routing ids, cannot turn against us.
+    /// Looked up on every message. Unauthenticated peers choose the routing ids, and a tree is faster than a DoS-resistant hash.
     peers: BTreeMap<RoutingId, Peer>,
     routes: BTreeMap<NodeId, RoutingId>,
-    /// One entry per peer, at or before its true expiry: moved when it is reached, not at every
-    /// sign of life.
+    /// One entry per peer, at or before its true expiry. An entry is moved when it is reached, not on every message.
     expiries: BTreeSet<(Time, RoutingId)>,
     checked: Time,
-    /// Whether the last check was put off because we had been away.
-    put_off: bool,
-    /// No peer becomes a ghost before this time.
+    /// Whether the last check was deferred because this process had been paused.
+    deferred: bool,
+    /// No peer times out before this time.
     no_ghosts_before: Time,
-    lives: Lives,
-    strangers: BTreeMap<RoutingId, Time>,
+    incarnations: Incarnations,
+    unknown_routes: BTreeMap<RoutingId, Time>,
     stopping: bool,
     outputs: VecDeque<Output>,
 }
 
 impl Listener {
-    /// A listener without peers.
+    /// Creates a listener without peers.
     pub fn new(now: Time, identity: Arc<Identity>, heartbeat: Heartbeat, options: Options) -> Self {
-        let lives = Lives::new(options.peers_max.saturating_mul(2));
+        let incarnations = Incarnations::new(options.peers_max.saturating_mul(2));
         Self {
             identity,
             heartbeat,
@@ -96,22 +87,21 @@ impl Listener {
             routes: BTreeMap::new(),
             expiries: BTreeSet::new(),
             checked: now,
-            put_off: false,
+            deferred: false,
             no_ghosts_before: now,
-            lives,
-            strangers: BTreeMap::new(),
+            incarnations,
+            unknown_routes: BTreeMap::new(),
             stopping: false,
             outputs: VecDeque::new(),
         }
     }
 
-    /// Takes one input; its effects are read with [`Self::poll_output`].
+    /// Handles one input; its effects are read with [`Self::poll_output`].
     ///
-    /// [`Input::Timeout`] may come at any time and only does what is due. Pass messages that have arrived
-    /// first, or a pause of our own looks like silence of the peers.
+    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received messages first, or a local pause is mistaken for silence of the peers.
     pub fn handle(&mut self, now: Time, input: Input) {
         match input {
-            Input::Alive { route } => self.alive_or_stranger(now, route),
+            Input::Alive { route } => self.record_activity(now, route),
             Input::Closed { reason } => {
                 self.event(ListenerEvent::Closed { reason });
                 self.leave_all(LeaveReason::Closed);
@@ -138,13 +128,12 @@ impl Listener {
         }
     }
 
-    /// The next effect, in the order in which they are to happen.
+    /// Returns the next effect. Effects must be performed in this order.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When [`Input::Timeout`] is due: at the earliest expiry, but at latest one health check interval after
-    /// the last check. None while no peer has joined.
+    /// When [`Input::Timeout`] is due: at the earliest expiry, but at most one health check interval after the last check. `None` while no peer has joined.
     pub fn poll_timeout(&self) -> Option<Time> {
         let &(expiry, _) = self.expiries.first()?;
         let expiry = expiry.max(self.no_ghosts_before);
@@ -162,26 +151,26 @@ impl Listener {
         self.peers.get(&route).map(|peer| &peer.info)
     }
 
-    /// Whether nothing was heard on this route for so long that another process may have the name.
+    /// Whether this route has been silent long enough for another process to take over the name.
     pub fn is_silent(&self, now: Time, route: RoutingId) -> bool {
         self.peers.get(&route).is_none_or(|peer| {
             now.saturating_since(peer.last_seen) >= self.heartbeat.takeover_after()
         })
     }
 
-    /// Notes which process has a name now, also if we have dialed it. The one before does not get it back.
+    /// Records the incarnation that holds a name, including one that we dialed. The previous holder cannot reclaim it.
     pub fn began(&mut self, node: &NodeId, incarnation: Incarnation) {
-        self.lives.began(node, incarnation);
+        self.incarnations.record(node, incarnation);
     }
 
-    /// Lets a process have its name again, though another one had taken it.
+    /// Allows a replaced incarnation to use its name again.
     pub fn forgive(&mut self, node: &NodeId, incarnation: Incarnation) {
-        self.lives.forgive(node, incarnation);
+        self.incarnations.forgive(node, incarnation);
     }
 
-    /// Whether another process has taken the name of this one.
+    /// Whether another incarnation has taken over the name from this one.
     pub fn has_replaced(&self, node: &NodeId, incarnation: Incarnation) -> bool {
-        self.lives.is_past(node, incarnation)
+        self.incarnations.is_past(node, incarnation)
     }
 
     /// All joined peers, in the order of their ids.
@@ -205,24 +194,24 @@ impl Listener {
             System::Hello(greeting) => self.hello(now, route, greeting),
             System::Labels(update) => self.labels(now, route, update),
             System::Peers(known) => {
-                self.alive_or_stranger(now, route);
+                self.record_activity(now, route);
                 if let Some(peer) = self.peers.get(&route) {
                     let node = peer.info.node.clone();
                     self.outputs.push_back(Output::Peers { node, known });
                 }
             }
             System::Ping(ping) => {
-                self.alive_or_stranger(now, route);
+                self.record_activity(now, route);
                 if let Some(peer) = self.peers.get(&route) {
-                    let lost_news = peer.revision < ping.revision;
+                    let missed_update = peer.revision < ping.revision;
                     let (number, revision) = (ping.number, self.identity.revision);
                     self.send(route, System::Pong(Ping { number, revision, ticks: 0 }));
-                    if lost_news {
+                    if missed_update {
                         self.send(route, System::HelloAgain);
                     }
                 }
             }
-            // What only a listener says; from a dialer it means nothing.
+            // Only listeners send these; ignore them from a dialer.
             System::HelloAgain | System::Pong(_) | System::Refuse(_) | System::Welcome(_) => {}
         }
     }
@@ -271,7 +260,7 @@ impl Listener {
         }
     }
 
-    /// Makes the peer joined by this route, whatever it or another one was before.
+    /// Joins the peer on this route, replacing any previous holder of the route or of the name.
     fn join(&mut self, now: Time, route: RoutingId, info: PeerInfo, revision: u64) {
         if self.refresh(now, route, &info, revision) {
             return;
@@ -285,8 +274,8 @@ impl Listener {
         }
         // Routes are never reused, so a peer that had joined by this one is gone.
         self.leave(route, LeaveReason::Superseded);
-        self.lives.began(&info.node, info.incarnation);
-        self.strangers.remove(&route);
+        self.incarnations.record(&info.node, info.incarnation);
+        self.unknown_routes.remove(&route);
         if self.peers.is_empty() {
             self.checked = now;
         }
@@ -300,7 +289,7 @@ impl Listener {
         self.event(ListenerEvent::ClientJoined { node });
     }
 
-    /// Takes a repeated greeting of a peer that is joined by the same route; false if it is not.
+    /// Handles a repeated handshake of the peer joined on this route; false if it is not that peer.
     fn refresh(&mut self, now: Time, route: RoutingId, info: &PeerInfo, revision: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&route) else { return false };
         if (&peer.info.node, peer.info.incarnation) != (&info.node, info.incarnation) {
@@ -330,7 +319,7 @@ impl Listener {
     }
 
     fn labels(&mut self, now: Time, route: RoutingId, update: LabelsUpdate) {
-        self.alive_or_stranger(now, route);
+        self.record_activity(now, route);
         let Some(peer) = self.peers.get_mut(&route) else { return };
         if update.revision <= peer.revision || !labels_within_limits(&update.labels) {
             return;
@@ -351,7 +340,7 @@ impl Listener {
 
     fn set_identity(&mut self, identity: Arc<Identity>) {
         let before = std::mem::replace(&mut self.identity, identity);
-        // Only a greeting carries an address; a second one is harmless.
+        // Only a handshake message carries an address; repeating it is harmless.
         if before.address != self.identity.address {
             self.send_all(&System::Welcome(self.identity.greeting()));
         } else if before.revision < self.identity.revision {
@@ -369,35 +358,35 @@ impl Listener {
         }
     }
 
-    fn alive_or_stranger(&mut self, now: Time, route: RoutingId) {
+    fn record_activity(&mut self, now: Time, route: RoutingId) {
         match self.peers.get_mut(&route) {
             Some(peer) => peer.last_seen = peer.last_seen.max(now),
-            None => self.stranger(now, route),
+            None => self.request_handshake(now, route),
         }
     }
 
-    /// Asks an unknown route to greet, rarely; when too many ask at once, some are not answered.
-    fn stranger(&mut self, now: Time, route: RoutingId) {
-        if self.stopping || self.strangers.get(&route).is_some_and(|next| now < *next) {
+    /// Asks an unknown route for a handshake, rate-limited. If there are too many such routes, some get no response.
+    fn request_handshake(&mut self, now: Time, route: RoutingId) {
+        if self.stopping || self.unknown_routes.get(&route).is_some_and(|next| now < *next) {
             return;
         }
-        if self.strangers.len() >= STRANGERS_MAX {
-            self.strangers.retain(|_, next| now < *next);
+        if self.unknown_routes.len() >= UNKNOWN_ROUTES_MAX {
+            self.unknown_routes.retain(|_, next| now < *next);
         }
-        if self.strangers.len() < STRANGERS_MAX {
-            self.strangers.insert(route, now + STRANGER_WAIT);
+        if self.unknown_routes.len() < UNKNOWN_ROUTES_MAX {
+            self.unknown_routes.insert(route, now + HELLO_AGAIN_INTERVAL);
             self.send(route, System::HelloAgain);
         }
     }
 
-    /// The health check: those whose expiry has come are ghosts, unless they were heard since.
+    /// The health check: removes peers whose expiry has passed, unless they were active since.
     fn check(&mut self, now: Time) {
         let Some(due) = self.poll_timeout().filter(|due| now >= *due) else { return };
         self.checked = now;
-        let away = now.saturating_since(due) > self.heartbeat.ping_interval;
-        self.put_off = away && !self.put_off;
-        if self.put_off {
-            // This node was paused itself, so the silence proves nothing: the peers get time to send first.
+        let was_paused = now.saturating_since(due) > self.heartbeat.ping_interval;
+        self.deferred = was_paused && !self.deferred;
+        if self.deferred {
+            // This node was paused, so the silence proves nothing: give the peers time to send.
             self.no_ghosts_before = now + self.heartbeat.ping_interval;
         }
         if now < self.no_ghosts_before {
@@ -431,101 +420,99 @@ impl Listener {
     }
 }
 
-/// What a listener reacts to.
+/// An input to a [`Listener`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Input {
-    /// A valid envelope that is no system message arrived on this route. If its sender claims
-    /// another incarnation than [`Listener::peer_at`] knows, it is no sign of life of that peer.
+    /// A valid non-system envelope arrived on this route. If its sender claims a different incarnation than [`Listener::peer_at`] returns, it does not count as activity of that peer.
     Alive {
-        /// Where it came from.
+        /// The route it arrived on.
         route: RoutingId,
     },
     /// The listener can never be used again.
     Closed {
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// The application refuses these nodes from now on, and no others. Joined ones have to leave.
+    /// Replaces the set of nodes that the application refuses. Joined ones are disconnected.
     Denied(BTreeSet<NodeId>),
     /// Our labels or our address changed.
     Identity(Arc<Identity>),
-    /// The node does not listen any more; all routes are closed.
+    /// The node stopped listening; all routes are closed.
     NotReady,
-    /// We listen.
+    /// The node is listening.
     Ready,
-    /// The node refuses the peer on this route, for a reason that only the node knows.
+    /// The node refuses the peer on this route, for a reason that the listener cannot check itself.
     Refused {
         /// The route.
         route: RoutingId,
-        /// The name that is refused there.
+        /// The name of the refused peer.
         node: NodeId,
-        /// Why.
+        /// The reason for the refusal.
         reason: RefuseReason,
     },
-    /// The node is leaving: say goodbye to all peers, and refuse new ones until `Ready`.
+    /// The node is leaving: send a goodbye to all peers, and refuse new ones until `Ready`.
     Stop,
     /// A system message arrived.
     System {
-        /// Where it came from.
+        /// The route it arrived on.
         route: RoutingId,
         /// The message.
         message: System,
     },
-    /// The time of [`Listener::poll_timeout`] has come.
+    /// The time returned by [`Listener::poll_timeout`] has been reached.
     Timeout,
-    /// The transport has no connection for this route. Peers also leave without this input; it only makes
-    /// that faster.
+    /// The transport has no connection for this route. Optional: it only speeds up failure detection.
     Unreachable {
         /// The route.
         route: RoutingId,
     },
 }
 
-/// What a listener wants done.
+/// An effect requested by a [`Listener`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
-    /// Something that observers want to know; nothing has to be done.
+    /// A notification for observers; no action is required.
     Event(ListenerEvent),
     /// The peer is routable from here on.
     Joined {
-        /// Its route.
+        /// The peer's route.
         route: RoutingId,
         /// The peer.
         peer: PeerInfo,
     },
-    /// The peer announced other labels or another address.
+    /// The peer announced new labels or a new address.
     Labels {
-        /// Its route.
+        /// The peer's route.
         route: RoutingId,
         /// The peer with its new labels.
         peer: PeerInfo,
     },
     /// The peer is not routable from here on; requests in flight to it have failed.
     Left {
-        /// The route it had.
+        /// The peer's former route.
         route: RoutingId,
-        /// Its name.
+        /// The peer's name.
         node: NodeId,
-        /// Why.
+        /// Why the peer left.
         reason: LeaveReason,
     },
-    /// A joined peer told whom it knows.
+    /// A joined peer sent its list of known peers.
     Peers {
         /// The peer.
         node: NodeId,
-        /// What it told.
+        /// The list.
         known: KnownPeers,
     },
-    /// Send this. If the transport does not take it, drop it: important messages are repeated.
+    /// Send a message. Drop it if the transport does not accept it: important messages are repeated.
     Send {
-        /// Where to.
+        /// The destination.
         route: RoutingId,
-        /// What.
+        /// The message.
         message: System,
     },
 }
 
-/// What happens to the listener and its peers, for observers.
+/// An event of the listener or its peers, for observers.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ListenerEvent {
     /// A peer has joined; its welcome is sent next.
@@ -533,7 +520,7 @@ pub enum ListenerEvent {
         /// The peer.
         node: NodeId,
     },
-    /// A peer announced other labels.
+    /// A peer announced new labels.
     ClientLabels {
         /// The peer.
         node: NodeId,
@@ -542,63 +529,62 @@ pub enum ListenerEvent {
     ClientLeft {
         /// The peer.
         node: NodeId,
-        /// Why.
+        /// Why the peer left.
         reason: LeaveReason,
     },
-    /// A greeting was refused.
+    /// A handshake was refused.
     ClientRefused {
-        /// The name in the greeting.
+        /// The name announced in the handshake.
         node: NodeId,
-        /// Why.
+        /// The reason for the refusal.
         reason: RefuseReason,
     },
     /// The listener can never be used again.
     Closed {
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// We listen no more.
+    /// The node stopped listening.
     NotReady,
-    /// We listen.
+    /// The node is listening.
     Ready,
 }
 
 #[derive(Debug)]
 struct Peer {
     info: PeerInfo,
-    /// Of the peer's last labels update in this life; 0 after a greeting.
+    /// Revision of the labels last received from this incarnation of the peer.
     revision: u64,
     last_seen: Time,
-    /// The time under which the peer stands in `expiries`.
+    /// The time in the peer's entry in `expiries`.
     entry: Time,
 }
 
-/// Which incarnations of a node have been replaced by another one. The nodes that joined first for
-/// the first time are forgotten first.
+/// The replaced incarnations of each node. Nodes are evicted in the order of their first join.
 #[derive(Debug)]
-struct Lives {
-    nodes: BTreeMap<NodeId, Life>,
+struct Incarnations {
+    nodes: BTreeMap<NodeId, History>,
     order: VecDeque<NodeId>,
     nodes_max: usize,
 }
 
 #[derive(Debug)]
-struct Life {
+struct History {
     current: Incarnation,
     past: VecDeque<Incarnation>,
 }
 
-impl Lives {
+impl Incarnations {
     fn new(nodes_max: usize) -> Self {
         Self { nodes: BTreeMap::new(), order: VecDeque::new(), nodes_max: nodes_max.max(1) }
     }
 
-    fn began(&mut self, node: &NodeId, incarnation: Incarnation) {
-        if let Some(life) = self.nodes.get_mut(node) {
-            let before = std::mem::replace(&mut life.current, incarnation);
+    fn record(&mut self, node: &NodeId, incarnation: Incarnation) {
+        if let Some(history) = self.nodes.get_mut(node) {
+            let before = std::mem::replace(&mut history.current, incarnation);
             if before != incarnation {
-                life.past.truncate(LIVES_MAX - 1);
-                life.past.push_front(before);
+                history.past.truncate(PAST_INCARNATIONS_MAX - 1);
+                history.past.push_front(before);
             }
             return;
         }
@@ -608,17 +594,17 @@ impl Lives {
             self.nodes.remove(&oldest);
         }
         self.order.push_back(node.clone());
-        self.nodes.insert(node.clone(), Life { current: incarnation, past: VecDeque::new() });
+        self.nodes.insert(node.clone(), History { current: incarnation, past: VecDeque::new() });
     }
 
     fn forgive(&mut self, node: &NodeId, incarnation: Incarnation) {
-        if let Some(life) = self.nodes.get_mut(node) {
-            life.past.retain(|past| *past != incarnation);
+        if let Some(history) = self.nodes.get_mut(node) {
+            history.past.retain(|past| *past != incarnation);
         }
     }
 
     fn is_past(&self, node: &NodeId, incarnation: Incarnation) -> bool {
-        self.nodes.get(node).is_some_and(|life| life.past.contains(&incarnation))
+        self.nodes.get(node).is_some_and(|history| history.past.contains(&incarnation))
     }
 }
 

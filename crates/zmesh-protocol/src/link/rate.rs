@@ -8,28 +8,27 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// Tokens for this long are the most that a bucket holds.
+/// A bucket holds at most the tokens for this duration.
 const BURST: Duration = Duration::from_secs(1);
 
-/// The bucket of one link.
+/// The token bucket of one link.
 #[derive(Clone, Copy, Debug, Default)]
 #[doc(hidden)]
 pub struct Rate {
-    /// When it is full again.
+    /// When the bucket is full again.
     full_at: Time,
 }
 
 impl Rate {
-    /// Takes a token for one message, if there is one. There are `per_second` of them at the
-    /// beginning, and as many come in each second.
+    /// Takes a token for one message, if one is available. The bucket starts with `per_second` tokens and refills at that rate.
     #[doc(hidden)]
     pub fn take(&mut self, now: Time, per_second: NonZeroU32) -> bool {
         let full_at = self.full_at.max(now) + BURST / per_second.get();
-        let is_there = full_at - now <= BURST;
-        if is_there {
+        let is_available = full_at - now <= BURST;
+        if is_available {
             self.full_at = full_at;
         }
-        is_there
+        is_available
     }
 }
 
@@ -37,9 +36,9 @@ impl Rate {
 mod tests {
     use super::*;
 
-    /// So many at once, then as many as come in, and after a pause no more at once than before.
+    /// The bucket allows one full burst, then the refill rate. A pause does not increase the burst.
     #[test]
-    fn second_has_so_many_messages_and_a_pause_saves_no_more() {
+    fn rate_is_limited_and_a_pause_does_not_raise_the_burst() {
         let per_second = NonZeroU32::new(100).unwrap();
         let mut rate = Rate::default();
         let mut taken = |at_ms| {

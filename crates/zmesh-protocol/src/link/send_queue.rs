@@ -1,8 +1,6 @@
-//! The queues of messages to be sent, and how late arriving messages are.
+//! Send queues, and an estimate of the delay of incoming messages.
 //!
-//! Every route has its own queue, limited in messages and in bytes, so a peer that does not read delays no
-//! other peer and costs a known amount of memory. Whoever asks for it gets a large message in
-//! [parts](crate::protocol::part); it stays in the queue until the last of them has left.
+//! Every route has its own queue, limited in messages and in bytes, so a peer that does not read delays no other peer and costs a bounded amount of memory. A peer that opts in gets large messages in [parts](crate::protocol::part); such a message stays queued until its last part is sent.
 //!
 //! Pure.
 
@@ -21,7 +19,7 @@ use crate::protocol::part::{PART_BYTES_MAX, Part};
 use crate::time::Time;
 use crate::transport::Route;
 
-/// System messages that may wait in one queue.
+/// Maximum number of system messages in one queue.
 const SYSTEM_MESSAGES_MAX: usize = 64;
 
 /// Limits of one queue, and of all together.
@@ -36,7 +34,7 @@ pub struct QueueLimits {
     pub total_bytes_max: usize,
 }
 
-/// What is handed to the transport at once: one envelope, or several that share a frame.
+/// One frame for the transport: a single envelope, or several that share the frame.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct Outbound {
@@ -49,11 +47,11 @@ pub struct Outbound {
 
 #[derive(Clone, Copy, Debug)]
 enum Content {
-    /// One message, which is the frame and has left the queue.
+    /// One message, which is the whole frame and has been dequeued.
     One { request: RequestId, kind: Kind },
-    /// So many messages, which are at the front of the queue.
+    /// This many messages, which are still at the front of the queue.
     Many(usize),
-    /// A part of the first message, up to this byte of it.
+    /// A part of the first message, up to offset `end`.
     Part { end: usize, is_last: bool },
 }
 
@@ -64,7 +62,7 @@ impl Outbound {
         Self { route, frame: message, content: Content::One { request, kind } }
     }
 
-    /// How many envelopes it has, or ends.
+    /// The number of envelopes that this frame completes.
     #[doc(hidden)]
     pub fn messages(&self) -> usize {
         match self.content {
@@ -75,13 +73,13 @@ impl Outbound {
     }
 }
 
-/// One message that waits to be sent.
+/// A message waiting to be sent.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct Queued {
     #[doc(hidden)]
     pub message: Bytes,
-    /// The request in it, whose caller is told at once if it cannot be sent.
+    /// The request in the message, whose caller is notified immediately if it cannot be sent.
     #[doc(hidden)]
     pub request: RequestId,
     #[doc(hidden)]
@@ -89,7 +87,7 @@ pub struct Queued {
 }
 
 impl Queued {
-    /// A message without a caller that has to know the result.
+    /// A message that no caller is waiting for.
     #[doc(hidden)]
     pub fn new(message: Bytes, kind: Kind) -> Self {
         Self { message, request: RequestId::NONE, kind }
@@ -106,36 +104,36 @@ impl Queued {
     }
 }
 
-/// One link: its queue and what was learnt about its timing.
+/// The send queue and timing state of one link.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct SendQueue {
-    /// Who is at the other end, once the handshake is done.
+    /// The peer at the other end, once the handshake is done.
     #[doc(hidden)]
     pub peer: Option<NodeId>,
     /// Whether that peer understands messages with headers.
     #[doc(hidden)]
-    pub takes_headers: bool,
+    pub supports_headers: bool,
     queue: VecDeque<Queued>,
     queued_bytes: usize,
-    /// How many of the queue are system messages.
+    /// The number of queued system messages.
     queued_system: usize,
-    /// The transport is full for this route; wait until it reports that there is room.
+    /// The transport is full for this route; wait until it reports that the route is writable.
     blocked: bool,
-    /// Whether the link stands in `SendQueues::ready`.
+    /// Whether the link is in `SendQueues::ready`.
     listed: bool,
-    /// Whether the peer asks for parts.
+    /// Whether the peer accepts large messages in parts.
     #[doc(hidden)]
-    pub takes_parts: bool,
-    /// Bytes of the first message that have left in parts.
-    parted: usize,
+    pub supports_parts: bool,
+    /// Bytes of the first message that have been sent as parts.
+    part_offset: usize,
     /// The large message that is arriving in parts.
     assembly: Assembly,
     sequence_out: u32,
     sequence_in: Option<u32>,
     #[doc(hidden)]
     pub tick_count: TickCount,
-    /// What the peer may still say.
+    /// The rate limiter for messages from the peer.
     #[doc(hidden)]
     pub rate: Rate,
     lateness: Lateness,
@@ -145,14 +143,14 @@ impl SendQueue {
     fn new() -> Self {
         Self {
             peer: None,
-            takes_headers: false,
+            supports_headers: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
             queued_system: 0,
             blocked: false,
             listed: false,
-            takes_parts: false,
-            parted: 0,
+            supports_parts: false,
+            part_offset: 0,
             assembly: Assembly::default(),
             sequence_out: 0,
             sequence_in: None,
@@ -162,7 +160,7 @@ impl SendQueue {
         }
     }
 
-    /// The number of the next envelope on this link.
+    /// The sequence number of the next envelope on this link.
     #[doc(hidden)]
     pub fn next_sequence(&mut self) -> u32 {
         let sequence = self.sequence_out;
@@ -171,43 +169,42 @@ impl SendQueue {
     }
 
     /// Whether another message of `bytes` fits into the queue.
-    pub(crate) fn has_room(&self, bytes: usize, limits: QueueLimits) -> bool {
-        // An empty queue takes any message, or one larger than the byte limit could never be sent.
+    pub(crate) fn has_capacity(&self, bytes: usize, limits: QueueLimits) -> bool {
+        // An empty queue accepts any message, or one larger than the byte limit could never be sent.
         self.queue.is_empty()
             || (self.queue.len() < limits.messages_max
                 && self.queued_bytes + bytes <= limits.bytes_max)
     }
 
-    /// Whether another system message fits. They have room of their own, so that a queue full of
-    /// messages holds up no news, and a limit, or a peer that pings and never reads fills ours.
+    /// Whether another system message fits. System messages have a separate budget, so that a full queue does not block them. The budget is bounded, or a peer that pings and never reads would exhaust our memory.
     #[doc(hidden)]
-    pub fn has_system_room(&self) -> bool {
+    pub fn has_system_capacity(&self) -> bool {
         self.queued_system < SYSTEM_MESSAGES_MAX
     }
 
-    /// Notes the number of an envelope that arrived; returns how many are missing before it.
+    /// Records the sequence number of a received envelope; returns how many are missing before it.
     #[doc(hidden)]
     pub fn note_sequence(&mut self, sequence: u32) -> u32 {
         let missing =
             self.sequence_in.map_or(0, |last| sequence.wrapping_sub(last.wrapping_add(1)));
         self.sequence_in = Some(sequence);
-        // A jump of more than half the range is a number from the past, not a hole.
+        // A jump of more than half the range is an old number, not a gap.
         if missing > u32::MAX / 2 { 0 } else { missing }
     }
 
-    /// How long an envelope sent at `sent_ms` of the peer's clock was on its way.
+    /// How long an envelope sent at `sent_ms` on the peer's clock was in transit.
     #[doc(hidden)]
     pub fn lateness(&mut self, now: Time, sent_ms: u32) -> Duration {
         self.lateness.note(now, sent_ms)
     }
 
-    /// Messages that wait.
+    /// The number of queued messages.
     #[doc(hidden)]
     pub fn queued(&self) -> usize {
         self.queue.len()
     }
 
-    /// What was counted with the peer, as it leaves: what still waits was not sent.
+    /// Takes the tick count when the peer leaves. Ticks that are still queued do not count as sent.
     #[doc(hidden)]
     pub fn end_tick_count(&mut self) -> TickCount {
         let mut tick_count = std::mem::take(&mut self.tick_count);
@@ -244,11 +241,11 @@ impl SendQueue {
         self.queue.iter().take_while(fits).count()
     }
 
-    /// The next part of the first message, if that is large and the peer asks for parts.
+    /// The next part of the first message, if it is large and the peer accepts parts.
     fn part(&self) -> Option<Part> {
         let first = &self.queue.front()?.message;
-        let is_parted = self.takes_parts && first.len() > PART_BYTES_MAX;
-        is_parted.then(|| Part::of(first, self.parted))
+        let is_parted = self.supports_parts && first.len() > PART_BYTES_MAX;
+        is_parted.then(|| Part::of(first, self.part_offset))
     }
 
     fn join(&self, count: usize) -> Bytes {
@@ -259,15 +256,14 @@ impl SendQueue {
     }
 }
 
-/// The queues of a node and the order in which they take turns.
+/// The send queues of a node, served round-robin.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct SendQueues {
-    // Looked up several times for each message; routing ids are a stranger's choice, so that only
-    // a slow hash could be trusted, and comparing is quicker than that.
+    // Looked up several times per message. Unauthenticated peers choose the routing ids, and a tree is faster than a DoS-resistant hash.
     queues: BTreeMap<Route, SendQueue>,
     ready: VecDeque<Route>,
-    /// Bytes that wait in all queues.
+    /// Total bytes in all queues.
     queued_bytes: usize,
     /// Bytes of large messages that are arriving in parts.
     arriving_bytes: usize,
@@ -279,7 +275,7 @@ impl SendQueues {
         self.queues.entry(route).or_insert_with(SendQueue::new)
     }
 
-    /// Forgets a link and returns what waited on it.
+    /// Removes a link and returns its queued messages.
     #[doc(hidden)]
     pub fn close(&mut self, route: Route) -> VecDeque<Queued> {
         // Its entry in `ready`, if there is one, is skipped when its turn comes.
@@ -289,8 +285,7 @@ impl SendQueues {
         link.queue
     }
 
-    /// Takes a part of a message that arrives on a route. One larger than `bytes_max`, or for which all of them
-    /// together have no room, is refused.
+    /// Adds a part received on a route. A message is refused if it is larger than `bytes_max`, or if all partial messages together would exceed the total limit.
     #[doc(hidden)]
     pub fn add_part(
         &mut self,
@@ -309,22 +304,22 @@ impl SendQueues {
         added
     }
 
-    /// Whether it is time to tell the sender of a large message that we live, after so long.
+    /// Whether the sender of a large message is due a heartbeat, at most one per `after`.
     #[doc(hidden)]
     pub fn is_answer_due(&mut self, now: Time, route: Route, after: Duration) -> bool {
         self.queues.get_mut(&route).is_some_and(|link| link.assembly.is_due(now, after))
     }
 
-    /// Whether another message of `bytes` for this route fits, among those for all others too.
+    /// Whether another message of `bytes` fits within both this route's limits and the total limit.
     #[doc(hidden)]
-    pub fn has_room(&self, route: Route, bytes: usize, limits: QueueLimits) -> bool {
+    pub fn has_capacity(&self, route: Route, bytes: usize, limits: QueueLimits) -> bool {
         let Some(link) = self.queues.get(&route) else { return false };
         let all = self.queued_bytes;
-        // With nothing waiting anywhere, any message can be sent.
-        link.has_room(bytes, limits) && (all == 0 || all + bytes <= limits.total_bytes_max)
+        // When all queues are empty, a message of any size is accepted.
+        link.has_capacity(bytes, limits) && (all == 0 || all + bytes <= limits.total_bytes_max)
     }
 
-    /// A dialed link lost its connection: nothing of the old one matters any more.
+    /// Resets a dialed link that lost its connection, and returns its queued messages.
     #[doc(hidden)]
     pub fn reset(&mut self, route: Route) -> VecDeque<Queued> {
         let queue = self.close(route);
@@ -342,7 +337,7 @@ impl SendQueues {
         self.queues.get(&route)
     }
 
-    /// Puts a message at the end of a queue. The caller has checked `has_room`.
+    /// Appends a message to a queue. The caller has checked `has_capacity`.
     #[doc(hidden)]
     pub fn push(&mut self, route: Route, queued: Queued) {
         let Some(link) = self.queues.get_mut(&route) else { return };
@@ -383,7 +378,7 @@ impl SendQueues {
         None
     }
 
-    /// The transport took a frame.
+    /// Records that the transport accepted a frame.
     #[doc(hidden)]
     pub fn sent(&mut self, outbound: &Outbound) {
         let Some(link) = self.queues.get_mut(&outbound.route) else { return };
@@ -391,7 +386,7 @@ impl SendQueues {
             Content::One { .. } => 0,
             Content::Many(count) => count,
             Content::Part { end, is_last } => {
-                link.parted = if is_last { 0 } else { end };
+                link.part_offset = if is_last { 0 } else { end };
                 usize::from(is_last)
             }
         };
@@ -400,7 +395,7 @@ impl SendQueues {
         self.list(outbound.route);
     }
 
-    /// The transport has no room for a frame: what it has stays at the front of the queue.
+    /// Records that the transport is full. The frame's messages stay at the front of the queue.
     #[doc(hidden)]
     pub fn blocked(&mut self, outbound: Outbound) {
         let Some(link) = self.queues.get_mut(&outbound.route) else { return };
@@ -411,7 +406,7 @@ impl SendQueues {
         link.blocked = true;
     }
 
-    /// The transport cannot send a frame at all: returns its messages, which are lost.
+    /// Records that the transport cannot send a frame at all, and returns the lost messages.
     #[doc(hidden)]
     pub fn unsent(&mut self, outbound: Outbound) -> Vec<Queued> {
         let Outbound { route, frame, content } = outbound;
@@ -430,13 +425,13 @@ impl SendQueues {
 
     fn lose(&mut self, route: Route, count: usize) -> Vec<Queued> {
         let Some(link) = self.queues.get_mut(&route) else { return Vec::new() };
-        link.parted = 0;
+        link.part_offset = 0;
         let lost: Vec<Queued> = (0..count).filter_map(|_| link.pop()).collect();
         self.queued_bytes -= lost.iter().map(|queued| queued.message.len()).sum::<usize>();
         lost
     }
 
-    /// Puts a route among those that have something to send, if it has.
+    /// Adds a route to `ready` if it has something to send.
     fn list(&mut self, route: Route) {
         let Some(link) = self.queues.get_mut(&route) else { return };
         if !link.queue.is_empty() && !link.blocked && !link.listed {
@@ -445,7 +440,7 @@ impl SendQueues {
         }
     }
 
-    /// The transport may have room again.
+    /// Unblocks a route whose transport may have capacity again.
     #[doc(hidden)]
     pub fn writable(&mut self, route: Route) {
         let Some(link) = self.queues.get_mut(&route) else { return };
@@ -453,13 +448,13 @@ impl SendQueues {
         self.list(route);
     }
 
-    /// Whether a message could be handed to the transport at once.
+    /// Whether a frame is ready for the transport.
     #[doc(hidden)]
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// How many queues there are, joined or not.
+    /// The number of queues, joined or not.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.queues.len()
@@ -474,9 +469,7 @@ impl SendQueues {
 
 /// Estimates how long envelopes of one link were in transit, without a common clock.
 ///
-/// The smallest difference between the two clocks counts as an instant delivery. Anything above it is time
-/// spent in queues, in the network, or while one side was paused. Two windows follow the slow drift between
-/// the clocks of two machines: the drift of two minutes counts as lateness, 24 ms for 200 millionths.
+/// The smallest difference between the two clocks counts as an instant delivery. Anything above it is time spent in queues, in the network, or while one side was paused. Two windows track slow clock drift between the machines: up to two minutes of drift count as lateness, which is 24 ms at 200 ppm.
 #[derive(Debug, Default)]
 struct Lateness {
     window_end: Option<Time>,
@@ -484,7 +477,7 @@ struct Lateness {
     previous: Option<i64>,
 }
 
-/// How long a smallest difference is believed.
+/// The length of the window over which the minimum difference is taken.
 const LATENESS_WINDOW: Duration = Duration::from_secs(60);
 
 impl Lateness {
@@ -536,27 +529,27 @@ mod tests {
     #[test]
     fn queue_is_limited_in_messages_and_bytes() {
         let mut queues = SendQueues::default();
-        assert!(queues.open(route(1)).has_room(11, LIMITS), "a first message always fits");
+        assert!(queues.open(route(1)).has_capacity(11, LIMITS), "a first message always fits");
         queues.push(route(1), queued(4));
-        assert!(queues.open(route(1)).has_room(6, LIMITS));
-        assert!(!queues.open(route(1)).has_room(7, LIMITS), "over the byte limit");
+        assert!(queues.open(route(1)).has_capacity(6, LIMITS));
+        assert!(!queues.open(route(1)).has_capacity(7, LIMITS), "over the byte limit");
         queues.push(route(1), queued(1));
-        assert!(!queues.open(route(1)).has_room(1, LIMITS), "over the message limit");
+        assert!(!queues.open(route(1)).has_capacity(1, LIMITS), "over the message limit");
     }
 
-    /// Many slow peers together do not cost more than is allowed, whatever becomes of what waits.
+    /// Slow peers together stay within the total limit, whether their messages are sent or lost.
     #[test]
     fn all_queues_together_have_a_limit() {
         let mut queues = SendQueues::default();
         (1..=3).for_each(|number| drop(queues.open(route(number)).peer.take()));
         queues.push(route(1), queued(9));
-        assert!(queues.has_room(route(2), 3, LIMITS));
-        assert!(!queues.has_room(route(2), 4, LIMITS));
-        // Sent, blocked and lost frames count as what they are.
+        assert!(queues.has_capacity(route(2), 3, LIMITS));
+        assert!(!queues.has_capacity(route(2), 4, LIMITS));
+        // Sent, blocked and lost frames are all accounted for correctly.
         let outbound = queues.next_frame().unwrap();
-        assert!(queues.has_room(route(2), 100, LIMITS), "nothing waits");
+        assert!(queues.has_capacity(route(2), 100, LIMITS), "all queues are empty");
         queues.blocked(outbound);
-        assert!(!queues.has_room(route(2), 4, LIMITS));
+        assert!(!queues.has_capacity(route(2), 4, LIMITS));
         queues.push(route(2), queued(1));
         queues.push(route(2), queued(1));
         let outbound = queues.next_frame().unwrap();
@@ -572,26 +565,25 @@ mod tests {
         assert_eq!(queues.queued_bytes, 0);
     }
 
-    /// A peer that pings and never reads must not fill our memory with answers; what waits for it
-    /// otherwise has no say in that.
+    /// A peer that pings and never reads must not fill our memory with pongs. Other queued messages do not count against this limit.
     #[test]
-    fn system_messages_have_a_limit_of_their_own() {
+    fn system_messages_have_a_separate_limit() {
         let mut queues = SendQueues::default();
         queues.open(route(1));
         queues.push(route(1), Queued::new(Bytes::new(), Kind::Tick));
         for waiting in 0..SYSTEM_MESSAGES_MAX {
-            assert!(queues.open(route(1)).has_system_room(), "refused after {waiting}");
+            assert!(queues.open(route(1)).has_system_capacity(), "refused after {waiting}");
             queues.push(route(1), queued(1));
         }
-        assert!(!queues.open(route(1)).has_system_room());
+        assert!(!queues.open(route(1)).has_system_capacity());
         let application = queues.next_frame().unwrap();
         assert_eq!(application.messages(), 1 + SYSTEM_MESSAGES_MAX, "all fit into one frame");
         queues.blocked(application.clone());
-        assert!(!queues.open(route(1)).has_system_room(), "nothing has left");
+        assert!(!queues.open(route(1)).has_system_capacity(), "nothing was sent");
         queues.writable(route(1));
         let again = queues.next_frame().unwrap();
         queues.sent(&again);
-        assert!(queues.open(route(1)).has_system_room());
+        assert!(queues.open(route(1)).has_system_capacity());
     }
 
     /// One peer's thousand messages must not delay another peer's one.
@@ -611,7 +603,7 @@ mod tests {
         assert_eq!(order, [route(1), route(2), route(1), route(1)]);
     }
 
-    /// A full route keeps its order and is left alone until it is writable.
+    /// A blocked route keeps its order and is skipped until it is writable.
     #[test]
     fn blocked_route_waits_and_keeps_its_order() {
         for large in [0, frame::SHARED_BYTES_MAX] {
@@ -637,9 +629,9 @@ mod tests {
         }
     }
 
-    /// What waits with others and cannot be sent is lost one by one: each has its caller.
+    /// The messages of a lost frame are returned individually, since each has its own caller.
     #[test]
-    fn messages_of_a_lost_frame_come_back_one_by_one() {
+    fn messages_of_a_lost_frame_are_returned_individually() {
         let mut queues = SendQueues::default();
         queues.open(route(1));
         for number in 1..=3 {
@@ -651,15 +643,18 @@ mod tests {
         let lost: Vec<RequestId> =
             queues.unsent(outbound).iter().map(|lost| lost.request).collect();
         assert_eq!(lost, [RequestId(1), RequestId(2), RequestId(3)]);
-        assert_eq!(queues.next_frame().unwrap().frame.len(), 1, "what came later is still there");
+        assert_eq!(
+            queues.next_frame().unwrap().frame.len(),
+            1,
+            "the later message is still queued"
+        );
     }
 
-    /// Whoever asks for it gets a large message in parts: in order, and also after a full queue. One that could not
-    /// be sent to its end was not sent.
+    /// A peer that opts in gets a large message in parts, in order, even after backpressure. A partially sent message counts as unsent.
     #[test]
-    fn large_message_leaves_in_parts() {
+    fn large_message_is_sent_in_parts() {
         let mut queues = SendQueues::default();
-        queues.open(route(1)).takes_parts = true;
+        queues.open(route(1)).supports_parts = true;
         let large = Bytes::from(vec![7; 2 * PART_BYTES_MAX + 1]);
         let request = RequestId(1);
         let message = || Queued { message: large.clone(), request, kind: Kind::Request };
@@ -689,12 +684,12 @@ mod tests {
         let lost: Vec<RequestId> = queues.unsent(next).iter().map(|it| it.request).collect();
         assert_eq!(lost, [request]);
         queues.push(route(1), message());
-        assert!(queues.next_frame().unwrap().frame == first, "the next one begins anew");
+        assert!(queues.next_frame().unwrap().frame == first, "the next message starts at offset 0");
     }
 
-    /// All that is arriving has a limit too, and what never arrives to its end takes no room for ever.
+    /// Partial messages have a total limit too, and an abandoned one releases its budget.
     #[test]
-    fn arriving_messages_have_a_limit_together() {
+    fn partial_messages_have_a_total_limit() {
         let mut queues = SendQueues::default();
         (1..=2).for_each(|number| drop(queues.open(route(number)).peer.take()));
         let envelope = Bytes::from(vec![7; 2 * PART_BYTES_MAX]);
@@ -706,17 +701,21 @@ mod tests {
         let refused = Added::Refused(part.bytes.clone());
         assert!(add(&mut queues, 1, envelope.len() - 1) == refused, "too large");
         assert_eq!(add(&mut queues, 1, envelope.len()), Added::More);
-        assert!(add(&mut queues, 2, envelope.len()) == refused, "no room beside the other");
-        assert_eq!(add(&mut queues, 1, envelope.len()), Added::More, "in place of its former one");
+        assert!(add(&mut queues, 2, envelope.len()) == refused, "over the total limit");
+        assert_eq!(
+            add(&mut queues, 1, envelope.len()),
+            Added::More,
+            "replaces the link's partial message"
+        );
         assert_eq!(queues.arriving_bytes, PART_BYTES_MAX);
         queues.close(route(1));
         assert_eq!(queues.arriving_bytes, 0);
         assert_eq!(add(&mut queues, 2, envelope.len()), Added::More);
     }
 
-    /// A hole is counted once, a wrap is no hole.
+    /// A gap is counted once, and a wraparound is not a gap.
     #[test]
-    fn holes_in_the_sequence_are_counted() {
+    fn sequence_gaps_are_counted() {
         let mut link = SendQueue::new();
         assert_eq!(link.note_sequence(u32::MAX - 1), 0, "nothing to compare the first with");
         assert_eq!(link.note_sequence(u32::MAX), 0);
@@ -724,7 +723,7 @@ mod tests {
         assert_eq!(link.note_sequence(4), 3);
     }
 
-    /// The clocks differ by an hour; only the delay beyond the usual one counts.
+    /// The clocks differ by an hour; only the delay beyond the minimum counts.
     #[test]
     fn lateness_is_what_exceeds_the_quickest_delivery() {
         let mut link = SendQueue::new();

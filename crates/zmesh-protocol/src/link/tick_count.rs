@@ -1,8 +1,6 @@
 //! Counts the ticks that two incarnations of nodes have sent each other, over all connections between them.
 //!
-//! When a connection breaks, the messages in transit are lost without a visible gap. So both ends count, and
-//! every ping and pong says how many ticks its sender has sent so far. Messages on one connection stay in
-//! order: a tick that has not arrived before the ping never will.
+//! When a connection breaks, the messages in transit are lost without a visible gap. So both ends count, and every ping and pong carries the number of ticks its sender has sent so far. Messages on one connection stay in order: a tick that has not arrived before the ping never will.
 //!
 //! Pure.
 
@@ -11,41 +9,39 @@ use std::collections::BTreeMap;
 use super::Direction;
 use crate::id::{Incarnation, NodeId};
 
-/// How many peers that left are remembered in case they return: twice the default limit of peers, since after
-/// a network failure all of them return.
+/// How many departed peers are remembered in case they return: twice the default peer limit, since all of them return after a network failure.
 const REMEMBERED_MAX: usize = 8_192;
 
-/// The ticks of one link.
+/// The tick counts of one link.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct TickCount {
-    /// That went to the peer, or wait for it.
+    /// Ticks sent to the peer or queued for it.
     #[doc(hidden)]
     pub sent: u64,
-    /// That came from it.
+    /// Ticks received from the peer.
     #[doc(hidden)]
     pub received: u64,
-    /// That it has sent and that never came.
+    /// Ticks that the peer sent and that never arrived.
     lost: u64,
 }
 
 impl TickCount {
-    /// Takes the number of ticks that the peer has sent so far; returns how many of them are lost, according
-    /// to the last report and to this one.
+    /// Records the number of ticks that the peer reports having sent. Returns how many are lost, according to the previous report and to this one.
     #[doc(hidden)]
-    pub fn told(&mut self, sent: u64) -> (u64, u64) {
+    pub fn record_report(&mut self, sent: u64) -> (u64, u64) {
         let lost = sent.saturating_sub(self.received);
         (std::mem::replace(&mut self.lost, lost), lost)
     }
 }
 
-/// The counts with peers that are not linked at present, by name and direction of the link.
+/// The counts of peers that are not currently linked, by name and link direction.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct TickCounts(BTreeMap<(NodeId, Direction), (Incarnation, TickCount)>);
 
 impl TickCounts {
-    /// Keeps the tick_count of a peer that left, instead of any other's if there are too many.
+    /// Stores the count of a peer that left, evicting another entry if the map is full.
     #[doc(hidden)]
     pub fn keep(
         &mut self,
@@ -62,7 +58,7 @@ impl TickCounts {
         self.0.insert(peer, (incarnation, tick_count));
     }
 
-    /// Continues the count with a peer that is back; another incarnation of it starts from zero.
+    /// Resumes the count of a returning peer; a new incarnation starts from zero.
     #[doc(hidden)]
     pub fn take(
         &mut self,
@@ -82,19 +78,19 @@ mod tests {
         (NodeId::new(name).unwrap(), Direction::Upstream)
     }
 
-    /// What was said too early, for what then never left, is put right by the next ping.
+    /// The next ping corrects a report that included ticks which were never sent.
     #[test]
-    fn what_is_lost_is_what_was_sent_and_did_not_come() {
+    fn lost_ticks_are_sent_minus_received() {
         let mut tick_count = TickCount { received: 7, ..TickCount::default() };
-        assert_eq!(tick_count.told(7), (0, 0));
-        assert_eq!(tick_count.told(10), (0, 3));
-        assert_eq!(tick_count.told(9), (3, 2));
-        assert_eq!(tick_count.told(0), (2, 0), "an older build does not say");
+        assert_eq!(tick_count.record_report(7), (0, 0));
+        assert_eq!(tick_count.record_report(10), (0, 3));
+        assert_eq!(tick_count.record_report(9), (3, 2));
+        assert_eq!(tick_count.record_report(0), (2, 0), "an older build reports no count");
     }
 
-    /// A life that ended takes its numbers along, and strangers cost a stated amount of memory.
+    /// Counts do not carry over to a new incarnation, and their memory use is bounded.
     #[test]
-    fn tallies_belong_to_one_life_and_are_limited() {
+    fn counts_belong_to_one_incarnation_and_are_bounded() {
         let (mut tick_counts, tick_count) =
             (TickCounts::default(), TickCount { sent: 5, ..TickCount::default() });
         tick_counts.keep(peer("a"), Incarnation(1), tick_count);
@@ -102,7 +98,7 @@ mod tests {
         assert_eq!(
             tick_counts.take(&peer("a"), Incarnation(1)),
             TickCount::default(),
-            "it is gone"
+            "the entry was removed"
         );
         tick_counts.keep(peer("a"), Incarnation(1), tick_count);
         assert_eq!(tick_counts.take(&peer("a"), Incarnation(1)), tick_count);

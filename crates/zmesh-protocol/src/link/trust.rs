@@ -1,4 +1,4 @@
-//! Which addresses a node dials, and what other nodes may do.
+//! The trust policy: which addresses a node dials, and what other nodes may do.
 //!
 //! Pure.
 
@@ -11,24 +11,23 @@ use crate::transport::Address;
 /// What a node's trust in others is based on.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// On nothing: it has no keys, and believes every peer its name.
+    /// No authentication: the node has no keys and accepts the name that a peer claims.
     Open {
-        /// Whether it dials other machines even so.
+        /// Whether the node may nevertheless dial other machines.
         insecure: bool,
     },
-    /// On its allow-list.
+    /// The node trusts the keys on its allow-list.
     Listed(Arc<AllowList>),
-    /// On the addresses that it was given, and on those that it hears of there: it has keys, but no list, and
-    /// accepts no connections.
+    /// The node trusts the addresses that it was given and those learned from them. It has keys but no allow-list, and accepts no connections.
     Told,
 }
 
 impl Trust {
-    /// Whether it may dial this address.
+    /// Checks whether the node may dial this address.
     ///
     /// # Errors
     ///
-    /// [`NotDialed`]: it may not, and why.
+    /// [`NotDialed`] gives the reason why not.
     pub fn may_dial(&self, address: &Address) -> Result<(), NotDialed> {
         let error = |reason| Err(NotDialed { address: address.clone(), reason });
         match (self, address.key()) {
@@ -45,11 +44,11 @@ impl Trust {
         }
     }
 
-    /// Whether it may dial this address to be behind it. A node of another site need not be a peer.
+    /// Checks whether the node may dial this address as its hub. A node of another site need not have the peer role.
     ///
     /// # Errors
     ///
-    /// As [`may_dial`](Self::may_dial).
+    /// The same as for [`may_dial`](Self::may_dial).
     pub fn may_dial_outside(&self, address: &Address) -> Result<(), NotDialed> {
         match (self, address.key()) {
             (Self::Listed(list), Some(key)) if list.role(&key) > Role::Revoked => Ok(()),
@@ -57,7 +56,7 @@ impl Trust {
         }
     }
 
-    /// Whether a linked node may hand on messages of another one, and to it.
+    /// Whether the node `linked` may relay messages from and to `node`.
     pub fn may_speak_for(&self, linked: &NodeId, node: &NodeId) -> bool {
         match self {
             Self::Open { .. } | Self::Told => true,
@@ -65,7 +64,7 @@ impl Trust {
         }
     }
 
-    /// What the owner of `key` may do.
+    /// The role of the owner of `key`.
     pub fn role(&self, key: Option<&PublicKey>) -> Role {
         match self {
             Self::Open { .. } | Self::Told => Role::Peer,
@@ -82,13 +81,13 @@ impl Trust {
     }
 }
 
-/// Why an address is not dialed.
+/// An address that the trust policy forbids dialing.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{address} is not dialed: {reason}")]
 pub struct NotDialed {
     /// The address.
     pub address: Address,
-    /// Why.
+    /// Why it is not dialed.
     pub reason: NotDialedReason,
 }
 
@@ -97,15 +96,17 @@ pub struct NotDialed {
 #[non_exhaustive]
 pub enum NotDialedReason {
     /// It is on another machine, has no key, and clear text was not allowed.
-    #[error("it is on another machine and has no key (HOST:PORT#KEY), so all would be clear text")]
+    #[error(
+        "it is on another machine and has no key (HOST:PORT#KEY), so traffic would be clear text"
+    )]
     Clear,
     /// The address has no key, and a node with keys only dials addresses with one.
     #[error("it has no key (HOST:PORT#KEY), and this node has keys")]
     Keyless,
-    /// It has a key, and this node has none to show.
-    #[error("it asks for a key, and this node has none")]
+    /// The address has a key, but this node has no key to authenticate with.
+    #[error("it requires a key, and this node has none")]
     NoKeys,
-    /// Its key is not that of a peer.
-    #[error("its key is not allowed as that of a peer")]
+    /// The key of the address does not have the peer role.
+    #[error("its key does not have the peer role in the allow-list")]
     NotAPeer,
 }

@@ -1,4 +1,4 @@
-//! What a node concludes from the keys of its peers: which names they may use, and what they may do.
+//! Authorization by key: which names peers may use, and what they may do.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::protocol::system::{Labels, Refusal, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::{Route, RoutingId};
 
-/// A greeting under a name that is not that of the key.
+/// A handshake under a name that the key may not use.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("key {key:?} may not be {node}")]
 struct Misnamed {
@@ -23,13 +23,13 @@ struct Misnamed {
     node: NodeId,
 }
 
-/// A message on a route by a key that is not, or no longer, the one that belongs there.
+/// A message from a key that is not, or no longer, allowed on its route.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("a key that is not allowed here")]
+#[error("the sender's key is not allowed on this route")]
 pub(super) struct ForeignKey;
 
 impl<T> Core<T> {
-    /// Only accepts peers on this list from now on; others that have joined leave.
+    /// Replaces the allow-list and disconnects joined peers that are not on it.
     pub(crate) fn allow(&mut self, now: Time, list: Arc<AllowList>) {
         if self.stopped || !matches!(self.settings.trust, Trust::Listed(_)) {
             return;
@@ -43,7 +43,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// Peers that have joined and could not join any more.
+    /// Joined peers that the current allow-list would refuse.
     fn misnamed(&self) -> Vec<(Route, NodeId)> {
         let down = self.keys.keys().map(|route| Route::Downstream(*route));
         let routes = down.chain(self.dialers.keys().map(|link| Route::Upstream(*link)));
@@ -59,7 +59,7 @@ impl<T> Core<T> {
                 self.listener.handle(now, listener::Input::Refused { route, node, reason });
                 self.drain_server(now);
             }
-            // As if it had refused us: the link rests for a while.
+            // Treat it as a refusal by the listener, so that the dialer backs off.
             Route::Upstream(link) => {
                 let refusal = System::Refuse(Refusal { reason });
                 self.dialer_input(now, link, dialer::Input::System(refusal));
@@ -67,7 +67,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// The key of who is at the other end.
+    /// The key of the peer on a route.
     fn key(&self, route: Route) -> Option<PublicKey> {
         match route {
             Route::Downstream(route) => self.keys.get(&route).copied(),
@@ -75,11 +75,11 @@ impl<T> Core<T> {
         }
     }
 
-    /// What who is at the other end may do.
+    /// The role of the peer on a route.
     pub(super) fn role(&self, route: Route) -> Role {
         match &self.settings.trust {
             Trust::Open { .. } | Trust::Told => Role::Peer,
-            // Members of replicas belong to one site.
+            // All members of a Raft group belong to one site.
             trust @ Trust::Listed(_) if self.is_outside(route) => {
                 trust.role(self.key(route).as_ref()).min(Role::Client)
             }
@@ -87,7 +87,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// Whether a message of this key may come by this route.
+    /// Checks whether a message from this key may arrive on this route.
     pub(super) fn check_sender(
         &self,
         route: Route,
@@ -97,7 +97,7 @@ impl<T> Core<T> {
             return Ok(());
         };
         let key = sender.ok_or(ForeignKey)?;
-        // Routing ids are the dialer's choice: one that another key has joined by is no way in.
+        // Dialers choose their routing ids, so reusing the id of another key must not grant access.
         let joined = self.keys.get(&route);
         let known = joined.is_some_and(|joined| *joined == key);
         match known || joined.is_none() && list.role(&key) > Role::Revoked {
@@ -106,7 +106,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// What is left of a system message once it is known what its sender may do.
+    /// Filters a system message by its sender's permissions; `None` if it is dropped.
     pub(super) fn authorized(
         &mut self,
         now: Time,
@@ -140,7 +140,7 @@ impl<T> Core<T> {
                 drop_system_labels(is_peer, &mut update.labels);
                 Some(System::Labels(update))
             }
-            // Where others are is for peers to say.
+            // Only keys with the peer role may gossip addresses.
             System::Peers(_) if !is_peer => None,
             System::Goodbye
             | System::HelloAgain
@@ -152,16 +152,15 @@ impl<T> Core<T> {
         }
     }
 
-    /// The key of a route is only kept while a peer has joined by it.
-    pub(super) fn forget_stranger(&mut self, route: RoutingId) {
+    /// Drops the key of a route unless a peer has joined on it.
+    pub(super) fn forget_unjoined_key(&mut self, route: RoutingId) {
         if self.joined_as(Route::Downstream(route)).is_none() {
             self.keys.remove(&route);
         }
     }
 }
 
-/// System labels say which nodes run replicas and which one leads, so only peers may have them. But all may
-/// publish and subscribe, and ask for large messages in parts.
+/// System labels identify replicas and leaders, so only keys with the peer role may set them. Any key may use the labels for pub/sub, uplinks, visitors and large messages in parts.
 fn drop_system_labels(is_peer: bool, labels: &mut Labels) {
     let of_all = [PARTS_LABEL, UPLINK_LABEL, VISITOR_LABEL];
     let is_for_all = |name: &str| name.starts_with(PUBLISH_LABEL) || of_all.contains(&name);

@@ -1,8 +1,6 @@
-//! Messages to and from nodes that are not linked, and those that this node passes on for others.
+//! Messages to and from remote nodes, and messages that this node forwards for others.
 //!
-//! Who is behind whom is decided by the module `site`, and told with [`Core::set_far`]. A request that is passed
-//! on is in flight here as any other: its deadline, a lost link and a full queue end it in the same way, and the
-//! one who asked hears whether it may have had an effect.
+//! The `site` module chooses the routes and sets them with [`Core::set_remote`]. A forwarded request is in flight here like any other: its deadline, a lost link or a full queue ends it in the same way, and the caller learns whether it may have had an effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,19 +16,18 @@ use crate::node::event::Event;
 use crate::node::forward::{
     self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, Receiver, SPREAD_SUBJECT, Spread,
 };
-use crate::node::peers::{Far, FarChange};
+use crate::node::peers::{Remote, RemoteChange};
 use crate::protocol::envelope::{Envelope, Format, Kind, Subject};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// Requests in flight that one link may have given to this node to pass on. A site that asks a slow one must leave
-/// room for the others.
+/// Maximum number of forwarded requests in flight per inbound link. A site that calls a slow site must leave capacity for the others.
 const BY_LINK_MAX: usize = 4_096;
-/// The same for all links together.
+/// Maximum number of forwarded requests in flight on all links together.
 const TOTAL_MAX: usize = 16_384;
 
-/// The requests that this node has passed on and that are not answered, under their names there and here.
+/// Forwarded requests in flight: maps the inbound route and request id to the local request id.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
     by_link: BTreeMap<Route, BTreeMap<RequestId, RequestId>>,
@@ -38,12 +35,12 @@ pub(super) struct Forwarded {
 }
 
 impl Forwarded {
-    fn has_room(&self, route: Route) -> bool {
+    fn has_capacity(&self, route: Route) -> bool {
         let of_link = self.by_link.get(&route).map_or(0, BTreeMap::len);
         of_link < BY_LINK_MAX && self.total < TOTAL_MAX
     }
 
-    fn begun(&mut self, to: ReplyTo, here: RequestId) {
+    fn insert(&mut self, to: ReplyTo, here: RequestId) {
         let former = self.by_link.entry(to.route).or_default().insert(to.request, here);
         self.total += usize::from(former.is_none());
     }
@@ -58,7 +55,7 @@ impl Forwarded {
         Some(here)
     }
 
-    /// Those that came by a link that is lost: nobody waits for them.
+    /// The local ids of the requests that arrived on a route.
     fn of(&self, route: Route) -> Vec<RequestId> {
         self.by_link.get(&route).into_iter().flat_map(BTreeMap::values).copied().collect()
     }
@@ -68,14 +65,14 @@ impl Forwarded {
     }
 }
 
-/// Where a message goes first, and what it carries there if its node is not linked.
-pub(super) struct Way {
+/// The first hop of a message, and its wrapped payload if the destination is remote.
+pub(super) struct FirstHop {
     pub(super) peer: NodeId,
     pub(super) route: Route,
     wrapped: Option<Bytes>,
 }
 
-impl Way {
+impl FirstHop {
     pub(super) fn message<'a>(&'a self, message: Message<'a>) -> Message<'a> {
         match &self.wrapped {
             Some(payload) => Message { subject: FORWARD_SUBJECT, payload, system: true, ..message },
@@ -85,21 +82,21 @@ impl Way {
 }
 
 impl<T> Core<T> {
-    /// Takes which nodes are reached through others, and through whom; none for those that are not any more.
-    pub(crate) fn set_far(&mut self, changes: Vec<(NodeId, Option<Far>)>) {
-        for (node, far) in changes {
+    /// Updates the routes to remote nodes; `None` removes a route.
+    pub(crate) fn set_remote(&mut self, changes: Vec<(NodeId, Option<Remote>)>) {
+        for (node, remote) in changes {
             if self.is_itself(node.as_str()) {
                 continue;
             }
-            let via = far.as_ref().map(|far| far.via.clone());
-            let event = match self.peers.set_far(&node, far) {
-                FarChange::None => continue,
-                FarChange::Appeared { labels } => {
+            let via = remote.as_ref().map(|remote| remote.via.clone());
+            let event = match self.peers.set_remote(&node, remote) {
+                RemoteChange::None => continue,
+                RemoteChange::Appeared { labels } => {
                     let Some(via) = via else { continue };
                     Event::NodeReachable { node, via, labels }
                 }
-                FarChange::Relabeled { labels } => Event::PeerLabels { peer: node, labels },
-                FarChange::Vanished => {
+                RemoteChange::Relabeled { labels } => Event::PeerLabels { peer: node, labels },
+                RemoteChange::Vanished => {
                     self.chooser.forget(&node);
                     Event::NodeUnreachable { node }
                 }
@@ -108,39 +105,39 @@ impl<T> Core<T> {
         }
     }
 
-    /// How a message gets to the node with this name; none if there is no way.
+    /// The first hop to the node with this name; `None` if there is no route.
     #[inline(always)]
-    pub(super) fn way(
+    pub(super) fn first_hop(
         &self,
         to: &str,
         message: Message<'_>,
-    ) -> Result<Option<Way>, InvalidMessage> {
+    ) -> Result<Option<FirstHop>, InvalidMessage> {
         if let Some((peer, route)) = self.peers.route(to) {
-            return Ok(Some(Way { peer: peer.clone(), route, wrapped: None }));
+            return Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None }));
         }
-        self.way_through_others(to, message)
+        self.first_hop_to_remote(to, message)
     }
 
-    fn way_through_others(
+    fn first_hop_to_remote(
         &self,
         to: &str,
         message: Message<'_>,
-    ) -> Result<Option<Way>, InvalidMessage> {
-        let Some((to, route, life)) = self.peers.way(to) else { return Ok(None) };
+    ) -> Result<Option<FirstHop>, InvalidMessage> {
+        let Some((to, route, incarnation)) = self.peers.first_hop(to) else { return Ok(None) };
         if !self.leads_to(to) {
             return Ok(None);
         }
         let from = &self.settings.identity.node;
-        let header = Header { hops: HOPS_MAX, life, from, to, subject: message.subject };
+        let header = Header { hops: HOPS_MAX, incarnation, from, to, subject: message.subject };
         let payload = header.encode(message.payload);
         let (bytes, max) = (payload.len(), self.payload_bytes_max(true));
         if bytes > max {
             return Err(InvalidMessage::TooLarge { bytes, max });
         }
-        Ok(Some(Way { peer: to.clone(), route, wrapped: Some(payload) }))
+        Ok(Some(FirstHop { peer: to.clone(), route, wrapped: Some(payload) }))
     }
 
-    /// Takes a message that came through another node: it is for this one, or is passed on.
+    /// Handles a forwarded message: delivers it locally or forwards it further.
     pub(super) fn accept_forwarded(
         &mut self,
         now: Time,
@@ -169,13 +166,13 @@ impl<T> Core<T> {
         if !self.is_itself(forward.to.as_str()) {
             let message = Message::of_system(FORWARD_SUBJECT, &[]);
             let message = Message { format, headers: &headers, ..message };
-            if let Err((code, message)) = self.pass_on(now, to, kind, message, &forward, deadline) {
+            if let Err((code, message)) = self.relay(now, to, kind, message, &forward, deadline) {
                 self.not_forwarded(now, to, Some(&forward), code, &message);
             }
             return;
         }
-        if forward.life != self.settings.identity.incarnation {
-            let message = "meant for an earlier process of this name";
+        if forward.incarnation != self.settings.identity.incarnation {
+            let message = "addressed to an earlier incarnation of this node";
             let code = ErrorCode::ProtocolNotReady;
             return self.not_forwarded(now, to, Some(&forward), code, message);
         }
@@ -188,7 +185,7 @@ impl<T> Core<T> {
         }
         self.outputs.push_back(Output::Deliver(Delivery {
             peer: forward.from,
-            role: self.role_of_far(),
+            role: self.role_of_remote(),
             route,
             request: to.request,
             subject: forward.subject,
@@ -199,7 +196,7 @@ impl<T> Core<T> {
         }));
     }
 
-    fn pass_on(
+    fn relay(
         &mut self,
         now: Time,
         to: ReplyTo,
@@ -209,45 +206,44 @@ impl<T> Core<T> {
         deadline: Option<Time>,
     ) -> Result<(), (ErrorCode, String)> {
         let name = &forward.to;
-        let no_way = |why: &str| Err((ErrorCode::NodeNotFound, format!("{name} {why}")));
-        let way = self.peers.way(name.as_str()).filter(|_| self.leads_to(name));
-        let Some((peer, route, life)) = way else {
-            return no_way("is not reachable from here");
+        let no_route = |why: &str| Err((ErrorCode::NodeNotFound, format!("{name} {why}")));
+        let first_hop = self.peers.first_hop(name.as_str()).filter(|_| self.leads_to(name));
+        let Some((peer, route, incarnation)) = first_hop else {
+            return no_route("is not reachable from here");
         };
         let peer = peer.clone();
         if route == to.route || forward.hops == 0 {
-            return no_way("is not reachable: the message would go round in a circle");
+            return no_route("is not reachable: routing loop");
         }
-        if life != forward.life {
-            return no_way("has started anew");
+        if incarnation != forward.incarnation {
+            return no_route("has restarted");
         }
         let payload =
             Header { hops: forward.hops - 1, ..forward.header() }.encode(&forward.payload);
         let message = Message { payload: &payload, ..message };
-        if !self.has_room(route, message) {
-            return Err((ErrorCode::Busy, format!("too many messages wait for {name}")));
+        if !self.has_capacity(route, message) {
+            return Err((ErrorCode::Busy, format!("the send queue for {name} is full")));
         }
         if kind == Kind::Tick {
             self.enqueue(now, route, kind, RequestId::NONE, None, message);
             return Ok(());
         }
-        if !self.forwarded.has_room(to.route) {
-            let message = format!("too many requests wait for nodes such as {name}");
+        if !self.forwarded.has_capacity(to.route) {
+            let message = format!("too many forwarded requests in flight to forward one to {name}");
             return Err((ErrorCode::Busy, message));
         }
         let timeout = deadline.map_or(FORWARD_TIMEOUT, |deadline| deadline.saturating_since(now));
-        let waiting = Waiting { caller: Caller::There(to), peer, timeout };
+        let waiting = Waiting { caller: Caller::Remote(to), peer, timeout };
         match self.enqueue_request(now, route, message, waiting) {
             Ok(here) => {
-                self.forwarded.begun(to, here);
+                self.forwarded.insert(to, here);
                 Ok(())
             }
             Err((_, error)) => Err((ErrorCode::Busy, error.to_string())),
         }
     }
 
-    /// Sends a tick of the system to several nodes, whose payloads differ at the beginning only. Those that are reached
-    /// through the same neighbour share one message. Returns for whom there is no room.
+    /// Sends a system tick to several nodes, whose payloads differ only in their heads. Nodes behind the same neighbour share one message. Returns the nodes whose queue is full.
     pub(crate) fn spread(
         &mut self,
         now: Time,
@@ -257,8 +253,8 @@ impl<T> Core<T> {
         headers: &Headers,
     ) -> BTreeSet<NodeId> {
         let receiver = |(node, head): (NodeId, Bytes)| {
-            let (_, _, life) = self.peers.way(node.as_str())?;
-            Some(Receiver { node, life, head })
+            let (_, _, incarnation) = self.peers.first_hop(node.as_str())?;
+            Some(Receiver { node, incarnation, head })
         };
         let to = heads.into_iter().filter_map(receiver).collect();
         let from = self.settings.identity.node.clone();
@@ -272,17 +268,17 @@ impl<T> Core<T> {
     fn send_spread(
         &mut self,
         now: Time,
-        came_by: Option<Route>,
+        inbound: Option<Route>,
         spread: Spread,
         headers: &Headers,
     ) -> BTreeSet<NodeId> {
         let Spread { hops, from, subject, to, tail } = spread;
         let mut by_route: BTreeMap<Route, Vec<Receiver>> = BTreeMap::new();
         for receiver in to {
-            match self.peers.way(receiver.node.as_str()) {
-                Some((_, route, life))
-                    if Some(route) != came_by
-                        && life == receiver.life
+            match self.peers.first_hop(receiver.node.as_str()) {
+                Some((_, route, incarnation))
+                    if Some(route) != inbound
+                        && incarnation == receiver.incarnation
                         && self.leads_to(&receiver.node) =>
                 {
                     by_route.entry(route).or_default().push(receiver);
@@ -295,18 +291,19 @@ impl<T> Core<T> {
             let (from, subject, tail) = (from.clone(), subject.clone(), tail.clone());
             let part = Spread { hops, from, subject, to, tail };
             let (subject, payload) = match &part.to[..] {
-                [only] if came_by.is_none() && self.peers.route(only.node.as_str()).is_some() => {
+                [only] if inbound.is_none() && self.peers.route(only.node.as_str()).is_some() => {
                     (part.subject.as_str(), part.payload(only))
                 }
                 [only] => {
-                    let (life, to, subject) = (only.life, &only.node, part.subject.as_str());
-                    let header = Header { hops, life, from: &part.from, to, subject };
+                    let (incarnation, to, subject) =
+                        (only.incarnation, &only.node, part.subject.as_str());
+                    let header = Header { hops, incarnation, from: &part.from, to, subject };
                     (FORWARD_SUBJECT, header.encode(&part.payload(only)))
                 }
                 _ => (SPREAD_SUBJECT, part.encode()),
             };
             let message = Message { headers, ..Message::of_system(subject, &payload) };
-            if self.check(message).is_err() || !self.has_room(route, message) {
+            if self.check(message).is_err() || !self.has_capacity(route, message) {
                 full.extend(part.to.iter().map(|receiver| receiver.node.clone()));
                 continue;
             }
@@ -315,7 +312,7 @@ impl<T> Core<T> {
         full
     }
 
-    /// Takes a tick that is for several nodes, perhaps for this one too.
+    /// Handles a tick for several nodes, possibly including this one.
     pub(super) fn accept_spread(
         &mut self,
         now: Time,
@@ -330,13 +327,13 @@ impl<T> Core<T> {
         let own = self.settings.identity.node.clone();
         let (here, there): (Vec<_>, Vec<_>) = spread.to.drain(..).partition(|to| to.node == own);
         for receiver in here {
-            if receiver.life != self.settings.identity.incarnation {
+            if receiver.incarnation != self.settings.identity.incarnation {
                 self.counters.reject("not_forwarded");
                 continue;
             }
             self.outputs.push_back(Output::Deliver(Delivery {
                 peer: spread.from.clone(),
-                role: self.role_of_far(),
+                role: self.role_of_remote(),
                 route,
                 request: RequestId::NONE,
                 subject: spread.subject.clone(),
@@ -359,8 +356,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// Refuses a message that came through another node. Unless it was for this one, the error says who refuses:
-    /// whoever asked does not know who is on the way.
+    /// Refuses a forwarded message. Unless this node was its destination, the error names this node, since the caller does not know the relays.
     fn not_forwarded(
         &mut self,
         now: Time,
@@ -373,8 +369,8 @@ impl<T> Core<T> {
         if to.request == RequestId::NONE {
             return;
         }
-        let on_the_way = forward.is_some_and(|forward| !self.is_itself(forward.to.as_str()));
-        match on_the_way {
+        let is_relay = forward.is_some_and(|forward| !self.is_itself(forward.to.as_str()));
+        match is_relay {
             true => {
                 let message = forward::refusal(&self.settings.identity.node, message);
                 self.reply_error(now, to.route, to.request, code, &message);
@@ -383,29 +379,29 @@ impl<T> Core<T> {
         }
     }
 
-    /// What the one who asked is told when a request that was passed on has failed.
-    pub(super) fn hand_back(&self, error: RequestError) -> HandlerError {
+    /// Converts the failure of a forwarded request to the error for its caller.
+    pub(super) fn forwarding_error(&self, error: RequestError) -> HandlerError {
         let own = &self.settings.identity.node;
         if let RequestError::Handler { peer, code, message } = &error {
             return HandlerError::new(*code, forward::refusal(peer, message));
         }
         let code = match (error.effect(), error.code().effect()) {
-            // Its code alone would say that nothing has happened.
+            // The error's own code would wrongly imply that the request had no effect.
             (Effect::Unknown, Effect::None) => ErrorCode::PeerLost,
             _ => error.code(),
         };
         HandlerError::new(code, forward::refusal(own, &error.to_string()))
     }
 
-    /// The link to `route` has ended: what came by it is taken back where it went.
-    pub(super) fn take_back(&mut self, now: Time, route: Route) {
+    /// Cancels the forwarded requests that arrived on a lost link.
+    pub(super) fn cancel_forwarded_from(&mut self, now: Time, route: Route) {
         for request in self.forwarded.of(route) {
             self.cancel(now, request);
         }
     }
 
-    /// Takes a request back that this node has passed on; returns whether it was one.
-    pub(super) fn takes_back(&mut self, now: Time, route: Route, request: &[u8]) -> bool {
+    /// Cancels a request if this node forwarded it; returns whether it did.
+    pub(super) fn cancel_forwarded(&mut self, now: Time, route: Route, request: &[u8]) -> bool {
         let Ok(id) = <[u8; 8]>::try_from(request) else { return false };
         let to = ReplyTo { route, request: RequestId(u64::from_le_bytes(id)), system: true };
         let here = self.forwarded.ended(to);
@@ -415,19 +411,19 @@ impl<T> Core<T> {
         here.is_some()
     }
 
-    /// Whether a linked node may hand on messages of another one, and those for it.
+    /// Whether a linked node may relay messages from and to another node.
     pub(crate) fn may_speak_for(&self, neighbour: &NodeId, from: &NodeId) -> bool {
         neighbour == from || self.settings.trust.may_speak_for(neighbour, from)
     }
 
-    /// Whether the node through which this one is reached may lead to it. The allow-list may have changed.
+    /// Whether `node` is linked, or its relay may still speak for it. The allow-list may have changed.
     fn leads_to(&self, node: &NodeId) -> bool {
         self.peers.route(node.as_str()).is_some()
             || self.peers.via(node).is_some_and(|via| self.may_speak_for(via, node))
     }
 
-    /// What a node may do that has no link to this one. Its key was only seen by others.
-    fn role_of_far(&self) -> Role {
+    /// The role of a remote node, whose key only other nodes have verified.
+    fn role_of_remote(&self) -> Role {
         match &self.settings.trust {
             Trust::Open { .. } | Trust::Told => Role::Peer,
             Trust::Listed(_) => Role::Client,
@@ -435,5 +431,5 @@ impl<T> Core<T> {
     }
 }
 
-/// How long a request without a deadline may take.
+/// The timeout of a forwarded request that has no deadline.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);

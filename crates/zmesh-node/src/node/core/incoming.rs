@@ -1,9 +1,10 @@
-//! How a node handles a message that arrives, and how it sends one.
+//! Handles incoming messages and queues outgoing ones.
 
 use bytes::Bytes;
 
 use super::{
-    CANCEL_SUBJECT, Caller, Core, Delivery, Duration, Message, Output, PACED_PREFIX, Reply, Waiting,
+    CANCEL_SUBJECT, Caller, Core, Delivery, Duration, FLOW_CONTROL_PREFIX, Message, Output, Reply,
+    Waiting,
 };
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, RequestId};
@@ -44,7 +45,7 @@ impl<T> Core<T> {
             },
         };
         let limits = Limits { payload_bytes_max: self.payload_bytes_max(true) };
-        self.heard = None;
+        self.frame_sender = None;
         let mut envelopes = Envelopes::new(frame);
         while let Some(bytes) = envelopes.next() {
             match Envelope::decode_with_headers(bytes, &limits) {
@@ -61,7 +62,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// Takes a part of a large envelope, which is a sign of life; returns the envelope when it is complete.
+    /// Handles a part of a large envelope, which counts as activity; returns the envelope once it is complete.
     fn accept_part(&mut self, now: Time, route: Route, part: &Part) -> Option<Bytes> {
         if self.joined_as(route).is_none() {
             self.counters.reject("not_joined");
@@ -71,7 +72,8 @@ impl<T> Core<T> {
         let bytes_max = payload_max + HEADER_BYTES + SUBJECT_BYTES_MAX;
         match self.queues.add_part(now, route, part, bytes_max, self.settings.queue) {
             Added::Whole(envelope) => return Some(envelope),
-            Added::More => match self.queues.is_answer_due(now, route, ARRIVING_ANSWER) {
+            Added::More => match self.queues.is_answer_due(now, route, ARRIVING_HEARTBEAT_INTERVAL)
+            {
                 true => self.arriving(now, route),
                 false => self.alive(now, route),
             },
@@ -126,7 +128,7 @@ impl<T> Core<T> {
             | Kind::Pong
             | Kind::Refuse
             | Kind::Welcome => {
-                self.heard = None;
+                self.frame_sender = None;
                 self.accept_system(now, route, sender, &envelope);
             }
         }
@@ -151,71 +153,71 @@ impl<T> Core<T> {
                 return;
             }
         };
-        if !self.may_say(route, &message, envelope) {
+        if !self.is_valid_from(route, &message, envelope) {
             return self.counters.reject("system_not_allowed");
         }
         if let System::Ping(ping) | System::Pong(ping) = message {
-            self.told(route, envelope.from, ping.ticks);
+            self.record_tick_report(route, envelope.from, ping.ticks);
         }
         if let System::Hello(greeting) | System::Welcome(greeting) = &message {
-            self.greeter_features = system::features(&envelope.payload);
+            self.handshake_features = system::features(&envelope.payload);
             if envelope.kind == Kind::Hello {
-                self.greeter.clone_from(&greeting.address);
+                self.hello_address.clone_from(&greeting.address);
             }
         }
         let Some(message) = self.authorized(now, route, sender, message) else { return };
-        let Some(message) = self.rightly_named(now, route, message) else { return };
+        let Some(message) = self.check_name_conflict(now, route, message) else { return };
         match route {
             Route::Upstream(link) => self.dialer_input(now, link, dialer::Input::System(message)),
             Route::Downstream(route) => {
                 self.listener.handle(now, listener::Input::System { route, message });
                 self.drain_server(now);
-                self.forget_stranger(route);
+                self.forget_unjoined_key(route);
             }
         }
     }
 
-    /// A peer reports how many ticks it has sent so far: those that are not here are lost.
-    fn told(&mut self, route: Route, from: Incarnation, ticks: u64) {
+    /// Handles a peer's report of how many ticks it has sent: those not received are lost.
+    fn record_tick_report(&mut self, route: Route, from: Incarnation, ticks: u64) {
         if self.joined_as(route) != Some(from) {
             return;
         }
         if let Some(link) = self.queues.link(route) {
-            let (before, lost) = link.tick_count.told(ticks);
+            let (before, lost) = link.tick_count.record_report(ticks);
             // The number is only a claim of the peer, and is sent again with the next ping.
             let count = &mut self.counters.ticks_lost;
             *count = count.wrapping_add(lost).wrapping_sub(before);
         }
     }
 
-    /// Whether a system message may come by this route, from this incarnation.
-    fn may_say(&self, route: Route, message: &System, envelope: &Envelope) -> bool {
+    /// Whether this system message is valid on this route and from this incarnation.
+    fn is_valid_from(&self, route: Route, message: &System, envelope: &Envelope) -> bool {
         let from_client = matches!(route, Route::Downstream(_));
         let joined = self.joined_as(route);
         match message {
             System::Hello(greeting) => from_client && greeting.incarnation == envelope.from,
             System::Welcome(greeting) => !from_client && greeting.incarnation == envelope.from,
             System::HelloAgain | System::Refuse(_) => !from_client,
-            // A peer that has not joined is asked to greet; one that has joined pings under its own name.
+            // A peer that has not joined is asked for a handshake; a joined one must ping as its own incarnation.
             System::Ping(_) => from_client && joined.is_none_or(|joined| joined == envelope.from),
             System::Pong(_) => !from_client && joined == Some(envelope.from),
             System::Goodbye | System::Labels(_) | System::Peers(_) => joined == Some(envelope.from),
         }
     }
 
-    /// The incarnation that has joined by this route.
+    /// The incarnation that has joined on this route.
     pub(super) fn joined_as(&self, route: Route) -> Option<Incarnation> {
         let peer = self.queues.peek(route)?.peer.as_ref()?;
         self.peers.incarnation(peer, route)
     }
 
-    /// Whether an envelope is of the peer that has joined by its route, for which it is a sign of life then.
-    fn hears(&mut self, now: Time, route: Route, from: Incarnation) -> bool {
-        if self.heard != Some(from) && self.joined_as(route) == Some(from) {
-            self.heard = Some(from);
+    /// Whether an envelope is from the peer joined on its route. If so, records the peer's activity.
+    fn is_from_joined_peer(&mut self, now: Time, route: Route, from: Incarnation) -> bool {
+        if self.frame_sender != Some(from) && self.joined_as(route) == Some(from) {
+            self.frame_sender = Some(from);
             self.alive(now, route);
         }
-        self.heard == Some(from)
+        self.frame_sender == Some(from)
     }
 
     fn accept_message(
@@ -227,18 +229,24 @@ impl<T> Core<T> {
         lateness: Duration,
     ) {
         let for_us = envelope.to == self.settings.identity.incarnation;
-        if !for_us || !self.hears(now, route, envelope.from) {
-            return self.stranger(now, route, &envelope);
+        if !for_us || !self.is_from_joined_peer(now, route, envelope.from) {
+            return self.reject_unjoined(now, route, &envelope);
         }
         if !self.is_within_rate(now, route, &envelope) {
             self.counters.over_rate += 1;
-            let message = "more messages in a second than a peer may send";
+            let message = "the per-peer message rate limit is exceeded";
             return self.refuse_request(now, route, &envelope, ErrorCode::Busy, message);
         }
         let deadline = envelope.time_left.map(|left| now + left.saturating_sub(lateness));
         if deadline.is_some_and(|deadline| deadline <= now) {
             self.counters.expired += 1;
-            return self.refuse_request(now, route, &envelope, ErrorCode::Expired, "too late");
+            return self.refuse_request(
+                now,
+                route,
+                &envelope,
+                ErrorCode::Expired,
+                "the deadline passed before the request arrived",
+            );
         }
         let max = self.payload_bytes_max(envelope.subject.is_system());
         if envelope.payload.len() > max {
@@ -262,7 +270,7 @@ impl<T> Core<T> {
             SPREAD_SUBJECT if envelope.kind == Kind::Tick => {
                 return self.accept_spread(now, route, &peer, envelope.payload, &headers);
             }
-            CANCEL_SUBJECT if self.takes_back(now, route, &envelope.payload) => return,
+            CANCEL_SUBJECT if self.cancel_forwarded(now, route, &envelope.payload) => return,
             _ => {}
         }
         self.outputs.push_back(Output::Deliver(Delivery {
@@ -283,20 +291,20 @@ impl<T> Core<T> {
     fn is_within_rate(&mut self, now: Time, route: Route, envelope: &Envelope) -> bool {
         let Some(per_second) = self.settings.peer_rate else { return true };
         let subject = &envelope.subject;
-        // A tick that waits for room is an application's, whatever it travels as.
-        let is_system = subject.is_system() && !subject.as_str().starts_with(PACED_PREFIX);
+        // A flow-controlled tick is an application message, despite its system subject.
+        let is_system = subject.is_system() && !subject.as_str().starts_with(FLOW_CONTROL_PREFIX);
         if is_system && self.role(route) == Role::Peer {
             return true;
         }
         self.queues.link(route).is_none_or(|link| link.rate.take(now, per_second))
     }
 
-    /// A request or a tick from a peer that has not joined, or for an earlier incarnation of this node.
-    fn stranger(&mut self, now: Time, route: Route, envelope: &Envelope) {
+    /// Rejects a request or tick from a peer that has not joined, or for an earlier incarnation of this node.
+    fn reject_unjoined(&mut self, now: Time, route: Route, envelope: &Envelope) {
         self.counters.reject("not_joined");
-        let message = "greet first";
+        let message = "complete the handshake first";
         self.refuse_request(now, route, envelope, ErrorCode::ProtocolNotReady, message);
-        // If another peer has joined by this route, the message is not a sign of life of that one.
+        // If another peer has joined on this route, the message does not count as its activity.
         if let Route::Downstream(unknown) = route
             && self.joined_as(route).is_none()
         {
@@ -319,7 +327,9 @@ impl<T> Core<T> {
     }
 
     fn accept_reply(&mut self, now: Time, route: Route, envelope: Envelope) {
-        if !self.hears(now, route, envelope.from) && !reply_of_any_incarnation::is_planted() {
+        if !self.is_from_joined_peer(now, route, envelope.from)
+            && !reply_of_any_incarnation::is_planted()
+        {
             return self.counters.reject("not_joined");
         }
         let Some(waiting) = self.requests.complete(envelope.request, route) else { return };
@@ -331,17 +341,17 @@ impl<T> Core<T> {
                 let message = String::from_utf8_lossy(&envelope.payload).into_owned();
                 let answers = self.queues.peek(route).and_then(|link| link.peer.as_ref());
                 let (peer, message) = match answers.filter(|answers| **answers != peer) {
-                    Some(on_the_way) => forward::refused_by(on_the_way, &message),
+                    Some(relay) => forward::refused_by(relay, &message),
                     None => (peer, message),
                 };
                 Err(RequestError::Handler { peer, code, message })
             }
             false => Ok(Reply { peer, format: envelope.format, payload: envelope.payload }),
         };
-        self.tell_caller(caller, result);
+        self.notify_caller(caller, result);
     }
 
-    /// Any valid envelope of a joined peer is a sign of life.
+    /// Records activity: any valid envelope from a joined peer counts as a heartbeat.
     fn alive(&mut self, now: Time, route: Route) {
         match route {
             Route::Upstream(link) => self.dialer_input(now, link, dialer::Input::Alive),
@@ -349,15 +359,14 @@ impl<T> Core<T> {
         }
     }
 
-    /// A message takes its time. Whoever sends it hears nothing from us meanwhile, since its pings wait
-    /// behind the message, so it is told that we live.
+    /// Handles progress of a slowly arriving message. The sender's pings are queued behind it and get no pongs, so we send an unsolicited one.
     pub(super) fn arriving(&mut self, now: Time, route: Route) {
         if self.joined_as(route).is_none() {
             return;
         }
         self.alive(now, route);
         if let Route::Downstream(_) = route {
-            // It answers none of its pings, which have numbers from 1.
+            // Number 0 matches no ping, since pings are numbered from 1.
             let revision = self.settings.identity.revision;
             self.send_system(now, route, &System::Pong(Ping { number: 0, revision, ticks: 0 }));
         }
@@ -365,16 +374,16 @@ impl<T> Core<T> {
 
     pub(super) fn resolve(&mut self, waiting: Waiting<T>, result: Result<Reply, RequestError>) {
         self.request_ended(&waiting);
-        self.tell_caller(waiting.caller, result);
+        self.notify_caller(waiting.caller, result);
     }
 
-    fn tell_caller(&mut self, caller: Caller<T>, result: Result<Reply, RequestError>) {
+    fn notify_caller(&mut self, caller: Caller<T>, result: Result<Reply, RequestError>) {
         let output = match caller {
-            Caller::Here(ticket) => Output::Resolve(ticket, result),
-            Caller::There(to) => {
+            Caller::Local(ticket) => Output::Resolve(ticket, result),
+            Caller::Remote(to) => {
                 self.forwarded.ended(to);
                 let answer = result.map(|reply| (reply.format, reply.payload));
-                Output::Answer(to, answer.map_err(|error| self.hand_back(error)))
+                Output::Answer(to, answer.map_err(|error| self.forwarding_error(error)))
             }
         };
         self.outputs.push_back(output);
@@ -398,29 +407,29 @@ impl<T> Core<T> {
     }
 
     /// Whether the peer on this route understands headers.
-    pub(super) fn takes_headers(&self, route: Route) -> bool {
-        route == super::itself::ITSELF
-            || self.queues.peek(route).is_some_and(|link| link.takes_headers)
+    pub(super) fn supports_headers(&self, route: Route) -> bool {
+        route == super::loopback::LOOPBACK
+            || self.queues.peek(route).is_some_and(|link| link.supports_headers)
     }
 
-    pub(super) fn has_room(&self, route: Route, message: Message<'_>) -> bool {
+    pub(super) fn has_capacity(&self, route: Route, message: Message<'_>) -> bool {
         let headers = message.headers.as_bytes();
         let bytes = message.payload.len() + message.subject.len() + headers.len();
-        self.queues.has_room(route, bytes, self.settings.queue)
+        self.queues.has_capacity(route, bytes, self.settings.queue)
     }
 
-    /// Whether a linked peer can be sent a tick of so many bytes, as one of so many such ticks.
-    pub(crate) fn takes_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
-        let Ok(Some(way)) = self.way(to, Message::of_system("_", &[])) else {
+    /// Whether a linked peer has queue capacity for a tick of `bytes`, as one of `ticks` such ticks.
+    pub(crate) fn has_capacity_for_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
+        let Ok(Some(first_hop)) = self.first_hop(to, Message::of_system("_", &[])) else {
             return false;
         };
-        // Twice as much leaves room for the headers of envelopes.
+        // Doubling the size allows for the envelope headers.
         let (all, limits) = (2 * bytes * ticks, self.settings.queue);
-        self.queues.has_room(way.route, all, limits)
+        self.queues.has_capacity(first_hop.route, all, limits)
             && all <= limits.total_bytes_max
             && bytes <= self.payload_bytes_max(false)
             && !self.stopped
-            && !self.peers.has_far()
+            && !self.peers.has_remote()
     }
 
     /// Puts a request or a tick into the queue of its route.
@@ -449,14 +458,14 @@ impl<T> Core<T> {
             subject: message.subject,
             payload: message.payload,
         };
-        let message = match link.takes_headers {
+        let message = match link.supports_headers {
             true => outgoing.encode_with(message.headers),
             false => outgoing.encode(),
         };
         self.queues.push(route, Queued { message, request, kind });
     }
 
-    /// Queues the answer to a request, unless the requester reads so little that it is full.
+    /// Queues the response to a request, or drops it if the requester's queue is full.
     pub(super) fn answer(
         &mut self,
         now: Time,
@@ -466,12 +475,12 @@ impl<T> Core<T> {
         code: u16,
         message: Message<'_>,
     ) {
-        if route == super::itself::ITSELF {
+        if route == super::loopback::LOOPBACK {
             return self.answer_itself(kind, request, code, message);
         }
         let to = self.joined_as(route);
         let joined = to.is_some();
-        if joined && !self.has_room(route, message) {
+        if joined && !self.has_capacity(route, message) {
             self.counters.replies_dropped_full += 1;
             return;
         }
@@ -498,7 +507,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// Queues a system message, unless too many wait already: the peer reads none of them.
+    /// Queues a system message, or drops it if the peer is not reading and too many are queued.
     pub(super) fn send_system(&mut self, now: Time, route: Route, message: &System) {
         let to = self.joined_as(route).unwrap_or(Incarnation::UNKNOWN);
         let link = self.queues.link(route);
@@ -511,7 +520,7 @@ impl<T> Core<T> {
             }
             _ => message.encode(),
         };
-        if link.as_ref().is_some_and(|link| !link.has_system_room()) {
+        if link.as_ref().is_some_and(|link| !link.has_system_capacity()) {
             self.counters.dropped_full += 1;
             return;
         }
@@ -544,7 +553,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// A message could not be sent: its caller hears at once, and the loss is counted.
+    /// Counts a message that could not be sent, and fails its request immediately.
     pub(super) fn unsent(&mut self, queued: &Queued) {
         match queued.is_system() {
             true => self.counters.dropped_full += 1,
@@ -557,9 +566,8 @@ impl<T> Core<T> {
     }
 }
 
-/// How often the sender of a large message that arrives in parts is told that we live: as often as transports
-/// report one that arrives as a whole.
-const ARRIVING_ANSWER: Duration = Duration::from_millis(500);
+/// How often the sender of a message that arrives in parts gets a heartbeat: as often as transports report progress of an unsplit message.
+const ARRIVING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Milliseconds on our clock, wrapping after 49 days as the wire's field does.
 fn millis(now: Time) -> u32 {

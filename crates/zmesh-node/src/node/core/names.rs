@@ -1,9 +1,6 @@
-//! Which process a name belongs to, when there are two of them.
+//! Name conflicts: which process owns a name that two of them use.
 //!
-//! Both ends of a link come here before they join, so that a node is linked to one process of a name at a time:
-//! to the one that it knows, while that is heard. One that was replaced does not come back. Nodes that are
-//! linked to different processes hear of it from each other; then the greater incarnation has the name
-//! everywhere. That is as good as any other rule, and each node can apply it alone.
+//! Both ends of a link run this check before they join, so that a node is linked to one process per name: the one that it already knows, as long as that is active. A replaced process cannot return. Nodes that are linked to different processes detect this by gossip; the greater incarnation then owns the name everywhere. The rule is arbitrary, but each node can apply it without coordination.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +11,12 @@ use crate::protocol::system::{Greeting, KnownPeer, KnownPeers, RefuseReason, Sys
 use crate::time::Time;
 use crate::transport::{Address, Route};
 
-/// How long it counts that somebody has mentioned another process.
-const MENTION: Duration = Duration::from_secs(90);
+/// How long a gossip mention of a conflicting process stays valid.
+const MENTION_TTL: Duration = Duration::from_secs(90);
 
-/// Other processes that are said to have a name. Whoever tells of one is linked to it, or has not yet noticed its
-/// end.
+/// Conflicting processes reported by gossip. The reporter is linked to the process, or has not yet noticed its exit.
 #[derive(Debug, Default)]
-pub(super) struct Namesakes {
+pub(super) struct NameConflicts {
     mentioned: BTreeMap<NodeId, Mention>,
 }
 
@@ -31,10 +27,10 @@ struct Mention {
     last: Time,
 }
 
-impl Namesakes {
-    /// Notes a mention; returns whether this process has been mentioned for at least so long.
+impl NameConflicts {
+    /// Records a mention; returns whether this process has been mentioned for `at_least` or longer.
     fn mention(&mut self, now: Time, peer: &KnownPeer, at_least: Duration) -> bool {
-        self.mentioned.retain(|_, old| now.saturating_since(old.last) < MENTION);
+        self.mentioned.retain(|_, old| now.saturating_since(old.last) < MENTION_TTL);
         let new = || Mention { incarnation: peer.incarnation, first: now, last: now };
         let mention = self.mentioned.entry(peer.node.clone()).or_insert_with(new);
         if mention.incarnation != peer.incarnation {
@@ -46,8 +42,8 @@ impl Namesakes {
 }
 
 impl<T> Core<T> {
-    /// What is left of a system message once it is known whose name a greeting has.
-    pub(super) fn rightly_named(
+    /// Resolves name conflicts of a handshake; `None` if it is refused. Other messages pass through.
+    pub(super) fn check_name_conflict(
         &mut self,
         now: Time,
         route: Route,
@@ -56,12 +52,12 @@ impl<T> Core<T> {
         let (System::Hello(greeting) | System::Welcome(greeting)) = &message else {
             return Some(message);
         };
-        // Whatever else is wrong with a greeting, the two ends of the link find out.
+        // The dialer and listener handle all other handshake errors.
         if self.settings.identity.admits(greeting).is_err() {
             return Some(message);
         }
         let others = self.peers.others(&greeting.node, greeting.incarnation);
-        // The listener itself compares those that have dialed it.
+        // The listener resolves conflicts between two inbound links itself.
         let is_elsewhere = |other: &Route| match (route, other) {
             (Route::Downstream(_), Route::Downstream(_)) => false,
             (_, other) => route != *other,
@@ -78,22 +74,23 @@ impl<T> Core<T> {
                 address,
             });
             for other in others {
-                self.part(now, other, &greeting.node, RefuseReason::Stale, successor.clone());
+                self.evict(now, other, &greeting.node, RefuseReason::Stale, successor.clone());
             }
             return Some(message);
         };
         let holder = self.discovery.known(&greeting.node).cloned();
-        self.part(now, route, &greeting.node, reason, holder);
+        self.evict(now, route, &greeting.node, reason, holder);
         if let Some(address) = self.dialed_address(route) {
-            let cause =
-                format!("the name of the process there, {}, belongs to another one", greeting.node);
+            let cause = format!(
+                "the process at this address uses the name {}, which another process holds",
+                greeting.node
+            );
             self.not_linked(now, &address, cause, false);
         }
         None
     }
 
-    /// Whether the process at `route` still has the name that somebody else greets by. Not if that one listens in
-    /// its place: then it is gone.
+    /// Whether the process on `route` still holds the name that `greeting` claims. It does not if the new process listens at the same address, since the old one must then be gone.
     fn is_held(&self, now: Time, route: Route, greeting: &Greeting) -> bool {
         let address = self.peers.address(&greeting.node);
         if address.is_some() && address == greeting.address.as_ref() {
@@ -107,8 +104,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Ends a link to a process whose name belongs to another one: the `holder`.
-    fn part(
+    /// Closes the link to a process whose name belongs to another one, the `holder`.
+    fn evict(
         &mut self,
         now: Time,
         route: Route,
@@ -119,16 +116,16 @@ impl<T> Core<T> {
         if matches!(route, Route::Downstream(_)) {
             return self.refuse(now, route, node.clone(), reason);
         }
-        // Who was dialed has let us in. A dialer cannot refuse, but it can say who has the name.
+        // The listener has accepted us. A dialer cannot refuse, but it can report the holder of the name.
         if let Some(holder) = holder {
             self.send_system(now, route, &System::Peers(KnownPeers { peers: vec![holder] }));
         }
         self.send_system(now, route, &System::Goodbye);
-        // As for a refusal that lasts: the link rests for a while.
+        // Treat it as a lasting refusal, so that the dialer backs off.
         self.refuse(now, route, node.clone(), RefuseReason::Stale);
     }
 
-    /// Looks for names that others connect with another process than we do.
+    /// Checks gossip for names that other nodes associate with a different process than we do.
     pub(super) fn compare_names(&mut self, now: Time, known: &KnownPeers) {
         for peer in &known.peers {
             if peer.node == self.settings.identity.node {
@@ -136,34 +133,35 @@ impl<T> Core<T> {
             } else if let Some(ours) = self.peers.reached(&peer.node)
                 && ours < peer.incarnation
                 && self.settings.trust.may_be(peer.address.key().as_ref(), &peer.node)
-                && self.namesakes.mention(now, peer, self.settings.heartbeat.ghost_timeout)
+                && self.name_conflicts.mention(now, peer, self.settings.heartbeat.ghost_timeout)
             {
-                tracing::warn!(node = %peer.node, address = %peer.address, "two processes have this name");
+                tracing::warn!(node = %peer.node, address = %peer.address, "two processes use this node name");
                 self.listener.forgive(&peer.node, peer.incarnation);
                 for route in self.peers.others(&peer.node, peer.incarnation) {
-                    self.part(now, route, &peer.node, RefuseReason::Stale, Some(peer.clone()));
+                    self.evict(now, route, &peer.node, RefuseReason::Stale, Some(peer.clone()));
                 }
             }
         }
     }
 
-    /// Somebody is linked to a process that has our own name. If it is not our former life, that stays so.
+    /// Handles gossip about a process with our own name. Unless that is our previous incarnation, the mentions persist.
     fn own_name(&mut self, now: Time, peer: &KnownPeer) {
         let is_other = peer.incarnation != self.settings.identity.incarnation
             && !self.discovery.is_ours(&peer.address);
-        if is_other && self.namesakes.mention(now, peer, self.settings.heartbeat.ghost_timeout) {
-            self.namesake = Some((now, peer.address.clone()));
+        if is_other && self.name_conflicts.mention(now, peer, self.settings.heartbeat.ghost_timeout)
+        {
+            self.name_conflict = Some((now, peer.address.clone()));
             let node = &self.settings.identity.node;
             let cause = format!(
-                "the process there has the name of this node, {node}, and others are linked to it"
+                "the process at this address has the name of this node, {node}, and other nodes are linked to it"
             );
-            self.complain(now, &peer.address, cause, false);
+            self.report_unlinked(now, &peer.address, cause, false);
         }
     }
 
-    /// Where another process with our name is, if one was mentioned lately.
-    pub(super) fn namesake(&self, now: Time) -> Option<&Address> {
-        let (at, address) = self.namesake.as_ref()?;
-        (now.saturating_since(*at) < MENTION).then_some(address)
+    /// The address of another process with our name, if one was gossiped recently.
+    pub(super) fn name_conflict(&self, now: Time) -> Option<&Address> {
+        let (at, address) = self.name_conflict.as_ref()?;
+        (now.saturating_since(*at) < MENTION_TTL).then_some(address)
     }
 }

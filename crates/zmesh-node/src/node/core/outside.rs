@@ -1,5 +1,4 @@
-//! Links to other sites. Two sites are one mesh only through them: neither dials the nodes of the other, nor is told
-//! where they are, since most could not be reached.
+//! Links to other sites. They are the only connection between two sites: neither site dials the other's nodes or learns their addresses, since most would be unreachable.
 
 use std::sync::Arc;
 
@@ -26,14 +25,14 @@ impl<T> Core<T> {
 
     /// Every linked node.
     pub(crate) fn neighbours(&self) -> impl Iterator<Item = Linked<'_>> {
-        self.peers.linked().map(|(node, life, labels)| {
+        self.peers.linked().map(|(node, incarnation, labels)| {
             let dialed = match self.peers.route(node.as_str()) {
                 Some((_, Route::Upstream(link))) => self.dialers.get(&link),
                 Some((_, Route::Downstream(_))) | None => None,
             };
             let uplink = dialed.map(|entry| &entry.address);
             let uplink = uplink.filter(|address| self.discovery.is_outside(address));
-            Linked { node, life, labels, uplink, address: self.peers.address(node) }
+            Linked { node, incarnation, labels, uplink, address: self.peers.address(node) }
         })
     }
 
@@ -41,7 +40,7 @@ impl<T> Core<T> {
         self.dialers.get(&link).is_some_and(|entry| self.discovery.is_outside(&entry.address))
     }
 
-    /// Whether a link leads to another site, whoever has dialed.
+    /// Whether a link leads to another site, in either direction.
     pub(super) fn is_outside(&self, route: Route) -> bool {
         match route {
             Route::Upstream(link) => self.leads_outside(link),
@@ -52,7 +51,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// What this node says of itself to who is dialed at `address`.
+    /// The identity that this node announces when it dials `address`.
     pub(super) fn identity_for(&self, address: &Address) -> Arc<Identity> {
         if !self.discovery.is_outside(address) {
             return Arc::clone(&self.settings.identity);
@@ -66,7 +65,7 @@ impl<T> Core<T> {
         Arc::new(identity)
     }
 
-    /// What this node takes in of who is at the other end of a link that it dialed.
+    /// Filters the information of a peer that this node dialed: a hub's address and site-local labels are dropped.
     pub(super) fn seen_by(&self, link: LinkId, mut info: PeerInfo) -> PeerInfo {
         if self.leads_outside(link) {
             info.address = None;
@@ -76,14 +75,14 @@ impl<T> Core<T> {
     }
 }
 
-/// Whether a label means something in other sites. Those of replicas do not: each site may have its own store.
+/// Whether a label is meaningful in other sites. Replica labels are not: each site may have its own store.
 pub(crate) fn is_for_other_sites(name: &str) -> bool {
     !name.starts_with('_')
         || name.starts_with(PUBLISH_LABEL)
         || [PARTS_LABEL, super::DRAINING_LABEL].contains(&name)
 }
 
-/// The labels that mean something in other sites.
+/// The labels that are meaningful in other sites.
 pub(crate) fn for_other_sites(labels: &Labels) -> Labels {
     let of_all = labels.iter().filter(|(name, _)| is_for_other_sites(name));
     of_all.map(|(name, value)| (name.clone(), value.clone())).collect()

@@ -1,4 +1,4 @@
-//! Nodes in virtual time: who joins and leaves when, and what becomes of requests meanwhile.
+//! Tests of nodes in virtual time: when peers join and leave, and what happens to their requests.
 
 use proptest::prelude::*;
 
@@ -16,23 +16,23 @@ mod authorization;
 mod forwarding;
 mod names;
 mod requests;
-mod strangers;
+mod violations;
 mod world;
 
-use world::{World, listens_not, message, name};
+use world::{World, dial_only, message, name};
 
 // ---- the timelines of the architecture guide ---------------------------------------------------
 
-/// The dialer's side of a lost connection: every layer reports at once, from the bottom up.
+/// The dialer's side of a lost connection: every layer reports immediately, from the bottom up.
 #[test]
-fn dialing_side_notices_a_lost_connection_at_once_and_bottom_up() {
+fn dialing_side_notices_a_lost_connection_immediately_and_bottom_up() {
     let mut world = World::pair();
     world.run_to(0.5);
-    world.story(0);
+    world.take_events(0);
     world.cut(0, 1);
     world.settle();
     assert_eq!(
-        world.story(0),
+        world.take_events(0),
         [
             "transport: not ready",
             "dialer: NotReady",
@@ -42,32 +42,31 @@ fn dialing_side_notices_a_lost_connection_at_once_and_bottom_up() {
     );
     assert!(world.peers(0).is_empty());
     world.run_for(60.0);
-    assert!(world.story(0).is_empty(), "it left once");
+    assert!(world.take_events(0).is_empty(), "it left once");
 }
 
-/// The listener's side: nothing tells it, so it checks at 2, 4, 6 and 8 s, and at exactly 10 s of
-/// silence the dialer is a ghost.
+/// The listener is not notified of the loss. It checks at 2, 4, 6 and 8 s, and the dialer times out after exactly 10 s of silence.
 #[test]
-fn dialed_side_checks_every_two_seconds_and_buries_after_ten() {
+fn dialed_side_checks_every_two_seconds_and_times_out_after_ten() {
     let mut world = World::pair();
-    world.story(1);
+    world.take_events(1);
     world.cut(0, 1);
     let wakes = world.run_to(9.999);
     let checks: Vec<u64> = wakes.iter().map(|at| at.since_start().as_secs()).collect();
-    assert_eq!(checks, [0, 2, 4, 6, 8], "0 is discovery, which has nobody to tell");
-    assert_eq!(world.peers(1), ["a"], "buried early");
-    assert!(world.story(1).is_empty());
+    assert_eq!(checks, [0, 2, 4, 6, 8], "0 is discovery, which has nothing to gossip");
+    assert_eq!(world.peers(1), ["a"], "timed out early");
+    assert!(world.take_events(1).is_empty());
     world.run_to(10.0);
     assert_eq!(
-        world.story(1),
+        world.take_events(1),
         ["listener: dialer a left, ghost", "node: a left Downstream, ghost"]
     );
     assert!(world.peers(1).is_empty());
     world.run_to(100.0);
-    assert!(world.story(1).is_empty(), "buried twice");
+    assert!(world.take_events(1).is_empty(), "timed out twice");
 }
 
-/// A transport that knows who has hung up spares the callers of a dead process the silence.
+/// If the transport reports a disconnect, callers of a dead process need not wait for the timeout.
 #[test]
 fn request_to_a_dialer_fails_when_its_connection_ends() {
     let mut world = World::pair();
@@ -76,7 +75,7 @@ fn request_to_a_dialer_fails_when_its_connection_ends() {
     let Route::Downstream(peer) = world.route(1, 0) else { panic!("b was dialed") };
     world.cut(0, 1);
     world.run_for(1.0);
-    assert!(world.nodes[1].resolved.is_empty(), "nobody has told");
+    assert!(world.nodes[1].resolved.is_empty(), "the disconnect is not reported yet");
     let now = world.now;
     world.nodes[1].core.handle_report(now, transport::Report::Disconnected { peer });
     world.settle();
@@ -96,7 +95,7 @@ fn lifecycles_are_those_of_the_guide() {
         "dialer: listener b joined",
         "node: b joined Upstream",
     ];
-    assert_eq!(world.story(0), upstream);
+    assert_eq!(world.take_events(0), upstream);
     let downstream = [
         "transport: ready",
         "listener: Ready",
@@ -104,18 +103,25 @@ fn lifecycles_are_those_of_the_guide() {
         "listener: dialer a joined",
         "node: a joined Downstream",
     ];
-    assert_eq!(world.story(1), downstream);
+    assert_eq!(world.take_events(1), downstream);
     world.run_to(30.0);
-    assert!(world.story(0).is_empty() && world.story(1).is_empty(), "pings keep the link up");
+    assert!(
+        world.take_events(0).is_empty() && world.take_events(1).is_empty(),
+        "pings keep the link up"
+    );
     world.silence(0, 1);
     world.run_to(45.0);
-    let buried = ["dialer: listener b left, ghost", "node: b left Upstream, ghost"];
-    assert_eq!(world.story(0)[..2], buried, "silence has the same end without a broken connection");
-    let buried = ["listener: dialer a left, ghost", "node: a left Downstream, ghost"];
-    assert_eq!(world.story(1), buried);
+    let timed_out = ["dialer: listener b left, ghost", "node: b left Upstream, ghost"];
+    assert_eq!(
+        world.take_events(0)[..2],
+        timed_out,
+        "silence has the same result without a broken connection"
+    );
+    let timed_out = ["listener: dialer a left, ghost", "node: a left Downstream, ghost"];
+    assert_eq!(world.take_events(1), timed_out);
     world.heal(0, 1);
     world.run_to(60.0);
-    assert_eq!(world.peers(0), ["b"], "it comes back by itself");
+    assert_eq!(world.peers(0), ["b"], "the link recovers automatically");
 }
 
 /// A reconnect is a new handshake and a new join, and the listener sees the old one leave first.
@@ -124,27 +130,27 @@ fn reconnect_joins_again() {
     let mut world = World::pair();
     world.cut(0, 1);
     world.run_to(1.0);
-    world.story(0);
-    world.story(1);
+    world.take_events(0);
+    world.take_events(1);
     world.heal(0, 1);
     world.settle();
     let joined = ["transport: ready", "dialer: Ready", "dialer: listener b joined"];
-    assert_eq!(world.story(0)[..3], joined);
+    assert_eq!(world.take_events(0)[..3], joined);
     let moved = [
         "listener: dialer a left, connection_lost",
         "node: a left Downstream, connection_lost",
         "listener: dialer a joined",
         "node: a joined Downstream",
     ];
-    assert_eq!(world.story(1), moved);
+    assert_eq!(world.take_events(1), moved);
 }
 
-/// A message that the transport cannot deliver is proof enough: no need to wait for silence.
+/// An undeliverable message proves that the peer is gone, without waiting for the timeout.
 #[test]
 fn unreachable_route_leaves_at_the_first_message() {
     let mut world = World::pair();
     world.cut(0, 1);
-    assert_eq!(world.peers(1), ["a"], "a listener is not told");
+    assert_eq!(world.peers(1), ["a"], "a listener is not notified");
     world.request(1, 0, 5.0, 1).expect("sent");
     world.request(1, 0, 5.0, 2).expect("sent");
     world.settle();
@@ -202,7 +208,7 @@ fn take(world: &mut World, step: Step) {
     world.settle();
 }
 
-/// What joins and leaves say must be what routing does.
+/// Join and leave events must agree with routing.
 fn check_joins(world: &World) {
     for sim in world.nodes.iter().filter(|sim| sim.alive) {
         let mut up = BTreeSet::new();
@@ -225,9 +231,7 @@ fn check_joins(world: &World) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The peer table is the single truth, whatever happens to connections and processes: joins
-    /// and leaves alternate for each peer and direction, and when the trouble is over everybody
-    /// finds everybody again.
+    /// The peer table stays authoritative under any connection or process failure: joins and leaves alternate for each peer and direction, and the full mesh recovers once the faults stop.
     #[test]
     fn joins_and_leaves_alternate_and_the_mesh_heals(steps in steps()) {
         let mut world = World::default();
@@ -245,7 +249,7 @@ proptest! {
         }
         for (a, b) in [(0, 1), (0, 2), (1, 2)] {
             world.heal(a, b);
-            // Also takes back what a disconnect said.
+            // This also undoes any disconnect.
             world.connect(a, b);
             world.connect(b, a);
         }
@@ -257,7 +261,7 @@ proptest! {
     }
 }
 
-/// One address is enough: a knows b, b knows c, and soon everybody is linked with everybody.
+/// One address is enough: a knows b, b knows c, and soon all nodes are linked.
 #[test]
 fn chain_of_three_becomes_a_full_mesh() {
     let mut world = World::default();
@@ -274,7 +278,7 @@ fn chain_of_three_becomes_a_full_mesh() {
     assert!(views.iter().all(|view| view.directions == both), "each dials each: {views:?}");
 }
 
-/// Without gossip the topology is what a person made it: who is dialed does not dial back.
+/// Without gossip the topology is exactly as configured: a dialed node does not dial back.
 #[test]
 fn node_without_gossip_dials_seeds_only() {
     let mut world = World::default();
@@ -294,9 +298,9 @@ fn node_without_gossip_dials_seeds_only() {
     assert_eq!(directions(&world, 2), [(name(1), down())]);
 }
 
-/// Two queues to one peer: it stays routable, and is reached by the one that is left.
+/// A peer with two links stays routable over the remaining one.
 #[test]
-fn peer_that_is_linked_both_ways_stays_routable_when_one_link_goes() {
+fn peer_that_is_linked_both_ways_stays_routable_when_one_link_closes() {
     let mut world = World::default();
     world.add(|_| {});
     world.add(|_| {});
@@ -304,15 +308,15 @@ fn peer_that_is_linked_both_ways_stays_routable_when_one_link_goes() {
     world.connect(1, 0);
     world.settle();
     world.nodes[1].echo = true;
-    world.story(0);
+    world.take_events(0);
     let address = world.nodes[1].address.clone();
     world.nodes[0].core.disconnect(world.now, &address);
     world.settle();
     let left =
         ["transport: closed", "dialer: listener b left, stopped", "node: b left Upstream, stopped"];
-    let mut story = world.story(0);
-    story.sort_by_key(|line| left.iter().position(|l| l == line));
-    assert_eq!(story, left);
+    let mut take_events = world.take_events(0);
+    take_events.sort_by_key(|line| left.iter().position(|l| l == line));
+    assert_eq!(take_events, left);
     assert_eq!(world.peers(0), ["b"]);
     assert!(matches!(world.route(0, 1), Route::Downstream(_)));
     world.request(0, 1, 1.0, 7).expect("there is a link left");
@@ -320,24 +324,24 @@ fn peer_that_is_linked_both_ways_stays_routable_when_one_link_goes() {
     assert!(matches!(world.nodes[0].resolved[..], [(7, Ok(_))]));
 }
 
-/// When the clock on the wall is set back by an hour, the dead are not alive for an hour more.
+/// Setting the wall clock back by an hour must not delay failure detection.
 #[test]
-fn steps_of_the_clock_on_the_wall_change_nothing() {
-    let buries = |time_of_the_wall| {
+fn wall_clock_steps_change_nothing() {
+    let times_out = |uses_wall_clock| {
         let mut world = World::default();
-        world.time_of_the_wall = time_of_the_wall;
+        world.uses_wall_clock = uses_wall_clock;
         world.wall_clock_step = Duration::from_secs(3_600);
-        world.add(listens_not);
+        world.add(dial_only);
         world.add(|_| {});
         world.connect(0, 1);
         world.run_to(5.0);
         world.cut(0, 1);
         world.wall_clock_step = Duration::ZERO;
         world.run_for(20.0);
-        world.story(1).iter().any(|line| line == "node: a left Downstream, ghost")
+        world.take_events(1).iter().any(|line| line == "node: a left Downstream, ghost")
     };
-    assert!(buries(false));
-    assert!(!buries(true), "a node that goes by the clock on the wall is not caught");
+    assert!(times_out(false));
+    assert!(!times_out(true), "the test misses a node that uses the wall clock");
 }
 
 /// A node that is dialed by two of its addresses has one link in the end; it must be routable all
@@ -346,31 +350,31 @@ fn steps_of_the_clock_on_the_wall_change_nothing() {
 fn second_address_of_a_peer_takes_over_the_link() {
     let mut world = World::pair();
     let other: Address = "tcp://b.test:7".parse().unwrap();
-    world.story(0);
+    world.take_events(0);
     let first = world.nodes[1].address.clone();
     world.nodes[0].core.connect(world.now, other.clone()).unwrap();
     world.nodes[1].address = other;
     world.settle();
-    let story = world.story(0);
-    let node: Vec<&String> = story.iter().filter(|line| line.starts_with("node")).collect();
+    let take_events = world.take_events(0);
+    let node: Vec<&String> = take_events.iter().filter(|line| line.starts_with("node")).collect();
     assert_eq!(node, ["node: b left Upstream, stopped", "node: b joined Upstream"]);
     assert_eq!(world.peers(0), ["b"]);
     world.nodes[1].echo = true;
     world.request(0, 1, 1.0, 1).expect("routable");
     world.run_for(60.0);
     assert!(matches!(world.nodes[0].resolved[..], [(1, Ok(_))]));
-    assert!(world.story(0).is_empty(), "and it stays: {first} is not dialed again");
+    assert!(world.take_events(0).is_empty(), "and it stays: {first} is not dialed again");
 }
 
-/// Dialing and giving up again and again must not leave anything behind.
+/// Repeated connects and disconnects must not leak state.
 #[test]
-fn links_that_were_given_up_are_forgotten() {
+fn closed_links_leave_no_state() {
     let mut world = World::pair();
     let address = world.nodes[1].address.clone();
     for _ in 0..10 {
         world.nodes[0].core.disconnect(world.now, &address);
         world.run_for(1.0);
-        assert!(world.peers(0).is_empty() && world.peers(1).is_empty(), "the goodbye is heard");
+        assert!(world.peers(0).is_empty() && world.peers(1).is_empty(), "the goodbye is received");
         assert_eq!(world.nodes[0].core.queues().len(), 0);
         assert_eq!(world.nodes[1].core.queues().len(), 0);
         world.connect(0, 1);
@@ -379,11 +383,11 @@ fn links_that_were_given_up_are_forgotten() {
     }
 }
 
-/// A transport that cannot open a link, for want of descriptors say, is asked again later.
+/// If the transport cannot open a link, such as for lack of file descriptors, the dial is retried.
 #[test]
 fn link_that_could_not_be_opened_is_dialed_again() {
     let mut world = World::default();
-    world.add(listens_not);
+    world.add(dial_only);
     world.add(|_| {});
     world.connect(0, 1);
     let link = LinkId(1);
@@ -391,12 +395,12 @@ fn link_that_could_not_be_opened_is_dialed_again() {
     let now = world.now;
     world.nodes[0].core.handle_transport(now, transport::Event::Closed { link, reason });
     world.run_to(29.0);
-    assert!(world.story(0).contains(&"error: REFUSED".to_owned()));
+    assert!(world.take_events(0).contains(&"error: REFUSED".to_owned()));
     world.run_to(31.0);
     assert_eq!(world.peers(0), ["b"]);
 }
 
-/// Labels travel to both sides of a link, and with the greeting to whoever joins later.
+/// Labels reach both sides of a link, and later peers get them in the handshake.
 #[test]
 fn labels_reach_both_directions_and_later_joiners() {
     let mut world = World::default();
@@ -409,7 +413,7 @@ fn labels_reach_both_directions_and_later_joiners() {
         let labels = Labels::from([("role".to_owned(), role.to_owned())]);
         world.nodes[node].core.set_labels(world.now, labels);
     }
-    world.story(0);
+    world.take_events(0);
     world.settle();
     world.connect(2, 1);
     world.settle();
@@ -419,12 +423,12 @@ fn labels_reach_both_directions_and_later_joiners() {
     assert_eq!(joined_with(&world, 0, "right"), [name(1)]);
     assert_eq!(joined_with(&world, 1, "left"), [name(0)]);
     assert_eq!(joined_with(&world, 2, "right"), [name(1)]);
-    assert!(world.story(0).iter().any(|line| line.starts_with("node: labels of b")));
+    assert!(world.take_events(0).iter().any(|line| line.starts_with("node: labels of b")));
 }
 
-/// Everybody hears of a stop at once, and what was accepted before it still arrives.
+/// All peers are notified of a stop immediately, and messages accepted before it still arrive.
 #[test]
-fn stop_says_goodbye_to_everybody_and_delivers_what_was_accepted() {
+fn stop_sends_goodbye_to_all_peers_and_delivers_accepted_messages() {
     let mut world = World::default();
     for _ in 0..3 {
         world.add(|_| {});
@@ -433,7 +437,7 @@ fn stop_says_goodbye_to_everybody_and_delivers_what_was_accepted() {
     world.connect(2, 0);
     world.settle();
     for node in 0..3 {
-        world.story(node);
+        world.take_events(node);
     }
     world.request(0, 1, 5.0, 1).expect("sent");
     world.request(0, 2, 5.0, 2).expect("sent");
@@ -446,27 +450,27 @@ fn stop_says_goodbye_to_everybody_and_delivers_what_was_accepted() {
         world.nodes[0].resolved.iter().map(|(t, r)| (*t, r.clone().err())).collect();
     assert_eq!(stopped, [(1, Some(RequestError::Stopped)), (2, Some(RequestError::Stopped))]);
     assert_eq!(world.nodes[1].deliveries.len(), 2, "the request and the tick");
-    assert!(world.story(1).contains(&"node: a left Downstream, goodbye".to_owned()));
-    assert!(world.story(2).contains(&"node: a left Upstream, goodbye".to_owned()));
-    let story = world.story(0);
+    assert!(world.take_events(1).contains(&"node: a left Downstream, goodbye".to_owned()));
+    assert!(world.take_events(2).contains(&"node: a left Upstream, goodbye".to_owned()));
+    let take_events = world.take_events(0);
     let end = [
         "transport: closed",
-        "listener: Closed { reason: \"the node stops\" }",
+        "listener: Closed { reason: \"the node is stopping\" }",
         "transport: closed",
         "node: stopped",
     ];
-    assert!(story.ends_with(&end.map(str::to_owned)), "{story:?}");
+    assert!(take_events.ends_with(&end.map(str::to_owned)), "{take_events:?}");
     assert!(world.nodes[0].core.is_drained());
     world.cut(0, 1);
     world.cut(0, 2);
     world.settle();
-    assert!(world.story(0).is_empty(), "a stopped node has nothing to tell");
+    assert!(world.take_events(0).is_empty(), "a stopped node reports no events");
     assert_eq!(world.request(0, 1, 5.0, 3), Err(RequestError::Stopped));
 }
 
-/// More goodbyes than the queue for strangers holds.
+/// There are more goodbyes than the queue for unjoined routes holds.
 #[test]
-fn stop_says_goodbye_to_thousands() {
+fn stop_sends_goodbye_to_thousands() {
     let peers = STRAY_SENDS_MAX + 500;
     let mut world = World::default();
     world.add(|settings| settings.peers_max = peers);
@@ -476,7 +480,7 @@ fn stop_says_goodbye_to_thousands() {
         let id = format!("peer-{number}").parse().unwrap();
         let hello = System::Hello(Identity::new("test", id, incarnation).greeting());
         let route = Route::Downstream(RoutingId::new(incarnation, 1));
-        let message = strangers::system_frame(incarnation, &hello);
+        let message = violations::system_frame(incarnation, &hello);
         core.handle_transport(now, transport::Event::Message { route, sender: None, message });
     }
     while core.poll_send().is_some() {}

@@ -1,4 +1,4 @@
-//! Notes why links are missing, and tells it: to the log, to subscribers, and to whoever asks.
+//! Records why links are missing, and reports it in log output, events and the node's status.
 
 use super::Core;
 use crate::id::NodeId;
@@ -10,7 +10,7 @@ use crate::time::Time;
 use crate::transport::{Address, Report, Route};
 
 impl<T> Core<T> {
-    /// Takes one report of the transport.
+    /// Handles one transport report.
     pub(crate) fn handle_report(&mut self, now: Time, report: Report) {
         match report {
             Report::Arriving { route } => self.arriving(now, route),
@@ -27,20 +27,21 @@ impl<T> Core<T> {
 
     /// The addresses that should be linked and are not.
     pub(crate) fn unlinked(&self, now: Time) -> Vec<Unlinked> {
-        let unlinked = self.discovery.unlinked().into_iter().chain(self.namesake(now).cloned());
+        let unlinked =
+            self.discovery.unlinked().into_iter().chain(self.name_conflict(now).cloned());
         unlinked.map(|address| Unlinked::new(self.missing.cause(&address), address)).collect()
     }
 
-    /// Notes what an event of a dialer means for its address.
+    /// Records what a dialer event means for its address.
     pub(super) fn note_dialer(&mut self, now: Time, address: &Address, event: &DialerEvent) {
         match event {
             DialerEvent::Closed { reason } => self.not_linked(now, address, reason.clone(), false),
             DialerEvent::HandshakeTimeout => {
-                let cause = "it takes connections, and greets nobody".to_owned();
+                let cause = "it accepts connections but does not answer the handshake".to_owned();
                 self.not_linked(now, address, cause, false);
             }
             DialerEvent::Refused { reason } => {
-                self.not_linked(now, address, format!("refused: {reason}"), may_pass(*reason));
+                self.not_linked(now, address, format!("refused: {reason}"), is_transient(*reason));
             }
             DialerEvent::ServerLeft { reason, .. } => {
                 self.not_linked(now, address, format!("the link has ended: {reason}"), true);
@@ -57,47 +58,53 @@ impl<T> Core<T> {
         now: Time,
         address: &Address,
         cause: String,
-        may_pass: bool,
+        is_transient: bool,
     ) {
         if !self.stopped && self.discovery.is_seed(address) {
-            self.complain(now, address, cause, may_pass);
+            self.report_unlinked(now, address, cause, is_transient);
         }
     }
 
-    /// Says why there is no link to an address, if it is time to say so.
-    pub(super) fn complain(&mut self, now: Time, address: &Address, cause: String, may_pass: bool) {
-        if self.missing.note(now, address, cause, may_pass) {
+    /// Reports why there is no link to an address, rate-limited.
+    pub(super) fn report_unlinked(
+        &mut self,
+        now: Time,
+        address: &Address,
+        cause: String,
+        is_transient: bool,
+    ) {
+        if self.missing.note(now, address, cause, is_transient) {
             let unlinked = Unlinked::new(self.missing.cause(address), address.clone());
             tracing::warn!(%address, cause = unlinked.cause, "no link to this address");
             self.event(Event::Unlinked(unlinked));
         }
     }
 
-    /// A link has joined, which may be what was missing.
+    /// Clears the recorded failures that a new link resolves.
     pub(super) fn linked(&mut self, dialed: Option<&Address>, node: &NodeId) {
-        self.turned_away.settled(node);
+        self.refused_nodes.settled(node);
         if let Some(address) = dialed {
             self.missing.settled(address);
         }
         let mut unlinked = self.discovery.unlinked();
-        unlinked.extend(self.namesake.iter().map(|(_, address)| address.clone()));
+        unlinked.extend(self.name_conflict.iter().map(|(_, address)| address.clone()));
         self.missing.retain(|address| unlinked.contains(address));
     }
 
-    /// Notes that a greeting was refused, by a node that says that it listens at `address`.
-    pub(super) fn refused_greeting(&mut self, now: Time, node: &NodeId, reason: RefuseReason) {
-        // A node that finds its own address in its list of peers is in order.
+    /// Records and logs a refused handshake, with the address that the node announced.
+    pub(super) fn refused_handshake(&mut self, now: Time, node: &NodeId, reason: RefuseReason) {
+        // It is normal for a node to find its own address in its peer list.
         if reason == RefuseReason::Itself {
             return;
         }
-        if self.turned_away.note(now, node, reason.to_string(), may_pass(reason)) {
-            let address = self.greeter.as_ref().map(tracing::field::display);
+        if self.refused_nodes.note(now, node, reason.to_string(), is_transient(reason)) {
+            let address = self.hello_address.as_ref().map(tracing::field::display);
             tracing::warn!(%node, address, %reason, "refused a node");
         }
     }
 }
 
-/// Whether a refusal is usual for a moment, such as after a restart.
-fn may_pass(reason: RefuseReason) -> bool {
+/// Whether a refusal is usually transient, such as after a restart.
+fn is_transient(reason: RefuseReason) -> bool {
     matches!(reason, RefuseReason::DuplicateId | RefuseReason::Itself | RefuseReason::Stopping)
 }

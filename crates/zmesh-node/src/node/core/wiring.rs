@@ -18,7 +18,7 @@ use crate::time::Time;
 use crate::transport::{Address, LinkId, Route, RoutingId};
 
 impl<T> Core<T> {
-    /// Reports an event to the subscribers, unless the node's last event was already reported.
+    /// Reports an event to the subscribers, unless the node has stopped.
     pub(super) fn event(&mut self, event: Event) {
         if !self.stopped {
             self.outputs.push_back(Output::Event(event));
@@ -41,8 +41,7 @@ impl<T> Core<T> {
         self.drain_client(now, link);
     }
 
-    /// Dials anew under another routing id: a listener may hold a connection that it does not read,
-    /// because the last one of the same name ended without its noticing.
+    /// Redials under a new routing id: a listener may accept a connection and not read it, because it has not noticed that the previous connection with the same id ended.
     fn redial(&mut self, now: Time, link: LinkId) {
         let Some(entry) = self.dialers.get(&link) else { return };
         let address = entry.address.clone();
@@ -161,9 +160,9 @@ impl<T> Core<T> {
                 self.relabeled(now, peer);
             }
             dialer::Output::Left(reason) => self.left(now, route, reason),
-            // Those of another site are not dialed: they are reached through the one who is there.
+            // Nodes of another site are not dialed: they are reached through the hub.
             dialer::Output::Peers(_) if self.leads_outside(link) => {}
-            dialer::Output::Peers(known) => self.heard(now, known),
+            dialer::Output::Peers(known) => self.gossip_received(now, known),
             dialer::Output::Send(message) => self.send_system(now, route, &message),
         }
     }
@@ -201,7 +200,7 @@ impl<T> Core<T> {
         match output {
             listener::Output::Event(event) => {
                 if let ListenerEvent::ClientRefused { node, reason } = &event {
-                    self.refused_greeting(now, node, *reason);
+                    self.refused_handshake(now, node, *reason);
                 }
                 self.event(Event::Server(event));
             }
@@ -212,15 +211,14 @@ impl<T> Core<T> {
             listener::Output::Left { route, reason, .. } => {
                 self.left(now, Route::Downstream(route), reason);
             }
-            listener::Output::Peers { known, .. } => self.heard(now, known),
+            listener::Output::Peers { known, .. } => self.gossip_received(now, known),
             listener::Output::Send { route, message } => {
                 self.send_system(now, Route::Downstream(route), &message);
             }
         }
     }
 
-    /// The transport has no connection for a route: the peer that dialed us is gone, or about to reconnect.
-    /// Links that we dialed report this by themselves.
+    /// Handles a route without a connection: the peer that dialed us is gone, or about to reconnect. Links that we dialed report this themselves.
     pub(super) fn unreachable(&mut self, now: Time, route: Route) {
         if let Route::Downstream(route) = route {
             self.listener.handle(now, listener::Input::Unreachable { route });
@@ -230,7 +228,7 @@ impl<T> Core<T> {
 
     // ---- discovery -------------------------------------------------------------------------
 
-    fn heard(&mut self, now: Time, known: KnownPeers) {
+    fn gossip_received(&mut self, now: Time, known: KnownPeers) {
         self.compare_names(now, &known);
         self.discovery.handle(now, discovery::Input::Heard(known));
         self.drain_discovery(now);
@@ -253,8 +251,8 @@ impl<T> Core<T> {
                     Route::Downstream(_) => true,
                     Route::Upstream(link) => !self.leads_outside(*link),
                 });
-                let told: Vec<Route> = part.choose(inside).collect();
-                for route in told {
+                let recipients: Vec<Route> = part.choose(inside).collect();
+                for route in recipients {
                     self.send_system(now, route, &message);
                 }
             }
@@ -269,8 +267,7 @@ impl<T> Core<T> {
         self.discovery.handle(now, discovery::Input::Joined { dialed, peer: info.clone() });
         self.linked(self.dialed_address(route).as_ref(), &info.node);
         let effects: Vec<_> = std::iter::from_fn(|| self.discovery.poll_output()).collect();
-        // A second link that we dialed to the same node takes the first one's place: the first
-        // leaves before the second joins.
+        // A second link that we dialed to the same node replaces the first, which leaves before the second joins.
         let is_hang_up = |effect: &_| matches!(effect, discovery::Output::HangUp { .. });
         let (hang_ups, others): (Vec<_>, Vec<_>) = effects.into_iter().partition(is_hang_up);
         hang_ups.into_iter().for_each(|effect| self.discovery_output(now, effect));
@@ -279,10 +276,10 @@ impl<T> Core<T> {
         let tick_count = self.tick_counts.take(&(node.clone(), direction), incarnation);
         let link = self.queues.open(route);
         (link.peer, link.tick_count) = (Some(node), tick_count);
-        link.takes_parts = info.labels.contains_key(PARTS_LABEL);
-        link.takes_headers = self.greeter_features & HEADERS_FEATURE != 0;
+        link.supports_parts = info.labels.contains_key(PARTS_LABEL);
+        link.supports_headers = self.handshake_features & HEADERS_FEATURE != 0;
         self.peers.joined(route, info.clone());
-        self.alone.joined(now);
+        self.isolation.joined(now);
         tracing::info!(peer = %info.node, ?direction, "peer joined");
         self.event(Event::PeerJoined { peer: info, direction });
         others.into_iter().for_each(|effect| self.discovery_output(now, effect));
@@ -328,7 +325,7 @@ impl<T> Core<T> {
         }
         // Messages that were still queued had no effect; for the others that is unknown.
         self.lose_requests(route, &peer);
-        self.take_back(now, route);
+        self.cancel_forwarded_from(now, route);
         self.event(Event::PeerLeft { peer: peer.clone(), incarnation, direction, reason });
         match (self.peers.route(peer.as_str()), self.peers.via(&peer).cloned()) {
             (Some(_), _) => {}
@@ -343,7 +340,7 @@ impl<T> Core<T> {
         self.drain_discovery(now);
     }
 
-    /// Requests in flight on a lost link fail at once: no reply will come.
+    /// Fails the requests in flight on a lost link immediately, since no reply can arrive.
     fn lose_requests(&mut self, route: Route, peer: &NodeId) {
         for (_, waiting) in self.requests.fail_route(route) {
             self.counters.requests_lost += 1;

@@ -1,4 +1,4 @@
-//! Who has to wait, who finds no place, and whose turn it is.
+//! Tests of queueing, overflow and fairness.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn sender(name: &str) -> NodeId {
 
 fn message(job: char, subject: &str, bytes: usize) -> Waiting<char> {
     let subject = Subject::new(subject).unwrap();
-    Waiting { job, subject, bytes, since: Time::ZERO, is_paced: false }
+    Waiting { job, subject, bytes, since: Time::ZERO, is_flow_controlled: false }
 }
 
 fn push(queue: &HandlerQueue<char>, job: char, bytes: usize) -> Pushed<char> {
@@ -26,38 +26,42 @@ fn queue_has_limits_for_each_sender() {
     let queue = queue(1, Keep::Oldest);
     assert!(queue.enter() && !queue.enter());
     assert_eq!(push(&queue, 'a', 8), Pushed::Kept);
-    assert_eq!(push(&queue, 'b', 3), Pushed::Dropped(vec!['b']), "more bytes than it may have");
+    assert_eq!(push(&queue, 'b', 3), Pushed::Dropped(vec!['b']), "over the byte limit");
     assert_eq!(push(&queue, 'b', 2), Pushed::Kept);
-    assert_eq!(push(&queue, 'c', 0), Pushed::Dropped(vec!['c']), "more messages than it may have");
-    assert_eq!(queue.push(&sender("b"), message('d', "x", 8)), Pushed::Kept, "another has its own");
+    assert_eq!(push(&queue, 'c', 0), Pushed::Dropped(vec!['c']), "over the message limit");
+    assert_eq!(
+        queue.push(&sender("b"), message('d', "x", 8)),
+        Pushed::Kept,
+        "limits are per sender"
+    );
     let order: String = std::iter::from_fn(|| queue.pop()).collect();
     assert_eq!(order, "adb", "senders take turns");
-    assert!(!queue.is_busy() && queue.enter(), "the place is free");
+    assert!(!queue.is_busy() && queue.enter(), "the slot is free");
 }
 
-/// Between the two questions of whoever brings a message, another thread may end the last handler.
+/// Another thread may finish the last handler between `enter` and `push`.
 #[test]
 fn message_does_not_wait_in_a_queue_that_has_become_free() {
     let queue = queue(1, Keep::Oldest);
     assert!(queue.enter() && !queue.enter());
     assert_eq!(queue.pop(), None);
     assert_eq!(push(&queue, 'a', 1), Pushed::Entered('a'));
-    assert_eq!(push(&queue, 'b', 1), Pushed::Kept, "the place is taken");
+    assert_eq!(push(&queue, 'b', 1), Pushed::Kept, "the slot is taken");
     assert_eq!((queue.pop(), queue.pop()), (Some('b'), None));
 }
 
 #[test]
-fn payloads_of_all_senders_have_a_limit_together() {
+fn payloads_of_all_senders_share_a_total_limit() {
     let payloads = Payloads::new(LIMITS);
     let held = payloads.hold(10);
-    assert!(payloads.has_room(2) && !payloads.has_room(3));
+    assert!(payloads.has_capacity(2) && !payloads.has_capacity(3));
     drop(held);
-    assert!(payloads.has_room(12));
+    assert!(payloads.has_capacity(12));
 }
 
-/// Who keeps the newest drops as many older ones as it takes, and a message too large for the queue alone.
+/// `Keep::Newest` evicts as many older messages as needed, and drops a message that exceeds the whole limit.
 #[test]
-fn newest_messages_take_the_place_of_the_oldest() {
+fn newest_messages_evict_the_oldest() {
     let queue = queue(1, Keep::Newest);
     assert!(queue.enter());
     for job in ['a', 'b'] {
@@ -70,7 +74,7 @@ fn newest_messages_take_the_place_of_the_oldest() {
     assert_eq!((queue.pop(), queue.pop()), (Some('f'), None));
 }
 
-/// A subject keeps its turn, with the last value.
+/// A subject keeps its position, with the latest value.
 #[test]
 fn latest_of_each_subject_stays() {
     let queue = queue(1, Keep::LatestOfSubject);
@@ -84,23 +88,23 @@ fn latest_of_each_subject_stays() {
     assert_eq!((queue.pop(), queue.pop(), queue.pop()), (Some('f'), Some('e'), None));
 }
 
-/// Whoever sends no more until there is room is not turned away.
+/// Flow-controlled messages are accepted beyond the normal limit.
 #[test]
-fn paced_messages_are_taken_beyond_the_limit() {
+fn flow_controlled_messages_are_accepted_beyond_the_limit() {
     let queue = queue(1, Keep::Oldest);
     assert!(queue.enter());
-    let paced = || Waiting { is_paced: true, ..message('a', "x", 10) };
+    let paced = || Waiting { is_flow_controlled: true, ..message('a', "x", 10) };
     for _ in 0..2 + EXTRA_MESSAGES {
         assert_eq!(queue.push(&sender("a"), paced()), Pushed::Kept);
     }
     assert_eq!(
         queue.push(&sender("a"), paced()),
         Pushed::Dropped(vec!['a']),
-        "not without a limit"
+        "the extra capacity is bounded"
     );
 }
 
-/// One message that waits behind its own subject is nothing to write about.
+/// A message that waits behind its own subject causes no warning.
 #[test]
 fn message_is_held_up_by_another_subject_for_a_second() {
     let queue = queue(1, Keep::Oldest);

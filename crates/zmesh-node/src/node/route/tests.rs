@@ -1,4 +1,4 @@
-//! Filters by table, choices by what they promise.
+//! Tests of filters and of the guarantees of each choice.
 
 use super::*;
 
@@ -88,7 +88,7 @@ fn combinators_compose() {
     let high = Filter::between("cores", "4", "16");
     assert!(accepts(&high, &labels(&[("cores", "16")])));
     assert!(!accepts(&high, &labels(&[("cores", "17")])));
-    assert!(accepts(&high.not(), &labels(&[])), "not turns round the answer for a missing label");
+    assert!(accepts(&high.not(), &labels(&[])), "not inverts the result for a missing label");
 }
 
 /// A node that is linked both ways matches both directions.
@@ -102,9 +102,9 @@ fn directions_follow_who_dialed() {
     }
 }
 
-/// What people type wrong is refused with the condition that is wrong.
+/// A malformed filter is refused with the offending condition.
 #[test]
-fn malformed_filters_say_what_is_wrong() {
+fn malformed_filters_report_the_offending_condition() {
     for (text, condition, reason) in [
         ("role=math,", "", "a condition is empty"),
         ("=math", "=math", "no label is named"),
@@ -120,7 +120,7 @@ fn malformed_filters_say_what_is_wrong() {
     assert_eq!("a~(".parse::<Filter>().unwrap_err().filter, "(");
 }
 
-/// The text that a filter shows can be typed again.
+/// A displayed filter can be parsed again.
 #[test]
 fn text_form_survives_a_round_trip() {
     for text in ["role=math,zone!=b,@up", "a=x|y,b>=4,c<1", "h~^a{1\\,2}$,h*=b", "gpu"] {
@@ -129,7 +129,7 @@ fn text_form_survives_a_round_trip() {
     }
 }
 
-/// In turn, whatever order the candidates come in and whatever other filters are used between.
+/// Rotation is independent of the order of the candidates and of other filters used in between.
 #[test]
 fn round_robin_is_fair_across_interleaved_filters() {
     let (abc, cba) = (Peers::new(&["a", "b", "c"]), Peers::new(&["c", "b", "a"]));
@@ -146,7 +146,7 @@ fn round_robin_is_fair_across_interleaved_filters() {
     assert_eq!(chooser.chosen.len(), 2);
 }
 
-/// The least loaded peer; among equals nobody is preferred.
+/// The least loaded peer is chosen; ties rotate.
 #[test]
 fn least_in_flight_prefers_the_idle_and_rotates_among_equals() {
     let mut peers = Peers::new(&["a", "b", "c"]);
@@ -189,14 +189,14 @@ fn sticky_keys_move_only_with_their_peer() {
     assert!(counts.values().all(|count| (180..320).contains(count)), "{counts:?}");
 }
 
-/// Other languages must come to the same choice, so the weights are a promise.
+/// Clients in other languages must make the same choice, so the weights are a stable interface.
 #[test]
 fn sticky_weights_are_stable() {
     assert_eq!(sticky_weight(b"", &"a".parse().unwrap()), 0x16bc_26fa_3458_bfad);
     assert_eq!(sticky_weight(b"user-42", &"adder-1".parse().unwrap()), 0xf677_dcb5_8960_e54e);
 }
 
-/// Nobody to choose from is none, and nothing else is.
+/// The result is `None` exactly when there are no candidates.
 #[test]
 fn no_candidates_give_no_choice() {
     for choice in

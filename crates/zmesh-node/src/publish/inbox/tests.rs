@@ -1,10 +1,10 @@
-//! What a subscriber gets, and what it is told of the rest.
+//! Tests of delivery order and loss reporting.
 
 use super::*;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 
-const LIFE: Incarnation = Incarnation(7);
+const INCARNATION: Incarnation = Incarnation(7);
 
 fn secs(seconds: u64) -> Time {
     Time::from_start(Duration::from_secs(seconds))
@@ -26,19 +26,19 @@ fn message(subject: &str, number: u64) -> Message {
     }
 }
 
-/// Sends the message with this number, after so many that were dropped.
+/// Sends the message with this number, after `dropped` dropped messages.
 fn send(inbox: &mut Inbox, now: u64, number: u64, dropped: u64) {
     let counts = Counts { sent: number, dropped };
-    inbox.receive(secs(now), &node("p"), LIFE, counts, message("a", number));
+    inbox.receive(secs(now), &node("p"), INCARNATION, counts, message("a", number));
 }
 
-/// Everything that waits, in a few letters: the payload of a message, `-n` for n that are missing.
+/// Drains the inbox as text: the payload of each message, and `-n` for n missing messages.
 fn drain(inbox: &mut Inbox) -> String {
     let items = std::iter::from_fn(|| inbox.take()).map(|item| match item {
         Ok(message) => String::from_utf8(message.payload.to_vec()).unwrap(),
         Err(Loss::Missed { count, .. }) => format!("-{count}"),
         Err(Loss::TooSlow { waiting }) => format!("too slow with {waiting}"),
-        Err(other) => panic!("nothing is kept here: {other}"),
+        Err(other) => panic!("unexpected loss without a topic: {other}"),
     });
     items.collect::<Vec<_>>().join(" ")
 }
@@ -58,9 +58,9 @@ fn overtaken_messages_are_put_in_order_and_not_repeated() {
     assert_eq!(inbox.poll_timeout(), None);
 }
 
-/// What was lost on the way is given up after a second, and never delivered behind its successors.
+/// A message lost in transit is reported after a second, and never delivered after its successors.
 #[test]
-fn lost_messages_are_told_at_their_place() {
+fn lost_messages_are_reported_at_their_position() {
     let mut inbox = inbox(OnSlow::DropOldest);
     send(&mut inbox, 0, 1, 0);
     send(&mut inbox, 0, 4, 0);
@@ -70,19 +70,19 @@ fn lost_messages_are_told_at_their_place() {
     assert_eq!(drain(&mut inbox), "-2 4");
     send(&mut inbox, 1, 2, 0);
     assert_eq!(drain(&mut inbox), "");
-    assert_eq!(inbox.progress(LIFE), Some(Progress { id: 0, taken: 4, lost: 2 }));
+    assert_eq!(inbox.progress(INCARNATION), Some(Progress { id: 0, taken: 4, lost: 2 }));
 }
 
-/// What the publisher dropped needs no waiting: it says so with the next message, or when it answers.
+/// Drops by the publisher need no timeout: it reports them with its next message or response.
 #[test]
-fn messages_that_the_publisher_dropped_are_told_at_once() {
+fn publisher_drops_are_reported_immediately() {
     let mut inbox = inbox(OnSlow::DropOldest);
     send(&mut inbox, 0, 1, 0);
     send(&mut inbox, 0, 2, 5);
-    inbox.told(secs(0), LIFE, &node("p"), Counts { sent: 2, dropped: 9 });
+    inbox.record_counts(secs(0), INCARNATION, &node("p"), Counts { sent: 2, dropped: 9 });
     assert_eq!(drain(&mut inbox), "1 -5 2 -4");
-    // The same counts again are no news, and the last message may have been lost with its connection.
-    inbox.told(secs(0), LIFE, &node("p"), Counts { sent: 3, dropped: 10 });
+    // Repeated counts add no loss, and the last message may have been lost with its connection.
+    inbox.record_counts(secs(0), INCARNATION, &node("p"), Counts { sent: 3, dropped: 10 });
     assert_eq!(drain(&mut inbox), "");
     inbox.handle_timeout(secs(1));
     assert_eq!(drain(&mut inbox), "-2");
@@ -103,7 +103,7 @@ fn slow_subscriber_gets_what_it_has_chosen() {
     }
 }
 
-/// Publishers wait for a subscriber that blocks. One that does not cannot fill its memory.
+/// Publishers wait for a blocking subscriber. A publisher that does not wait cannot fill its memory.
 #[test]
 fn subscriber_that_blocks_has_a_limit_too() {
     let mut inbox = inbox(OnSlow::Block(Duration::from_secs(1)));
@@ -111,21 +111,21 @@ fn subscriber_that_blocks_has_a_limit_too() {
     assert_eq!(drain(&mut inbox), "-2 3 4 5 6 7 8");
 }
 
-/// The latest of each subject, at the place of the first that waits, so that no subject waits for ever.
+/// The latest message of a subject takes the position of the first, so that no subject starves.
 #[test]
-fn latest_message_takes_the_place_of_the_one_before() {
+fn latest_message_replaces_its_predecessor() {
     let mut inbox = inbox(OnSlow::KeepLatest);
     for (number, subject) in (1..).zip(["a", "b", "a", "a", "c"]) {
         let counts = Counts { sent: number, dropped: 0 };
-        inbox.receive(secs(0), &node("p"), LIFE, counts, message(subject, number));
+        inbox.receive(secs(0), &node("p"), INCARNATION, counts, message(subject, number));
     }
     let first = inbox.take().unwrap().unwrap();
     assert_eq!((first.subject(), &first.payload[..], first.replaced), ("a", &b"4"[..], 2));
-    assert_eq!(inbox.progress(LIFE), Some(Progress { id: 0, taken: 3, lost: 2 }));
+    assert_eq!(inbox.progress(INCARNATION), Some(Progress { id: 0, taken: 3, lost: 2 }));
     // A fourth subject is one too many for the queue.
     for (number, subject) in [(6, "d"), (7, "b"), (8, "e")] {
         let counts = Counts { sent: number, dropped: 0 };
-        inbox.receive(secs(0), &node("p"), LIFE, counts, message(subject, number));
+        inbox.receive(secs(0), &node("p"), INCARNATION, counts, message(subject, number));
     }
     assert_eq!(drain(&mut inbox), "-2 5 6 8");
     assert!(inbox.latest.is_empty() && inbox.bytes == 0);
@@ -142,7 +142,7 @@ fn bytes_are_limited_and_one_message_always_fits() {
     assert_eq!(drain(&mut inbox), "1");
 }
 
-/// However much of one publisher is early, the memory has a limit.
+/// Memory is bounded however many of a publisher's messages are out of order.
 #[test]
 fn early_messages_have_a_limit() {
     let mut inbox = Inbox::new(OnSlow::DropOldest, 10_000, usize::MAX);
@@ -153,10 +153,9 @@ fn early_messages_have_a_limit() {
 }
 
 proptest::proptest! {
-    /// In whatever order messages come, or not at all: each is delivered once and in order, or told as
-    /// missing, and the publisher is told the same.
+    /// Under any reordering or loss, each message is delivered once and in order or reported as missing, and the progress for the publisher agrees.
     #[test]
-    fn every_message_is_delivered_or_told(
+    fn every_message_is_delivered_or_reported_lost(
         order in proptest::collection::vec((1_u64..40, 0_u64..3, proptest::bool::ANY), 0..120),
         policy in 0..3_usize,
     ) {
@@ -185,12 +184,12 @@ proptest::proptest! {
                 take(&mut inbox);
             }
         }
-        inbox.told(secs(now), LIFE, &node("p"), Counts { sent: 40, dropped: 3 });
+        inbox.record_counts(secs(now), INCARNATION, &node("p"), Counts { sent: 40, dropped: 3 });
         inbox.handle_timeout(secs(now + 1));
         inbox.handle_timeout(secs(now + 2));
         take(&mut inbox);
         assert_eq!(seen + missing, 43);
-        let progress = inbox.progress(LIFE).unwrap();
+        let progress = inbox.progress(INCARNATION).unwrap();
         assert_eq!(progress.taken, 40);
         assert!(progress.lost + 3 >= missing);
     }

@@ -1,5 +1,4 @@
-//! Messages that follow each other to the same subscriptions. Who they are, and how much room they have, is found
-//! out once; each further message costs the same for any number of them.
+//! Bursts: consecutive messages to the same subscriptions. The recipients and their capacity are computed once, so each further message costs the same for any number of recipients.
 //!
 //! Pure. Invariant: nothing else is sent or subscribed between [`Publisher::audience`] and [`Publisher::count`].
 
@@ -14,9 +13,9 @@ pub(in crate::publish) struct Audience {
     from: NodeId,
     subject: Subject,
     keys: Vec<Key>,
-    /// Those that miss it, since they have no link.
-    away: Vec<Key>,
-    /// What all of them have room for.
+    /// Subscriptions that miss the burst because their node is disconnected.
+    disconnected: Vec<Key>,
+    /// The minimum remaining capacity of all recipients.
     messages_left: usize,
     bytes_left: usize,
     /// The bytes of each message so far.
@@ -24,7 +23,7 @@ pub(in crate::publish) struct Audience {
 }
 
 impl Audience {
-    /// Takes a message into the burst, and returns how many that has.
+    /// Adds a message to the burst, and returns the number of messages in it.
     pub(in crate::publish) fn add(&mut self, bytes: usize) -> usize {
         self.messages_left = self.messages_left.saturating_sub(1);
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
@@ -32,22 +31,21 @@ impl Audience {
         self.sizes.len()
     }
 
-    /// How many subscriptions it has.
+    /// The number of subscriptions.
     pub(in crate::publish) fn len(&self) -> usize {
         self.keys.len()
     }
 }
 
 impl Publisher {
-    /// Who gets a message and those after it, if the batches have everybody who wants it, one for each node. There
-    /// is none where members of a group have to take turns, or where a node does not understand bursts.
+    /// The recipients of a burst that starts with this message, if the batches cover all subscribers with one batch per node. `None` if a queue group is involved, or a node does not support bursts.
     pub(in crate::publish) fn audience(
         &self,
         from: &NodeId,
         subject: &Subject,
         batches: &[Batch],
     ) -> Option<Audience> {
-        let (mut keys, mut away) = (Vec::new(), Vec::new());
+        let (mut keys, mut disconnected) = (Vec::new(), Vec::new());
         let (mut messages_left, mut bytes_left) = (BURST_MESSAGES_MAX, usize::MAX);
         for key in self.index.matching(subject.as_str()) {
             let peer = self.peers.get(&key.0)?;
@@ -55,15 +53,23 @@ impl Publisher {
             if key.0 == *from && !subscription.echo {
                 continue;
             }
-            if !subscription.group.is_empty() || peer.away.is_none() && !peer.takes_bursts {
+            if !subscription.group.is_empty()
+                || peer.disconnected.is_none() && !peer.supports_bursts
+            {
                 return None;
             }
-            if let Some(credit) = subscription.credit.as_ref().filter(|_| peer.away.is_none()) {
-                let room = credit.messages_max.saturating_sub(credit.outstanding.len());
-                messages_left = messages_left.min(room);
+            if let Some(credit) =
+                subscription.credit.as_ref().filter(|_| peer.disconnected.is_none())
+            {
+                let capacity = credit.messages_max.saturating_sub(credit.outstanding.len());
+                messages_left = messages_left.min(capacity);
                 bytes_left = bytes_left.min(credit.bytes_max.saturating_sub(credit.bytes));
             }
-            if peer.away.is_some() { away.push(key.clone()) } else { keys.push(key.clone()) }
+            if peer.disconnected.is_some() {
+                disconnected.push(key.clone())
+            } else {
+                keys.push(key.clone())
+            }
         }
         let is_all = batches.iter().map(|batch| batch.targets.len()).sum::<usize>() == keys.len();
         let is_apart = batches.windows(2).all(|pair| pair[0].node != pair[1].node);
@@ -72,14 +78,14 @@ impl Publisher {
             from,
             subject,
             keys,
-            away,
+            disconnected,
             messages_left,
             bytes_left,
             sizes,
         })
     }
 
-    /// Whether another message is for the same subscriptions, and all have room for it.
+    /// Whether another message is for the same subscriptions, and all have capacity for it.
     pub(in crate::publish) fn continues(
         &self,
         audience: &Audience,
@@ -98,10 +104,10 @@ impl Publisher {
     /// Counts the messages of a burst that has ended.
     pub(in crate::publish) fn count(&mut self, audience: Audience) {
         let (messages, bytes) = (audience.sizes.len() as u64, audience.sizes.iter().sum::<usize>());
-        for (node, id) in audience.keys.iter().chain(&audience.away) {
+        for (node, id) in audience.keys.iter().chain(&audience.disconnected) {
             let Some(peer) = self.peers.get_mut(node) else { continue };
             let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
-            if peer.away.is_some() {
+            if peer.disconnected.is_some() {
                 // The first one was counted with its offer.
                 subscription.counts.dropped += messages - 1;
                 continue;

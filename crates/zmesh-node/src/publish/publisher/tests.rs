@@ -1,4 +1,4 @@
-//! Who gets a message, and what is counted if somebody does not.
+//! Tests of recipient selection and loss counting.
 
 use super::*;
 
@@ -10,8 +10,8 @@ fn node(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-fn link(life: u64) -> Link {
-    Link { life: Incarnation(life), subscribes: true }
+fn link(incarnation: u64) -> Link {
+    Link { incarnation: Incarnation(incarnation), subscribes: true }
 }
 
 fn wanted(id: u64, pattern: &str) -> Wanted {
@@ -35,7 +35,7 @@ fn everything(added: Vec<Wanted>) -> Interest {
     Interest { revision: 1, added, ..Interest::default() }
 }
 
-/// A publisher with these subscriptions, each of a node of its own.
+/// A publisher with these subscriptions, each from a different node.
 fn publisher(subscriptions: &[(&str, Wanted)]) -> Publisher {
     let mut publisher = Publisher::default();
     for (name, wanted) in subscriptions {
@@ -45,7 +45,7 @@ fn publisher(subscriptions: &[(&str, Wanted)]) -> Publisher {
     publisher
 }
 
-/// Publishes a message of ten bytes; returns who got it, and until when others are waited for.
+/// Publishes a message of ten bytes; returns its recipients, and the deadline for the remaining ones.
 fn publish(publisher: &mut Publisher, now: Time, subject: &str) -> (Vec<String>, Option<Time>) {
     let mut offer = publisher.offer(now, &node("me"), subject, 10);
     let got = send(publisher, now, &mut offer);
@@ -66,7 +66,7 @@ fn lost(publisher: &Publisher) -> Vec<u64> {
 }
 
 #[test]
-fn everybody_who_wants_a_subject_gets_it_once() {
+fn every_matching_subscription_gets_a_message_once() {
     let mut publisher = publisher(&[("a", wanted(1, "x.*")), ("b", wanted(1, "x.y"))]);
     let more =
         Interest { base: 1, revision: 3, added: vec![wanted(3, ">")], ..Interest::default() };
@@ -79,9 +79,9 @@ fn everybody_who_wants_a_subject_gets_it_once() {
     assert_eq!(publisher.served, 1);
 }
 
-/// Also if the message came from another node, which asked this one to publish it.
+/// This also holds for a message that this node relays for another.
 #[test]
-fn messages_come_back_only_if_asked_for() {
+fn own_messages_are_delivered_only_with_echo() {
     let echo = Wanted { echo: true, ..wanted(1, "x") };
     let mut publisher = publisher(&[("a", wanted(1, "x")), ("b", echo), ("me", wanted(1, "x"))]);
     for (from, expected) in [("me", ["a1", "b1"]), ("a", ["b1", "me1"])] {
@@ -92,18 +92,18 @@ fn messages_come_back_only_if_asked_for() {
     assert_eq!(send(&mut publisher, secs(0), &mut offer), ["a1", "b1", "me1"]);
 }
 
-/// Differences to something else would leave out what is wanted.
+/// Applying a delta to the wrong base would lose subscriptions.
 #[test]
-fn differences_that_do_not_fit_are_answered_with_the_wish_for_everything() {
+fn delta_with_a_wrong_base_requests_the_full_list() {
     let mut publisher = publisher(&[("a", wanted(1, "x"))]);
     let later = Interest { base: 2, revision: 3, ..Interest::default() };
-    for (name, life) in [("a", 1), ("a", 2), ("b", 1)] {
-        let answer = publisher.apply(&node(name), Incarnation(life), later.clone());
-        assert!(matches!(answer, Ok(Answer::Unknown)), "{name} {life}");
+    for (name, incarnation) in [("a", 1), ("a", 2), ("b", 1)] {
+        let answer = publisher.apply(&node(name), Incarnation(incarnation), later.clone());
+        assert!(matches!(answer, Ok(Answer::Unknown)), "{name} {incarnation}");
     }
 }
 
-/// Counted while it is away, told when it returns, and forgotten if it does not.
+/// Losses are counted during a disconnect and reported on return. A subscriber that does not return is dropped.
 #[test]
 fn subscriber_without_a_link_is_remembered_for_a_while() {
     let mut publisher = publisher(&[("a", wanted(1, "x"))]);
@@ -128,9 +128,9 @@ fn subscriber_without_a_link_is_remembered_for_a_while() {
     assert_eq!(publish(&mut publisher, secs(303), "x").0, [""; 0]);
 }
 
-/// The first messages to a node that has just joined are not lost because it has not said yet what it wants.
+/// The first messages to a newly joined node are not lost while its subscriptions are in transit.
 #[test]
-fn messages_wait_for_what_a_new_node_wants() {
+fn messages_wait_for_the_subscriptions_of_a_new_node() {
     let mut publisher = Publisher::default();
     let silent = Link { subscribes: false, ..link(1) };
     let linked = [(node("a"), link(1)), (node("b"), silent)].into();
@@ -147,9 +147,9 @@ fn messages_wait_for_what_a_new_node_wants() {
     assert_eq!(publisher.expects_until(secs(6)), Some(secs(7)));
 }
 
-/// A publisher waits once, and not again for somebody who takes nothing.
+/// A publisher waits once, and not again for a subscriber that consumes nothing.
 #[test]
-fn publisher_waits_for_who_asks_for_it_up_to_a_limit() {
+fn publisher_waits_for_a_blocking_subscriber_up_to_a_limit() {
     let mut publisher = publisher(&[("a", waiting(1, "x")), ("b", wanted(1, "x"))]);
     for _ in 0..2 {
         assert_eq!(publish(&mut publisher, secs(0), "x").0, ["a1", "b1"]);
@@ -167,14 +167,14 @@ fn publisher_waits_for_who_asks_for_it_up_to_a_limit() {
     publisher.apply(&node("a"), Incarnation(1), progress(taken(1))).unwrap();
     assert_eq!(publish(&mut publisher, secs(2), "x").0, ["a1", "b1"]);
     assert_eq!(publish(&mut publisher, secs(2), "x").1, Some(secs(3)), "waited for again");
-    // Old reports, and those of what was never sent, change nothing.
+    // Stale reports, and reports about messages that were never sent, change nothing.
     for wrong in [0, 99] {
         publisher.apply(&node("a"), Incarnation(1), progress(taken(wrong))).unwrap();
     }
     assert_eq!(publish(&mut publisher, secs(3), "x").0, ["b1"]);
 }
 
-/// Bytes are limited as well, but one message always goes.
+/// Bytes are limited as well, but one message is always allowed.
 #[test]
 fn outstanding_bytes_have_a_limit() {
     let many = Wanted { messages_max: 100, bytes_max: 25, ..waiting(1, "x") };
@@ -187,9 +187,9 @@ fn outstanding_bytes_have_a_limit() {
     assert_eq!(publish(&mut publisher, secs(0), "x").0, ["a1"]);
 }
 
-/// One of the group gets it, in turns; who has no room or no link is passed over.
+/// A queue group is served round-robin, skipping subscriptions without capacity or link.
 #[test]
-fn one_member_of_a_group_gets_a_message() {
+fn one_subscription_of_a_queue_group_gets_a_message() {
     let member = |wanted: Wanted| Wanted { group: "g".into(), ..wanted };
     let members = [
         ("a", member(waiting(1, "x"))),
@@ -202,27 +202,27 @@ fn one_member_of_a_group_gets_a_message() {
     got.sort();
     let expected = ["a1", "a1", "b1", "b1", "c1", "c1", "d1", "d1", "d1", "d1", "d1", "d1"];
     assert_eq!(got, expected);
-    // a has no room any more, and c leaves.
+    // a has no capacity left, and c leaves.
     let linked = ["a", "b", "d"].map(|name| (node(name), link(1)));
     publisher.linked(secs(0), &linked.into());
     for _ in 0..5 {
         assert_eq!(publish(&mut publisher, secs(0), "x").0, ["b1", "d1"]);
     }
-    // The link to b is full: a is left, and waits.
+    // The link to b is full: only a is left, and the publisher waits for it.
     let mut offer = publisher.offer(secs(0), &node("me"), "x", 10);
     for batch in publisher.batches(&mut offer) {
-        let sent = if batch.node == node("b") { Sent::NoRoom } else { Sent::Yes };
+        let sent = if batch.node == node("b") { Sent::Full } else { Sent::Yes };
         publisher.settle(secs(0), &mut offer, batch, sent);
     }
     assert!(publisher.batches(&mut offer).is_empty());
-    assert_eq!(publisher.wait_until(secs(0), &mut offer), Some(secs(0) + LOOK_AGAIN));
+    assert_eq!(publisher.wait_until(secs(0), &mut offer), Some(secs(0) + CAPACITY_POLL_INTERVAL));
     publisher.abandon(&mut offer);
     assert_eq!(lost(&publisher).iter().sum::<u64>(), 1, "one message, one loss");
 }
 
-/// Quick, and nothing of what is refused stays.
+/// The refusal is fast and leaves no state.
 #[test]
-fn too_much_is_refused_as_a_whole() {
+fn invalid_interest_is_refused_as_a_whole() {
     let mut publisher = publisher(&[("a", wanted(1, "x"))]);
     let many = (1..=SUBSCRIPTIONS_MAX as u64 + 1).map(|id| wanted(id, "y")).collect();
     let mut refused = |added| {
@@ -231,7 +231,7 @@ fn too_much_is_refused_as_a_whole() {
     };
     assert_eq!(refused(many), ("a node may have 10000 subscriptions".to_owned(), 1, 1));
     let (text, ..) = refused(vec![wanted(1, "y"), wanted(2, "_kv.>")]);
-    assert_eq!(text, "subjects that begin with '_' belong to the system");
+    assert_eq!(text, "subjects that start with '_' are reserved for the system");
     let (text, served, peers) = refused(vec![wanted(1, "y"), wanted(2, "a..b")]);
     assert_eq!((text.as_str(), served, peers), ("a subject may not have an empty word", 1, 1));
 }

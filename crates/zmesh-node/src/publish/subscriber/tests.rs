@@ -1,4 +1,4 @@
-//! What publishers are told, and when.
+//! Tests of the updates that are sent to publishers.
 
 use super::*;
 use crate::protocol::envelope::{Format, Subject};
@@ -24,8 +24,8 @@ fn options(pattern: &str) -> Options {
     }
 }
 
-fn linked(name: &str, life: u64) -> BTreeMap<NodeId, Link> {
-    [(node(name), Link { life: Incarnation(life), subscribes: false })].into()
+fn linked(name: &str, incarnation: u64) -> BTreeMap<NodeId, Link> {
+    [(node(name), Link { incarnation: Incarnation(incarnation), subscribes: false })].into()
 }
 
 /// A subscriber that is linked to the publisher `p`.
@@ -35,11 +35,11 @@ fn subscriber() -> Subscriber {
     subscriber
 }
 
-/// The next question, answered.
-fn ask(subscriber: &mut Subscriber, now: Time) -> Option<Interest> {
-    let question = subscriber.poll_question(now)?;
-    subscriber.answered(now, &question, Ok(Answer::Known(Vec::new())));
-    Some(question.interest)
+/// Takes the next update and confirms it.
+fn confirm_next(subscriber: &mut Subscriber, now: Time) -> Option<Interest> {
+    let update = subscriber.poll_update(now)?;
+    subscriber.answered(now, &update, Ok(Answer::Known(Vec::new())));
+    Some(update.interest)
 }
 
 fn ids(interest: &Interest) -> (u64, Vec<u64>, Vec<u64>) {
@@ -52,52 +52,52 @@ fn unaware(subscriber: &Subscriber, id: u64) -> Vec<String> {
 }
 
 #[test]
-fn publishers_are_told_everything_and_then_the_differences() {
+fn publishers_get_the_full_list_and_then_deltas() {
     let mut subscriber = subscriber();
-    assert!(ask(&mut subscriber, secs(0)).is_none(), "there is nothing to say");
+    assert!(confirm_next(&mut subscriber, secs(0)).is_none(), "no update is due");
     let first = subscriber.subscribe(options("a")).unwrap();
     assert_eq!(unaware(&subscriber, first), ["p"]);
-    assert_eq!(ids(&ask(&mut subscriber, secs(0)).unwrap()), (0, vec![1], vec![]));
+    assert_eq!(ids(&confirm_next(&mut subscriber, secs(0)).unwrap()), (0, vec![1], vec![]));
     assert_eq!(unaware(&subscriber, first), [""; 0]);
     subscriber.subscribe(options("b")).unwrap();
     subscriber.unsubscribe(first);
-    assert_eq!(ids(&ask(&mut subscriber, secs(0)).unwrap()), (1, vec![2], vec![1]));
-    assert!(ask(&mut subscriber, secs(0)).is_none());
+    assert_eq!(ids(&confirm_next(&mut subscriber, secs(0)).unwrap()), (1, vec![2], vec![1]));
+    assert!(confirm_next(&mut subscriber, secs(0)).is_none());
 
-    // A reconnect forgets nothing, and neither does another process of the same name.
-    for life in [1, 2] {
+    // The full list is resent after a reconnect, and to a new incarnation.
+    for incarnation in [1, 2] {
         subscriber.linked(secs(1), &BTreeMap::new());
-        subscriber.linked(secs(1), &linked("p", life));
-        assert_eq!(ids(&ask(&mut subscriber, secs(1)).unwrap()), (0, vec![2], vec![]));
+        subscriber.linked(secs(1), &linked("p", incarnation));
+        assert_eq!(ids(&confirm_next(&mut subscriber, secs(1)).unwrap()), (0, vec![2], vec![]));
     }
 }
 
-/// One question at a time, so that none overtakes another; after a failure everything is told again.
+/// One update is in flight at a time, so none is reordered; after a failure the full list is resent.
 #[test]
-fn publisher_that_does_not_answer_is_asked_again_later() {
+fn unresponsive_publisher_is_retried_later() {
     let mut subscriber = subscriber();
     let id = subscriber.subscribe(options("a")).unwrap();
-    let question = subscriber.poll_question(secs(0)).unwrap();
+    let update = subscriber.poll_update(secs(0)).unwrap();
     subscriber.subscribe(options("b")).unwrap();
-    assert!(subscriber.poll_question(secs(0)).is_none());
-    subscriber.answered(secs(0), &question, Err("full".to_owned()));
+    assert!(subscriber.poll_update(secs(0)).is_none());
+    subscriber.answered(secs(0), &update, Err("full".to_owned()));
     assert_eq!(subscriber.unaware(id).next(), Some((&node("p"), Some("full"))));
-    assert!(subscriber.poll_question(secs(0)).is_none());
-    assert_eq!(subscriber.poll_timeout(), Some(secs(0) + REST));
-    assert_eq!(ids(&ask(&mut subscriber, secs(1)).unwrap()), (0, vec![1, 2], vec![]));
+    assert!(subscriber.poll_update(secs(0)).is_none());
+    assert_eq!(subscriber.poll_timeout(), Some(secs(0) + RETRY_DELAY));
+    assert_eq!(ids(&confirm_next(&mut subscriber, secs(1)).unwrap()), (0, vec![1, 2], vec![]));
 
-    // An answer to a former life says nothing about the present one.
-    let question = Question { life: Incarnation(9), ..question };
-    subscriber.answered(secs(1), &question, Err("gone".to_owned()));
+    // A response from another incarnation does not affect the current one.
+    let update = Update { incarnation: Incarnation(9), ..update };
+    subscriber.answered(secs(1), &update, Err("gone".to_owned()));
     assert!(subscriber.unaware(id).next().is_none());
 }
 
-/// A waiting publisher hears at once when half of the room is free again, others a little later.
+/// Progress is reported immediately when half of a blocking queue is free again, and otherwise after a delay.
 #[test]
-fn progress_is_reported_when_somebody_may_wait_for_it() {
+fn progress_is_reported_when_a_publisher_may_be_waiting() {
     let mut subscriber = subscriber();
     let id = subscriber.subscribe(options("a")).unwrap();
-    ask(&mut subscriber, secs(0)).unwrap();
+    confirm_next(&mut subscriber, secs(0)).unwrap();
     for sent in 1..=4 {
         let envelope = Envelope {
             origin: Incarnation(1),
@@ -112,15 +112,15 @@ fn progress_is_reported_when_somebody_may_wait_for_it() {
         };
         assert_eq!(subscriber.receive(secs(0), &node("p"), envelope), [id]);
     }
-    assert!(ask(&mut subscriber, secs(0)).is_none());
+    assert!(confirm_next(&mut subscriber, secs(0)).is_none());
     subscriber.take(|| secs(0), id).unwrap().unwrap();
-    assert!(ask(&mut subscriber, secs(0)).is_none());
+    assert!(confirm_next(&mut subscriber, secs(0)).is_none());
     assert!(subscriber.is_due_before(None));
     assert_eq!(subscriber.poll_timeout(), Some(secs(0) + REPORT_DELAY));
     subscriber.take(|| secs(0), id).unwrap().unwrap();
-    let progress = ask(&mut subscriber, secs(0)).unwrap().progress;
+    let progress = confirm_next(&mut subscriber, secs(0)).unwrap().progress;
     assert_eq!(progress, [Progress { id, taken: 2, lost: 0 }]);
-    assert!(ask(&mut subscriber, secs(9)).is_none());
+    assert!(confirm_next(&mut subscriber, secs(9)).is_none());
 }
 
 #[test]
@@ -129,18 +129,18 @@ fn a_million_subscriptions_are_refused_quickly() {
     let taken = (0..1_000_000).filter_map(|_| subscriber.subscribe(options("a"))).count();
     assert_eq!(taken, SUBSCRIPTIONS_MAX);
     subscriber.unsubscribe(1);
-    assert!(subscriber.subscribe(options("a")).is_some(), "one that ends makes room");
+    assert!(subscriber.subscribe(options("a")).is_some(), "unsubscribing frees a slot");
 }
 
-/// Who has missed too many ends of subscriptions is told everything.
+/// A publisher that missed too many removals gets the full list.
 #[test]
-fn forgotten_removals_lead_to_everything() {
+fn forgotten_removals_cause_a_full_list() {
     let mut subscriber = subscriber();
     subscriber.subscribe(options("a")).unwrap();
-    ask(&mut subscriber, secs(0)).unwrap();
+    confirm_next(&mut subscriber, secs(0)).unwrap();
     for _ in 0..=REMOVED_MAX {
         let id = subscriber.subscribe(options("b")).unwrap();
         subscriber.unsubscribe(id);
     }
-    assert_eq!(ids(&ask(&mut subscriber, secs(0)).unwrap()), (0, vec![1], vec![]));
+    assert_eq!(ids(&confirm_next(&mut subscriber, secs(0)).unwrap()), (0, vec![1], vec![]));
 }

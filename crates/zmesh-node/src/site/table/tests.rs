@@ -1,4 +1,4 @@
-//! Sites that form a tree, lose parts of it and heal; and what that costs with a thousand nodes.
+//! Tests of sites that form a tree, partition and heal, and of the cost with a thousand nodes.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn id(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-/// Tables of real sites, whose messages are counted. A node is named after its site and its place in it.
+/// Simulated sites with real tables, counting their messages. A node is named after its site and its index.
 struct World {
     nodes: BTreeMap<NodeId, Simulated>,
     pages: usize,
@@ -15,12 +15,12 @@ struct World {
 
 struct Simulated {
     table: Table,
-    life: Incarnation,
+    incarnation: Incarnation,
     linked: BTreeMap<NodeId, Side>,
 }
 
 impl World {
-    /// Sites of so many nodes each, which are linked among themselves.
+    /// Creates `sites` fully linked sites of `nodes` nodes each.
     fn new(sites: usize, nodes: usize) -> Self {
         let name = |site: usize, node: usize| id(&format!("s{site}-{node}"));
         let mut world = Self { nodes: BTreeMap::new(), pages: 0, bytes: 0 };
@@ -28,15 +28,15 @@ impl World {
             for node in 0..nodes {
                 let others = (0..nodes).filter(|other| *other != node);
                 let linked = others.map(|other| (name(site, other), Side::Inside)).collect();
-                let life = Incarnation((site * nodes + node + 1) as u64);
+                let incarnation = Incarnation((site * nodes + node + 1) as u64);
                 let table = Table::new(name(site, node));
-                world.nodes.insert(name(site, node), Simulated { table, life, linked });
+                world.nodes.insert(name(site, node), Simulated { table, incarnation, linked });
             }
         }
         world
     }
 
-    /// Links two sites, or cuts the line between them.
+    /// Adds or cuts an uplink between two sites.
     fn uplink(&mut self, from: &str, to: &str, is_up: bool) {
         for (one, other) in [(from, to), (to, from)] {
             let linked = &mut self.nodes.get_mut(&id(one)).unwrap().linked;
@@ -47,69 +47,82 @@ impl World {
         }
     }
 
-    /// Lets everybody ask everybody until there is no news. Returns how many rounds that took.
+    /// Lets all nodes poll their neighbours until the tables converge. Returns the number of rounds.
     fn settle(&mut self) -> usize {
-        let lives: BTreeMap<NodeId, Incarnation> =
-            self.nodes.iter().map(|(name, node)| (name.clone(), node.life)).collect();
+        let incarnations: BTreeMap<NodeId, Incarnation> =
+            self.nodes.iter().map(|(name, node)| (name.clone(), node.incarnation)).collect();
         let labels: Arc<Labels> =
             Arc::new([("role".to_owned(), "worker".to_owned())].into_iter().collect());
         for node in self.nodes.values_mut() {
             let neighbour = |(name, side): (&NodeId, &Side)| {
-                let (life, side, labels) = (lives[name], *side, Arc::clone(&labels));
-                (name.clone(), Neighbour { life, side, labels })
+                let (incarnation, side, labels) = (incarnations[name], *side, Arc::clone(&labels));
+                (name.clone(), Neighbour { incarnation, side, labels })
             };
             node.table.linked(node.linked.iter().map(neighbour).collect());
         }
         for round in 1.. {
-            assert!(round < 100, "they never agree");
-            let mut is_news = false;
+            assert!(round < 100, "the tables do not converge");
+            let mut has_changes = false;
             let names: Vec<NodeId> = self.nodes.keys().cloned().collect();
-            for asks in &names {
-                for (told, side) in self.nodes[asks].linked.clone() {
-                    // Whoever leads nowhere any more has that to say.
-                    let life = self.nodes[&told].life;
-                    let was_asked = self.nodes[asks].table.seen(&told, life).unwrap().revision > 0;
-                    let leads = self.nodes[&told].table.leads_outside();
+            for requester in &names {
+                for (responder, side) in self.nodes[requester].linked.clone() {
+                    // A node that lost its last outside link must still be polled for the withdrawals.
+                    let incarnation = self.nodes[&responder].incarnation;
+                    let was_asked =
+                        self.nodes[requester].table.seen(&responder, incarnation).unwrap().revision
+                            > 0;
+                    let leads = self.nodes[&responder].table.leads_outside();
                     if side == Side::Outside || leads || was_asked {
-                        is_news |= self.ask(asks, &told);
+                        has_changes |= self.ask(requester, &responder);
                     }
                 }
             }
-            if !is_news {
+            if !has_changes {
                 return round;
             }
         }
         unreachable!()
     }
 
-    fn ask(&mut self, asks: &NodeId, told: &NodeId) -> bool {
-        let life = self.nodes[told].life;
-        let seen = self.nodes[asks].table.seen(told, life).unwrap();
-        let page = self.nodes[told].table.page(asks, seen).unwrap();
-        if page.nodes.is_empty() && !(page.anew && page.revision > 0) {
+    fn ask(&mut self, requester: &NodeId, responder: &NodeId) -> bool {
+        let incarnation = self.nodes[responder].incarnation;
+        let seen = self.nodes[requester].table.seen(responder, incarnation).unwrap();
+        let page = self.nodes[responder].table.page(requester, seen).unwrap();
+        if page.nodes.is_empty() && !(page.is_full && page.revision > 0) {
             return false;
         }
         (self.pages, self.bytes) = (self.pages + 1, self.bytes + page.encode().len());
-        assert_eq!(self.nodes.get_mut(asks).unwrap().table.offered(told, life, seen, page), 0);
+        assert_eq!(
+            self.nodes.get_mut(requester).unwrap().table.offered(
+                responder,
+                incarnation,
+                seen,
+                page
+            ),
+            0
+        );
         true
     }
 
-    /// How many nodes pass on a message from one node to another; none if there is no way. What each of them
-    /// decides must lead there together.
+    /// The number of relays between two nodes; `None` if there is no route. Follows each relay's own table, so the tables must agree.
     fn hops(&self, from: &NodeId, to: &NodeId) -> Option<usize> {
         let mut at = from;
         for hops in 0..=usize::from(HOPS_MAX) {
-            let way = self.nodes[at].table.nodes.get(to).and_then(|known| known.way.as_ref())?;
-            assert!(self.nodes[at].linked.contains_key(&way.via), "{at} sends to a stranger");
-            if way.via == *to {
+            let route =
+                self.nodes[at].table.nodes.get(to).and_then(|known| known.route.as_ref())?;
+            assert!(
+                self.nodes[at].linked.contains_key(&route.via),
+                "{at} routes via an unlinked node"
+            );
+            if route.via == *to {
                 return Some(hops);
             }
-            at = &way.via;
+            at = &route.via;
         }
-        panic!("a message from {from} to {to} goes round in a circle");
+        panic!("a message from {from} to {to} is in a routing loop");
     }
 
-    /// The longest way, if every node reaches every other one.
+    /// The longest route, if every node reaches every other.
     fn depth(&self) -> Option<usize> {
         let pairs = self.nodes.keys().flat_map(|a| self.nodes.keys().map(move |b| (a, b)));
         let apart = pairs.filter(|(a, b)| a != b);
@@ -118,15 +131,15 @@ impl World {
 }
 
 #[test]
-fn sites_reach_each_other_through_hubs_until_a_line_is_cut() {
+fn sites_reach_each_other_through_hubs_until_an_uplink_is_cut() {
     let mut world = World::new(3, 3);
     world.uplink("s1-0", "s0-0", true);
     world.uplink("s2-1", "s0-0", true);
     world.settle();
     assert_eq!(world.depth(), Some(3), "s1-2 > s1-0 > s0-0 > s2-1 > s2-0");
-    let far = world.nodes.get_mut(&id("s1-2")).unwrap().table.take_far();
-    assert_eq!(far.len(), 8);
-    let of_s2 = far.iter().find(|(node, _)| *node == id("s2-0")).unwrap().1.as_ref().unwrap();
+    let remote = world.nodes.get_mut(&id("s1-2")).unwrap().table.take_remote();
+    assert_eq!(remote.len(), 8);
+    let of_s2 = remote.iter().find(|(node, _)| *node == id("s2-0")).unwrap().1.as_ref().unwrap();
     assert_eq!((&of_s2.via, of_s2.hops), (&id("s1-0"), 3));
     assert_eq!(of_s2.labels["role"], "worker");
 
@@ -134,26 +147,26 @@ fn sites_reach_each_other_through_hubs_until_a_line_is_cut() {
     world.settle();
     assert_eq!(world.hops(&id("s1-2"), &id("s0-1")), Some(2));
     assert_eq!(world.hops(&id("s1-2"), &id("s2-0")), None);
-    let far = world.nodes.get_mut(&id("s1-2")).unwrap().table.take_far();
-    assert_eq!(far, ["s2-0", "s2-1", "s2-2"].map(|node| (id(node), None)));
+    let remote = world.nodes.get_mut(&id("s1-2")).unwrap().table.take_remote();
+    assert_eq!(remote, ["s2-0", "s2-1", "s2-2"].map(|node| (id(node), None)));
     // Another node of the site takes over.
     world.uplink("s2-0", "s0-2", true);
     world.settle();
     assert_eq!(world.depth(), Some(4));
 }
 
-/// Whoever asks to join is found by its name if there is a way to it, and the way is named.
+/// An existing route to a node that requester to join is found by name and reported.
 #[test]
-fn second_way_is_seen_and_named() {
+fn second_route_is_detected_and_reported() {
     let mut world = World::new(3, 2);
     world.uplink("s1-0", "s0-0", true);
     world.uplink("s2-0", "s1-1", true);
     world.settle();
-    let (asks, hub) = (&world.nodes[&id("s0-0")], &world.nodes[&id("s2-0")]);
-    let way = hub.table.other_way(&id("s0-0"), asks.life).unwrap();
-    assert_eq!(way, ["s2-0", "s1-1", "s1-0", "s0-0"].map(id));
-    assert_eq!(hub.table.other_way(&id("s0-0"), Incarnation(99)), None, "another process");
-    assert!(!hub.table.has_other_way(&id("s1-1")));
+    let (requester, hub) = (&world.nodes[&id("s0-0")], &world.nodes[&id("s2-0")]);
+    let route = hub.table.other_route(&id("s0-0"), requester.incarnation).unwrap();
+    assert_eq!(route, ["s2-0", "s1-1", "s1-0", "s0-0"].map(id));
+    assert_eq!(hub.table.other_route(&id("s0-0"), Incarnation(99)), None, "another process");
+    assert!(!hub.table.has_other_route(&id("s1-1")));
 }
 
 #[test]
@@ -161,16 +174,21 @@ fn name_stays_with_the_process_that_has_it() {
     let mut world = World::new(3, 1);
     world.uplink("s1-0", "s0-0", true);
     world.settle();
-    let offer = |life| Offer { life: Incarnation(life), path: Vec::new(), labels: Arc::default() };
+    let offer = |incarnation| Offer {
+        incarnation: Incarnation(incarnation),
+        path: Vec::new(),
+        labels: Arc::default(),
+    };
     let page = |revision, offer| Page {
-        anew: revision == 1,
+        is_full: revision == 1,
         revision,
         last: revision,
         nodes: vec![(id("twin"), offer)],
     };
     let hub = &mut world.nodes.get_mut(&id("s0-0")).unwrap().table;
-    let neighbour = Neighbour { life: Incarnation(3), side: Side::Outside, labels: Arc::default() };
-    let first = Neighbour { life: Incarnation(2), ..neighbour.clone() };
+    let neighbour =
+        Neighbour { incarnation: Incarnation(3), side: Side::Outside, labels: Arc::default() };
+    let first = Neighbour { incarnation: Incarnation(2), ..neighbour.clone() };
     hub.linked([(id("s1-0"), first), (id("s2-0"), neighbour)].into_iter().collect());
     let nothing = Seen::default();
     hub.offered(&id("s2-0"), Incarnation(3), nothing, page(1, Some(offer(7))));
@@ -179,45 +197,44 @@ fn name_stays_with_the_process_that_has_it() {
     let twins = hub.take_duplicates();
     assert_eq!(twins.len(), 1);
     assert_eq!(
-        twins[0].ways,
+        twins[0].routes,
         [["s2-0", "twin"].map(id).to_vec(), ["s1-0", "twin"].map(id).to_vec()]
     );
-    let life = |hub: &mut Table| {
-        let far = hub.take_far().into_iter().find(|(node, _)| *node == id("twin"));
-        far.and_then(|(_, far)| far).map(|far| far.incarnation)
+    let incarnation = |hub: &mut Table| {
+        let remote = hub.take_remote().into_iter().find(|(node, _)| *node == id("twin"));
+        remote.and_then(|(_, remote)| remote).map(|remote| remote.incarnation)
     };
-    assert_eq!(life(hub), Some(Incarnation(7)));
+    assert_eq!(incarnation(hub), Some(Incarnation(7)));
     let seen = hub.seen(&id("s2-0"), Incarnation(3)).unwrap();
     hub.offered(&id("s2-0"), Incarnation(3), seen, page(2, None));
-    assert_eq!(life(hub), Some(Incarnation(8)));
+    assert_eq!(incarnation(hub), Some(Incarnation(8)));
 }
 
-/// Lines are cut and made at random, with circles among them. However it comes, messages arrive exactly where there
-/// is a way.
+/// Uplinks are added and cut at random, forming cycles too. Messages arrive exactly where a path exists.
 #[test]
-fn any_tree_and_any_circle_leads_everywhere() {
+fn routes_converge_for_any_tree_or_cycle() {
     for seed in 0..40 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (sites, nodes) = (rng.usize(2..7), rng.usize(1..4));
         let mut world = World::new(sites, nodes);
-        let mut lines = BTreeSet::new();
+        let mut uplinks = BTreeSet::new();
         for _ in 0..12 {
             let mut end = || (rng.usize(..sites), rng.usize(..nodes));
             let (a, b) = (end(), end());
             if a.0 == b.0 {
                 continue;
             }
-            let line = (a.min(b), a.max(b));
-            let is_up = !lines.remove(&line);
+            let uplink = (a.min(b), a.max(b));
+            let is_up = !uplinks.remove(&uplink);
             if is_up {
-                lines.insert(line);
+                uplinks.insert(uplink);
             }
             let name = |(site, node): (usize, usize)| format!("s{site}-{node}");
             world.uplink(&name(a), &name(b), is_up);
             world.settle();
             let mut group: Vec<usize> = (0..sites).collect();
             for _ in 0..sites {
-                for ((a, _), (b, _)) in &lines {
+                for ((a, _), (b, _)) in &uplinks {
                     let least = group[*a].min(group[*b]);
                     (group[*a], group[*b]) = (least, least);
                 }
@@ -236,12 +253,15 @@ fn any_tree_and_any_circle_leads_everywhere() {
     }
 }
 
-/// Whoever was away while more nodes went than are remembered is told everything, in several pages.
+/// A neighbour that missed more removals than are remembered gets a full list, in several pages.
 #[test]
 fn forgotten_changes_cause_a_new_list() {
     let (mut hub, mut site) = (Table::new(id("hub")), Table::new(id("a")));
-    let neighbour =
-        |life| Neighbour { life: Incarnation(life), side: Side::Outside, labels: Arc::default() };
+    let neighbour = |incarnation| Neighbour {
+        incarnation: Incarnation(incarnation),
+        side: Side::Outside,
+        labels: Arc::default(),
+    };
     let linked = |names: std::ops::Range<u64>| {
         let many = names.map(|n| (id(&format!("n{n}")), neighbour(n + 10)));
         many.chain([(id("a"), neighbour(1))]).collect::<BTreeMap<_, _>>()
@@ -256,7 +276,7 @@ fn forgotten_changes_cause_a_new_list() {
             let is_last = page.revision == page.last;
             site.offered(&id("hub"), Incarnation(2), seen, page);
             if is_last {
-                let known = site.nodes.values().filter(|known| known.way.is_some()).count();
+                let known = site.nodes.values().filter(|known| known.route.is_some()).count();
                 return (pages, known - 1);
             }
         }
@@ -264,7 +284,7 @@ fn forgotten_changes_cause_a_new_list() {
     hub.linked(linked(0..2_500));
     assert_eq!(catch_up(&hub), (3, 2_500));
     hub.linked(linked(2_400..4_000));
-    assert!(hub.nodes.len() <= 1_601 + GONE_MAX, "what is gone is not kept for ever");
+    assert!(hub.nodes.len() <= 1_601 + TOMBSTONES_MAX, "tombstones are bounded");
     assert_eq!(catch_up(&hub), (2, 1_600));
     hub.linked(linked(2_401..4_000));
     assert_eq!(catch_up(&hub), (1, 1_599), "only the difference");
@@ -294,9 +314,9 @@ fn cost_grows_with_names_only() {
         let sample: Vec<NodeId> = world.nodes.keys().step_by(all / 20 + 1).cloned().collect();
         let depth = sample.iter().flat_map(|a| sample.iter().map(move |b| (a, b)));
         let depth = depth.filter(|(a, b)| a != b).map(|(a, b)| world.hops(a, b).unwrap()).max();
-        // A node of the last site starts anew.
+        // A node of the last site restarts.
         let last = id(&format!("s{}-{}", sites - 1, nodes - 1));
-        world.nodes.get_mut(&last).unwrap().life = Incarnation(1 << 40);
+        world.nodes.get_mut(&last).unwrap().incarnation = Incarnation(1 << 40);
         world.settle();
         let kib = |bytes: usize| bytes as f64 / 1024.0 / all as f64;
         let depth = depth.unwrap_or_default();

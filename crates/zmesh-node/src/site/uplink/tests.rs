@@ -1,12 +1,12 @@
-//! Hubs that answer, refuse and die.
+//! Tests with hubs that accept, refuse and fail.
 
 use super::*;
 
-/// What a node sees in a test.
+/// A fake [`View`].
 #[derive(Default)]
 struct World {
     linked: Option<(Address, NodeId)>,
-    has_other_way: bool,
+    has_other_route: bool,
 }
 
 impl View for World {
@@ -14,8 +14,8 @@ impl View for World {
         self.linked.as_ref().filter(|(at, _)| at == address).map(|(_, node)| node.clone())
     }
 
-    fn has_other_way(&self, _node: &NodeId) -> bool {
-        self.has_other_way
+    fn has_other_route(&self, _node: &NodeId) -> bool {
+        self.has_other_route
     }
 }
 
@@ -41,7 +41,7 @@ fn secs(seconds: u64) -> Time {
     Time::ZERO + Duration::from_secs(seconds)
 }
 
-/// Links the hub that is dialed, and lets it answer.
+/// Links the dialed hub and delivers its response.
 fn join(uplinks: &mut Uplinks, now: Time, name: &str, answer: Option<Joined>) -> Vec<Action> {
     let world = World { linked: Some(hub(name)), ..World::default() };
     assert_eq!(uplinks.step(now, &world), [Action::Join(hub(name).1)], "{name}");
@@ -51,23 +51,23 @@ fn join(uplinks: &mut Uplinks, now: Time, name: &str, answer: Option<Joined>) ->
 #[test]
 fn next_hub_is_tried_when_one_is_lost_or_silent() {
     let mut uplinks = uplinks(&["a", "b"], None);
-    let nobody = World::default();
-    assert_eq!(uplinks.step(secs(0), &nobody), [Action::Dial(hub("a").0)]);
-    assert_eq!(uplinks.step(secs(2), &nobody), []);
+    let unlinked = World::default();
+    assert_eq!(uplinks.step(secs(0), &unlinked), [Action::Dial(hub("a").0)]);
+    assert_eq!(uplinks.step(secs(2), &unlinked), []);
     let to_b = [Action::HangUp(hub("a").0), Action::Dial(hub("b").0)];
-    assert_eq!(uplinks.step(secs(3), &nobody), to_b, "a is silent");
+    assert_eq!(uplinks.step(secs(3), &unlinked), to_b, "a is silent");
     assert_eq!(join(&mut uplinks, secs(3), "b", yes(&["c"])), []);
     assert_eq!(uplinks.hub(), Some(&hub("b").1));
-    // The hub that the lost one has named comes after those that were given, and then the first again.
+    // Failover order: the configured hubs, then the advertised hub, then the first again.
     let to_c = [Action::HangUp(hub("b").0), Action::Dial(hub("c").0)];
-    assert_eq!(uplinks.step(secs(9), &nobody), to_c);
+    assert_eq!(uplinks.step(secs(9), &unlinked), to_c);
     let to_a = [Action::HangUp(hub("c").0), Action::Dial(hub("a").0)];
-    assert_eq!(uplinks.step(secs(12), &nobody), to_a);
+    assert_eq!(uplinks.step(secs(12), &unlinked), to_a);
 }
 
-/// A hub that is full sends the node to others, and is left alone when all of them are full.
+/// A full hub refers the node to others. The node backs off when all of them are full.
 #[test]
-fn refused_node_goes_where_it_was_sent_and_rests_when_nobody_takes_it() {
+fn refused_node_follows_referrals_and_backs_off_when_all_refuse() {
     let mut uplinks = uplinks(&["a"], None);
     uplinks.step(secs(0), &World::default());
     let actions = join(&mut uplinks, secs(0), "a", no(Reason::Full, &["b"]));
@@ -79,49 +79,49 @@ fn refused_node_goes_where_it_was_sent_and_rests_when_nobody_takes_it() {
     assert_eq!(uplinks.step(secs(10), &World::default()), [Action::Dial(hub("a").0)]);
 }
 
-/// Of several nodes of a site with the same uplink, one is connected, and another one when it is gone.
+/// Of several nodes of a site with the same uplink, one connects, and another takes over when it fails.
 #[test]
-fn uplink_stands_by_while_there_is_another_way() {
+fn uplink_stands_by_while_another_route_exists() {
     let mut uplinks = uplinks(&["a"], None);
     uplinks.step(secs(0), &World::default());
     let actions = join(&mut uplinks, secs(0), "a", no(Reason::Loop, &[]));
     assert_eq!(actions[0], Action::HangUp(hub("a").0));
     assert_eq!(uplinks.status(), Uplink::StandingBy { hub: hub("a").1 });
-    let led = World { has_other_way: true, ..World::default() };
-    assert_eq!(uplinks.step(secs(2), &led), []);
-    assert_eq!(uplinks.poll_timeout(), None, "nothing is asked again and again");
+    let routed = World { has_other_route: true, ..World::default() };
+    assert_eq!(uplinks.step(secs(2), &routed), []);
+    assert_eq!(uplinks.poll_timeout(), None, "a standby does not poll");
     assert_eq!(uplinks.step(secs(3), &World::default()), [Action::Dial(hub("a").0)]);
 }
 
-/// Two uplinks that were made at the same moment close a circle that no hub could see.
+/// Two concurrent uplinks create a cycle that neither hub could detect.
 #[test]
-fn second_way_to_the_hub_is_given_up_unless_it_disappears() {
+fn uplink_is_dropped_if_a_second_route_persists() {
     let mut uplinks = uplinks(&["a"], None);
     uplinks.step(secs(0), &World::default());
     join(&mut uplinks, secs(0), "a", yes(&[]));
-    let doubled = World { linked: Some(hub("a")), has_other_way: true };
-    let alone = World { linked: Some(hub("a")), has_other_way: false };
+    let doubled = World { linked: Some(hub("a")), has_other_route: true };
+    let single = World { linked: Some(hub("a")), has_other_route: false };
     assert_eq!(uplinks.step(secs(1), &doubled), []);
-    assert_eq!(uplinks.step(secs(3), &alone), []);
-    assert_eq!(uplinks.step(secs(5), &doubled), [], "the time begins anew");
+    assert_eq!(uplinks.step(secs(3), &single), []);
+    assert_eq!(uplinks.step(secs(5), &doubled), [], "the grace period restarts");
     assert_eq!(uplinks.step(secs(12), &doubled), [Action::HangUp(hub("a").0)]);
 }
 
-/// When the only hub dies, those behind it meet at the first of them.
+/// When the only hub fails, the nodes behind it use the first of them as their hub.
 #[test]
-fn node_that_comes_to_itself_stays_where_others_find_it() {
+fn node_that_reaches_itself_in_the_list_becomes_the_hub() {
     let (mut first, mut second) = (uplinks(&["a"], Some("x")), uplinks(&["a"], Some("y")));
     for uplinks in [&mut first, &mut second] {
         uplinks.step(secs(0), &World::default());
         join(uplinks, secs(0), "a", yes(&["x", "y"]));
     }
-    assert_eq!(first.step(secs(1), &World::default()), [], "it goes on dialing a");
+    assert_eq!(first.step(secs(1), &World::default()), [], "it keeps dialing a");
     let to_x = [Action::HangUp(hub("a").0), Action::Dial(hub("x").0)];
     assert_eq!(second.step(secs(1), &World::default()), to_x);
 }
 
 #[test]
-fn hub_that_forgets_a_node_is_reminded_and_a_slow_answer_costs_nothing() {
+fn join_is_renewed_and_a_slow_response_is_tolerated() {
     let mut uplinks = uplinks(&["a"], None);
     uplinks.step(secs(0), &World::default());
     join(&mut uplinks, secs(0), "a", yes(&[]));

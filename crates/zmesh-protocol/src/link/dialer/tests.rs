@@ -1,6 +1,6 @@
-//! The dialer's side of the timelines, in virtual time.
+//! Tests of the dialer, in virtual time.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "a test picks what it looks at")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "tests match only the variants they check")]
 
 use super::*;
 use crate::id::Incarnation;
@@ -40,7 +40,7 @@ fn joined(now: f64) -> Dialer {
     dialer
 }
 
-/// Runs the timer until `end` and returns what it did, with the time of each.
+/// Runs the timer until `end` and returns the outputs with their times.
 fn run(dialer: &mut Dialer, end: f64) -> Vec<(Time, Output)> {
     let mut log = Vec::new();
     while let Some(at) = dialer.poll_timeout().filter(|at| *at <= secs(end)) {
@@ -63,8 +63,7 @@ fn server_left(reason: LeaveReason) -> Output {
     Output::Event(DialerEvent::ServerLeft { node, reason })
 }
 
-/// Lifecycle of an upstream peer: connect, greet, acknowledged, pings, then the loss at t = 0 of
-/// the dialer death timeline, with everything that belongs to it at the same instant.
+/// Lifecycle of an upstream peer: connect, handshake, pings, then connection loss, whose effects all occur at the same instant.
 #[test]
 fn upstream_peer_lives_from_welcome_to_lost_connection() {
     let mut dialer = dialer();
@@ -82,7 +81,7 @@ fn upstream_peer_lives_from_welcome_to_lost_connection() {
     );
     assert_eq!(dialer.listener(), Some(&beta));
     let ping = |number| Output::Send(System::Ping(Ping { number, revision: 0, ticks: 0 }));
-    // On the next moment of the grid that pings are sent on: an interval later, or a little less.
+    // Pings are aligned to slots: one interval later, or slightly less.
     assert_eq!(run(&mut dialer, 4.5), [(secs(2.08), ping(1)), (secs(4.08), ping(2))]);
     assert_eq!(
         feed(&mut dialer, 5.0, Input::NotReady),
@@ -101,7 +100,7 @@ fn upstream_peer_lives_from_welcome_to_lost_connection() {
     assert!(matches!(feed(&mut dialer, 6.1, welcome(2))[0], Output::Joined(_)));
 }
 
-/// NotReady, Closed and Goodbye may all report one death, in any order; it is one death.
+/// `NotReady`, `Closed` and `Goodbye` may all report the same failure, in any order.
 #[test]
 fn server_leaves_once_however_often_its_end_is_reported() {
     let goodbye = || Input::System(System::Goodbye);
@@ -118,7 +117,7 @@ fn server_leaves_once_however_often_its_end_is_reported() {
     }
 }
 
-/// Exactly at the limit, not a tick before; then it greets with every ping until it is heard.
+/// The listener times out exactly at the limit. The dialer then sends `Hello` every ping interval until it is answered.
 #[test]
 fn silent_server_is_a_ghost_at_the_timeout_and_may_return() {
     let mut dialer = joined(0.0);
@@ -133,18 +132,18 @@ fn silent_server_is_a_ghost_at_the_timeout_and_may_return() {
     assert!(matches!(feed(&mut dialer, 15.6, welcome(2))[0], Output::Joined(_)));
 }
 
-/// A busy listener must not be taken for dead because its pongs wait behind its work.
+/// A busy listener must not be declared dead because its pongs queue behind other messages.
 #[test]
-fn any_envelope_is_a_sign_of_life() {
+fn any_envelope_counts_as_activity() {
     let mut dialer = joined(0.0);
     feed(&mut dialer, 9.0, Input::Alive);
     assert!(run(&mut dialer, 18.9).iter().all(|(_, o)| matches!(o, Output::Send(_))));
     assert_eq!(run(&mut dialer, 19.0)[0].1, Output::Left(LeaveReason::Ghost));
 }
 
-/// A process that was stopped for a minute has heard nothing, which says nothing about its listener.
+/// A process that was paused for a minute received nothing, which does not mean its listener is dead.
 #[test]
-fn own_pause_is_no_silence_of_the_server() {
+fn local_pause_does_not_time_out_the_server() {
     let mut dialer = joined(0.0);
     let outputs = feed(&mut dialer, 60.0, Input::Timeout);
     assert_eq!(outputs, [Output::Send(System::Ping(Ping { number: 1, revision: 0, ticks: 0 }))]);
@@ -152,7 +151,7 @@ fn own_pause_is_no_silence_of_the_server() {
     assert_eq!(lefts(&feed(&mut dialer, 62.0, Input::Timeout)), [LeaveReason::Ghost]);
 }
 
-/// A handshake that nobody answers is reported each time, with a growing wait that has a limit.
+/// Every unanswered handshake is reported, and retried with a capped exponential backoff.
 #[test]
 fn unanswered_handshake_is_reported_and_repeated() {
     let mut dialer = dialer();
@@ -163,12 +162,12 @@ fn unanswered_handshake_is_reported_and_repeated() {
     assert_eq!(reports[0], secs(10.0));
     let gaps: Vec<_> = reports.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(gaps[0] >= Duration::from_secs(11) && gaps[0] <= Duration::from_secs(12));
-    assert!(gaps.last().unwrap() >= &Duration::from_secs(15), "the wait has grown");
-    assert!(gaps.iter().all(|gap| *gap <= Duration::from_secs(20)), "the wait has a limit");
+    assert!(gaps.last().unwrap() >= &Duration::from_secs(15), "the backoff grows");
+    assert!(gaps.iter().all(|gap| *gap <= Duration::from_secs(20)), "the backoff is capped");
     assert!(matches!(feed(&mut dialer, 301.0, welcome(2))[0], Output::Joined(_)));
 }
 
-/// What waiting cannot change is final; the rest is tried again, an id conflict within one ping.
+/// Refusals that waiting cannot resolve are final. Others are retried, an id conflict within one ping interval.
 #[test]
 fn refusals_are_final_or_retried_by_their_reason() {
     use RefuseReason as R;
@@ -204,7 +203,7 @@ fn refusals_are_final_or_retried_by_their_reason() {
     }
 }
 
-/// The greeting of the listener is judged here too, and a listener that we refuse is told.
+/// The dialer validates the listener's handshake too, and notifies a listener that it refuses.
 #[test]
 fn unacceptable_welcome_is_refused_here() {
     for (greeting, reason) in [
@@ -222,7 +221,7 @@ fn unacceptable_welcome_is_refused_here() {
     }
 }
 
-/// A repeated welcome changes nothing; one of another incarnation is another listener.
+/// A repeated welcome changes nothing; a welcome from another incarnation is a new listener.
 #[test]
 fn second_welcome_is_harmless_and_a_restart_is_not() {
     let mut dialer = joined(0.0);
@@ -233,10 +232,9 @@ fn second_welcome_is_harmless_and_a_restart_is_not() {
     assert_eq!(dialer.listener().map(|listener| listener.incarnation), Some(Incarnation(3)));
 }
 
-/// A listener that lost us is greeted, not left; asking often costs it no flood of greetings, and a
-/// listener that never welcomes us is no living listener.
+/// `HelloAgain` repeats the handshake without leaving, at a limited rate. A listener that never welcomes us still times out.
 #[test]
-fn hello_again_is_answered_but_is_no_sign_of_life() {
+fn hello_again_is_answered_but_does_not_count_as_activity() {
     let mut dialer = joined(0.0);
     let again = || Input::System(System::HelloAgain);
     assert!(matches!(feed(&mut dialer, 3.0, again())[..], [Output::Send(System::Hello(_))]));
@@ -246,7 +244,7 @@ fn hello_again_is_answered_but_is_no_sign_of_life() {
     assert_eq!(dialer.listener(), None);
 }
 
-/// Old news must not overwrite new ones, and a restarted count after a welcome is not old.
+/// A stale update must not overwrite a newer one; a revision reset by a welcome is not stale.
 #[test]
 fn labels_of_the_server_follow_the_highest_revision() {
     let mut dialer = joined(0.0);
@@ -263,7 +261,7 @@ fn labels_of_the_server_follow_the_highest_revision() {
     assert_eq!(feed(&mut dialer, 1.0, update(3, &too_long)), []);
 }
 
-/// Labels that change while the greeting is under way would otherwise never reach the listener.
+/// Labels that change during the handshake would otherwise never reach the listener.
 #[test]
 fn own_labels_reach_the_server_whenever_they_change() {
     let mut dialer = dialer();
@@ -281,9 +279,9 @@ fn own_labels_reach_the_server_whenever_they_change() {
     assert_eq!(outputs, [Output::Send(System::Hello(ours.greeting()))]);
 }
 
-/// A stopped link says goodbye, so that the listener need not wait, and then says nothing more.
+/// A stopped link sends a goodbye, so that the listener need not wait, and nothing after it.
 #[test]
-fn stop_says_goodbye_and_ends_the_link() {
+fn stop_sends_goodbye_and_ends_the_link() {
     let mut dialer = joined(0.0);
     assert_eq!(
         feed(&mut dialer, 1.0, Input::Stop),
@@ -298,9 +296,9 @@ fn stop_says_goodbye_and_ends_the_link() {
     assert_eq!(dialer.poll_timeout(), None);
 }
 
-/// An update that was lost is found out with the next pong, and comes with the welcome after it.
+/// A lost update is detected by the next pong and recovered from the following welcome.
 #[test]
-fn lost_labels_of_the_server_are_asked_for() {
+fn lost_server_labels_are_requested_again() {
     let mut dialer = joined(0.0);
     let pong = |revision| Input::System(System::Pong(Ping { number: 1, revision, ticks: 0 }));
     assert_eq!(feed(&mut dialer, 2.0, pong(0)), []);
@@ -310,5 +308,5 @@ fn lost_labels_of_the_server_are_asked_for() {
     theirs.set_labels(Labels::from([("role".to_owned(), "math".to_owned())]));
     feed(&mut dialer, 4.1, Input::System(System::Welcome(theirs.greeting())));
     assert_eq!(dialer.listener().unwrap().labels["role"], "math");
-    assert_eq!(feed(&mut dialer, 6.0, pong(1)), [], "it has been told");
+    assert_eq!(feed(&mut dialer, 6.0, pong(1)), [], "the labels are up to date");
 }

@@ -1,4 +1,4 @@
-//! Ten nodes in virtual time, and the rules one by one.
+//! Tests of discovery in virtual time: a ten-node mesh, and each rule separately.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ fn address(name: &str) -> Address {
     format!("inproc://{name}").parse().unwrap()
 }
 
-/// A peer whose address has the name of its node.
+/// A peer whose address is named after the node.
 fn peer(node: &str) -> PeerInfo {
     PeerInfo {
         node: node.parse().unwrap(),
@@ -62,7 +62,10 @@ fn run(discovery: &mut Discovery, end: f64) -> Vec<(Time, String)> {
     while let Some(at) = discovery.poll_timeout().filter(|at| *at <= secs(end)) {
         discovery.handle(at, Input::Timeout);
         log.extend(drain(discovery).into_iter().map(|output| (at, output)));
-        assert!(discovery.poll_timeout().is_none_or(|next| next > at), "the timer stands still");
+        assert!(
+            discovery.poll_timeout().is_none_or(|next| next > at),
+            "the timer does not advance"
+        );
     }
     log
 }
@@ -77,10 +80,10 @@ fn leave_up(discovery: &mut Discovery, now: f64, dialed: &str, node: &str) -> Ve
     feed(discovery, now, Input::Left { dialed: Some(address(dialed)), node })
 }
 
-/// A mesh without delay: a dial joins both sides at once, a telling is heard at once.
+/// A mesh with zero latency: a dial joins both sides, and gossip is delivered, immediately.
 struct Mesh {
     nodes: Vec<Discovery>,
-    /// Who has dialed whom, and every dial that was made.
+    /// The (dialer, listener) pairs; `dials` counts every dial.
     links: BTreeSet<(usize, usize)>,
     dials: usize,
 }
@@ -151,7 +154,7 @@ fn chain_of_ten_becomes_a_full_mesh() {
         let mut mesh = Mesh::chain(10, seed);
         let mut now = Time::ZERO;
         mesh.deliver(now);
-        assert!(mesh.links.len() < 90, "the chain alone is no full mesh");
+        assert!(mesh.links.len() < 90, "the initial chain is not a full mesh");
         while mesh.links.len() < 90 {
             now = mesh.nodes.iter().filter_map(Discovery::poll_timeout).min().unwrap();
             assert!(now < secs(2.0), "seed {seed}: {} links after 2 s", mesh.links.len());
@@ -166,10 +169,9 @@ fn chain_of_ten_becomes_a_full_mesh() {
     }
 }
 
-/// A seed is dialed at once and for ever; hearsay after a moment, and given up when nobody has
-/// spoken of it for a minute.
+/// A seed is dialed immediately and forever. A gossiped address is dialed after a delay, and dropped once it has not been mentioned for a minute.
 #[test]
-fn hearsay_is_forgotten_and_seeds_are_not() {
+fn gossiped_addresses_expire_and_seeds_do_not() {
     let mut node = discovery();
     let seed = address("seed");
     assert_eq!(feed(&mut node, 0.0, Input::AddSeed { address: seed }), ["dial inproc://seed"]);
@@ -181,25 +183,24 @@ fn hearsay_is_forgotten_and_seeds_are_not() {
     assert_eq!(node.dialed().collect::<Vec<_>>(), [&address("seed")]);
 }
 
-/// A link that is up is not given up, however long nobody speaks of its node; one that has been
-/// up is kept for a minute after its end.
+/// A link that is up is kept even if its node is never mentioned. Its address is kept for a minute after the link goes down.
 #[test]
-fn linked_hearsay_is_kept_until_a_minute_after_its_end() {
+fn gossiped_address_is_kept_for_a_minute_after_its_link_ends() {
     let mut node = discovery();
     feed(&mut node, 0.0, known(&[("a", "a")]));
     run(&mut node, 0.2);
     join_up(&mut node, 1.0, "a", "a");
-    let told = run(&mut node, 500.0);
-    assert!(told.iter().all(|(_, output)| output == "tell a"), "{told:?}");
+    let gossip = run(&mut node, 500.0);
+    assert!(gossip.iter().all(|(_, output)| output == "tell a"), "{gossip:?}");
     leave_up(&mut node, 500.0, "a", "a");
     let hung_up: Vec<_> =
         run(&mut node, 1_000.0).into_iter().filter(|(_, o)| o.starts_with("hang")).collect();
     assert_eq!(hung_up, [(secs(560.0), "hang up inproc://a".to_owned())]);
 }
 
-/// Our own id, our own address and what we found to be ourselves lead nowhere.
+/// Our own id, our own address and detected aliases of it are not dialed.
 #[test]
-fn nobody_dials_itself() {
+fn node_does_not_dial_itself() {
     let mut node = discovery();
     feed(&mut node, 0.0, known(&[("me", "elsewhere"), ("other", "me")]));
     assert_eq!(run(&mut node, 100.0), []);
@@ -212,7 +213,7 @@ fn nobody_dials_itself() {
     assert_eq!(run(&mut node, 10_000.0), []);
 }
 
-/// Two addresses that lead to one node make one link, the newest, and no quarrel between them.
+/// Two addresses of one node result in one link, the newest, without flapping.
 #[test]
 fn second_address_of_a_linked_node_is_hung_up_or_not_dialed() {
     let mut node = discovery();
@@ -224,13 +225,13 @@ fn second_address_of_a_linked_node_is_hung_up_or_not_dialed() {
     feed(&mut node, 1.0, known(&[("a", "three")]));
     let log = run(&mut node, 300.0);
     assert!(log.iter().all(|(_, output)| output == "tell a"), "{log:?}");
-    // The node is gone: what else leads to it is tried when it had time to come back.
+    // The node is gone: its other addresses are tried once it has had time to return.
     leave_up(&mut node, 300.0, "two", "a");
     let log = run(&mut node, 305.0);
     assert_eq!(log, [(secs(305.0), "dial inproc://one".to_owned())]);
 }
 
-/// A refusal that may end is tried again; a refused address that was hearsay fades out.
+/// A refused seed is retried, whereas a refused gossiped address expires.
 #[test]
 fn refused_seed_is_dialed_again_later() {
     let mut node = discovery();
@@ -240,7 +241,7 @@ fn refused_seed_is_dialed_again_later() {
     assert_eq!(run(&mut node, 100.0), [(secs(31.0), "dial inproc://a".to_owned())]);
 }
 
-/// What a person removed is not learned again from others, until the person wants it back.
+/// An address removed by the user is not relearned from gossip until the user adds it again.
 #[test]
 fn removed_address_stays_removed() {
     let mut node = discovery();
@@ -256,9 +257,9 @@ fn removed_address_stays_removed() {
     assert_eq!(feed(&mut node, 100.0, add), ["dial inproc://a"]);
 }
 
-/// Many joins are one telling; a peer that nobody can dial hears it but is not told of.
+/// Many joins share one gossip message. An undialable peer receives it but is not listed in it.
 #[test]
-fn joins_are_gathered_and_undialable_peers_are_not_told() {
+fn joins_are_batched_and_undialable_peers_are_not_gossiped() {
     let mut node = discovery();
     for name in ["b", "a"] {
         feed(&mut node, 0.0, Input::Joined { dialed: None, peer: peer(name) });
@@ -266,20 +267,20 @@ fn joins_are_gathered_and_undialable_peers_are_not_told() {
     let mut mute = peer("mute");
     mute.address = None;
     feed(&mut node, 0.05, Input::Joined { dialed: None, peer: mute.clone() });
-    let told = |log: Vec<(Time, String)>| -> Vec<_> {
+    let gossip = |log: Vec<(Time, String)>| -> Vec<_> {
         log.into_iter().filter(|(_, output)| output.starts_with("tell")).collect()
     };
-    assert_eq!(told(run(&mut node, 5.0)), [(secs(0.1), "tell a b".to_owned())]);
+    assert_eq!(gossip(run(&mut node, 5.0)), [(secs(0.1), "tell a b".to_owned())]);
     mute.address = Some(address("mute"));
     feed(&mut node, 5.0, Input::Changed { peer: mute });
-    assert_eq!(told(run(&mut node, 5.1)), [(secs(5.1), "tell a b mute".to_owned())]);
-    let again = told(run(&mut node, 18.0));
+    assert_eq!(gossip(run(&mut node, 5.1)), [(secs(5.1), "tell a b mute".to_owned())]);
+    let again = gossip(run(&mut node, 18.0));
     assert_eq!(again.len(), 1, "and again after about ten seconds: {again:?}");
 }
 
-/// A peer that tells of endless nodes fills a bounded table, and seeds always find room.
+/// Gossip about any number of nodes fills only a bounded table, and seeds can always be added.
 #[test]
-fn hearsay_is_bounded() {
+fn gossiped_addresses_are_bounded() {
     let mut node = discovery();
     for batch in 0..4 {
         let names: Vec<_> = (0..1_000).map(|i| format!("n{batch}-{i}")).collect();
@@ -291,34 +292,34 @@ fn hearsay_is_bounded() {
     assert_eq!(feed(&mut node, 0.0, add), ["dial inproc://seed"]);
 }
 
-/// With many peers news goes to all of them, and what they have heard before to a part at a time: to
-/// each before it would forget anybody.
+/// With many peers, changes go to all of them and unchanged gossip to one part at a time. Each part gets it before its entries would expire.
 #[test]
-fn old_stories_are_told_in_parts() {
+fn unchanged_gossip_is_sent_in_parts() {
     let mut node = discovery();
     let join = |node: &mut Discovery, now, number: usize| {
         let peer = peer(&format!("p{number}"));
         node.handle(now, Input::Joined { dialed: None, peer });
     };
     (0..64).for_each(|number| join(&mut node, Time::ZERO, number));
-    let mut tellings = Vec::new();
+    let mut rounds = Vec::new();
     for newcomer in 64..66 {
-        let enough = tellings.len() + 9;
-        while tellings.len() < enough {
+        let enough = rounds.len() + 9;
+        while rounds.len() < enough {
             let at = node.poll_timeout().unwrap();
             node.handle(at, Input::Timeout);
             let outputs = std::iter::from_fn(|| node.poll_output());
-            tellings.extend(outputs.filter_map(part_of).map(|part| (at, part)));
+            rounds.extend(outputs.filter_map(part_of).map(|part| (at, part)));
         }
-        join(&mut node, tellings.last().unwrap().0, newcomer);
+        join(&mut node, rounds.last().unwrap().0, newcomer);
     }
-    for old in tellings.chunks(9) {
-        assert_eq!(old[0].1, Part { number: 0, of: 1 }, "news are for all");
+    for old in rounds.chunks(9) {
+        assert_eq!(old[0].1, Part { number: 0, of: 1 }, "changes go to all peers");
         let (first, rest) = (old[0].0, &old[1..]);
         for number in 0..PARTS_MAX {
-            let told = rest.iter().filter(|(_, part)| *part == Part { number, of: PARTS_MAX });
-            let times: Vec<Time> = std::iter::once(first).chain(told.map(|(at, _)| *at)).collect();
-            assert_eq!(times.len(), 3, "{number} is told twice in eight times");
+            let gossip = rest.iter().filter(|(_, part)| *part == Part { number, of: PARTS_MAX });
+            let times: Vec<Time> =
+                std::iter::once(first).chain(gossip.map(|(at, _)| *at)).collect();
+            assert_eq!(times.len(), 3, "part {number} gets two of eight rounds");
             assert!(times.windows(2).all(|pair| pair[1] - pair[0] < FORGET_AFTER), "{times:?}");
         }
     }
@@ -331,9 +332,9 @@ fn part_of(output: Output) -> Option<Part> {
     }
 }
 
-/// One list of addresses is given to all nodes, so each finds its own there, perhaps spelled otherwise.
+/// All nodes get the same address list, so each finds its own address in it, possibly as an alias.
 #[test]
-fn own_address_is_nothing_to_dial_and_nothing_to_miss() {
+fn own_address_is_neither_dialed_nor_reported_unlinked() {
     let own: Address = "tcp://Host-1:7".parse().unwrap();
     let rng = fastrand::Rng::with_seed(5);
     let mut discovery = Discovery::new("me".parse().unwrap(), Some(own.clone()), rng);

@@ -1,6 +1,6 @@
-//! The listener's side of the timelines, in virtual time.
+//! Tests of the listener, in virtual time.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "a test picks what it looks at")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "tests match only the variants they check")]
 
 use super::*;
 use crate::protocol::system::{Labels, Ping};
@@ -38,18 +38,23 @@ fn feed(listener: &mut Listener, now: f64, input: Input) -> Vec<Output> {
     drain(listener)
 }
 
-fn say(listener: &mut Listener, now: f64, route: RoutingId, message: System) -> Vec<Output> {
+fn receive(listener: &mut Listener, now: f64, route: RoutingId, message: System) -> Vec<Output> {
     feed(listener, now, Input::System { route, message })
 }
 
-/// `node` greets under `incarnation` on its `number`th link.
-fn hello(listener: &mut Listener, now: f64, node: &str, (life, number): (u64, u64)) -> Vec<Output> {
-    let greeting = identity(node, life).greeting();
-    say(listener, now, route(life, number), System::Hello(greeting))
+/// Sends the `Hello` of `node` as `incarnation` on its `number`th link.
+fn hello(
+    listener: &mut Listener,
+    now: f64,
+    node: &str,
+    (incarnation, number): (u64, u64),
+) -> Vec<Output> {
+    let greeting = identity(node, incarnation).greeting();
+    receive(listener, now, route(incarnation, number), System::Hello(greeting))
 }
 
 fn ping(listener: &mut Listener, now: f64, route: RoutingId) -> Vec<Output> {
-    say(listener, now, route, System::Ping(Ping { number: 1, revision: 0, ticks: 0 }))
+    receive(listener, now, route, System::Ping(Ping { number: 1, revision: 0, ticks: 0 }))
 }
 
 /// `+node` and `-node reason` for what became routable and what ceased to be.
@@ -80,8 +85,7 @@ fn run(listener: &mut Listener, end: f64) -> (Vec<Time>, Vec<(Time, String)>) {
     (checks, log)
 }
 
-/// The listener half of the dialer death timeline: checks at 2, 4, 6 and 8 s find nothing, the one
-/// at 10 s finds a ghost.
+/// The checks at 2, 4, 6 and 8 s find nothing; the check at 10 s times the peer out.
 #[test]
 fn silent_client_leaves_at_the_timeout_and_once() {
     let mut listener = listener();
@@ -90,11 +94,10 @@ fn silent_client_leaves_at_the_timeout_and_once() {
     assert_eq!(checks, [2.0, 4.0, 6.0, 8.0, 10.0].map(secs));
     assert_eq!(log, [(secs(10.0), "-beta ghost".to_owned())]);
     assert!(listener.is_empty() && listener.peer(&id("beta")).is_none());
-    assert_eq!(listener.poll_timeout(), None, "nobody is left to check");
+    assert_eq!(listener.poll_timeout(), None, "no peer is left to check");
 }
 
-/// `CLIENT_JOINED` comes before the acknowledgement, so that whoever observes the join can answer
-/// the first message of the peer.
+/// `ClientJoined` precedes the welcome, so that an observer of the join can answer the peer's first message.
 #[test]
 fn downstream_peer_joins_before_its_welcome_and_leaves_by_goodbye() {
     let mut listener = listener();
@@ -115,17 +118,16 @@ fn downstream_peer_joins_before_its_welcome_and_leaves_by_goodbye() {
     );
     let reason = LeaveReason::Goodbye;
     assert_eq!(
-        say(&mut listener, 3.0, route, System::Goodbye),
+        receive(&mut listener, 3.0, route, System::Goodbye),
         [
             Output::Left { route, node: node.clone(), reason },
             Output::Event(ListenerEvent::ClientLeft { node, reason }),
         ]
     );
-    assert_eq!(say(&mut listener, 3.0, route, System::Goodbye), []);
+    assert_eq!(receive(&mut listener, 3.0, route, System::Goodbye), []);
 }
 
-/// Ghost when exactly the timeout has passed since the last sign of life, for checks that come
-/// rarely too: the check wakes at the earliest expiry.
+/// A peer times out exactly one timeout after its last activity, even with a long check interval: the check runs at the earliest expiry.
 #[test]
 fn detection_takes_the_timeout_and_not_an_interval_more() {
     let heartbeat = Heartbeat::efficient();
@@ -142,9 +144,9 @@ fn detection_takes_the_timeout_and_not_an_interval_more() {
     assert_eq!(log, expected.map(|(at, change)| (secs(at), change.to_owned())));
 }
 
-/// A process that was stopped finds everybody silent; one ping interval later it knows better.
+/// After a local pause all peers appear silent, so the listener waits one more ping interval.
 #[test]
-fn own_pause_is_no_silence_of_the_peers() {
+fn local_pause_does_not_time_out_the_peers() {
     let mut listener = listener();
     hello(&mut listener, 0.0, "beta", (2, 1));
     hello(&mut listener, 0.0, "gamma", (3, 1));
@@ -156,11 +158,11 @@ fn own_pause_is_no_silence_of_the_peers() {
     assert_eq!(log, [(secs(111.0), "-beta ghost".to_owned())]);
 }
 
-/// Who may take over an id: the table of the module, row by row.
+/// Checks the table in the module documentation, row by row.
 #[test]
-fn greeting_for_a_held_id_wins_or_loses_by_the_table() {
+fn handshake_for_a_held_id_follows_the_table() {
     let joined = |changes: &[String]| changes.iter().any(|change| change == "+beta");
-    for (case, life, number, at, expected, reason) in [
+    for (case, incarnation, number, at, expected, reason) in [
         ("same route", 2, 1, 1.0, vec![], None),
         ("other route", 2, 2, 1.0, vec!["-beta connection_lost", "+beta"], None),
         ("too early", 3, 1, 2.999, vec![], Some(RefuseReason::DuplicateId)),
@@ -168,19 +170,19 @@ fn greeting_for_a_held_id_wins_or_loses_by_the_table() {
     ] {
         let mut listener = listener();
         hello(&mut listener, 0.0, "beta", (2, 1));
-        let outputs = hello(&mut listener, at, "beta", (life, number));
+        let outputs = hello(&mut listener, at, "beta", (incarnation, number));
         assert_eq!(changes(&outputs), expected, "{case}");
         assert_eq!(refusal(&outputs), reason, "{case}");
         assert_eq!(listener.len(), 1, "{case}");
         let (held_by, _) = listener.peer(&id("beta")).unwrap();
         let moved = joined(&changes(&outputs));
-        assert_eq!(held_by, if moved { route(life, number) } else { route(2, 1) }, "{case}");
+        assert_eq!(held_by, if moved { route(incarnation, number) } else { route(2, 1) }, "{case}");
     }
 }
 
-/// Without this memory two holders of one id would take it from each other for ever.
+/// Otherwise two processes with the same id would take it from each other forever.
 #[test]
-fn replaced_incarnation_is_not_let_in_again() {
+fn replaced_incarnation_is_not_readmitted() {
     let mut listener = listener();
     hello(&mut listener, 0.0, "beta", (2, 1));
     hello(&mut listener, 3.0, "beta", (3, 1));
@@ -188,16 +190,19 @@ fn replaced_incarnation_is_not_let_in_again() {
     assert_eq!(outputs, [Output::Send { route: route(2, 1), message: System::HelloAgain }]);
     let outputs = hello(&mut listener, 4.0, "beta", (2, 1));
     assert_eq!((refusal(&outputs), changes(&outputs)), (Some(RefuseReason::Stale), vec![]));
-    say(&mut listener, 5.0, route(3, 1), System::Goodbye);
+    receive(&mut listener, 5.0, route(3, 1), System::Goodbye);
     let outputs = hello(&mut listener, 6.0, "beta", (2, 2));
-    assert_eq!(refusal(&outputs), Some(RefuseReason::Stale), "gone is not forgotten");
-    // A ghost that nobody replaced is welcome back.
+    assert_eq!(
+        refusal(&outputs),
+        Some(RefuseReason::Stale),
+        "still stale after the successor left"
+    );
+    // An incarnation that left without being replaced may rejoin.
     let outputs = hello(&mut listener, 7.0, "beta", (3, 2));
     assert_eq!(changes(&outputs), ["+beta"]);
 }
 
-/// Both sides together: a node that was killed just after a ping and is back at once gets its name
-/// as soon as its former life has been silent for a ping and a half and it asks again.
+/// Dialer and listener together: a node that is killed just after a ping and restarts immediately gets its name on the first retry after its previous incarnation has been silent for 1.5 ping intervals.
 #[test]
 fn restarted_node_has_its_name_back_within_five_seconds() {
     use crate::link::dialer;
@@ -230,34 +235,35 @@ fn restarted_node_has_its_name_back_within_five_seconds() {
     }
 }
 
-/// A goodbye frees the id at once: a quick restart need not wait for a ping and a half.
+/// A goodbye frees the id immediately: a quick restart need not wait 1.5 ping intervals.
 #[test]
-fn restart_after_goodbye_joins_at_once() {
+fn restart_after_goodbye_joins_immediately() {
     let mut listener = listener();
     hello(&mut listener, 0.0, "beta", (2, 1));
-    say(&mut listener, 0.1, route(2, 1), System::Goodbye);
+    receive(&mut listener, 0.1, route(2, 1), System::Goodbye);
     assert_eq!(changes(&hello(&mut listener, 0.2, "beta", (3, 1))), ["+beta"]);
 }
 
-/// The memory of former lives has a limit per node and over all nodes.
+/// The history of incarnations is bounded per node and in total.
 #[test]
-fn former_lives_are_remembered_within_limits() {
-    let mut lives = Lives::new(2);
-    for life in 1..=40 {
-        lives.began(&id("a"), Incarnation(life));
+fn past_incarnations_are_remembered_within_limits() {
+    let mut incarnations = Incarnations::new(2);
+    for incarnation in 1..=40 {
+        incarnations.record(&id("a"), Incarnation(incarnation));
     }
-    let past: Vec<_> =
-        (1..=40).filter(|life| lives.is_past(&id("a"), Incarnation(*life))).collect();
+    let past: Vec<_> = (1..=40)
+        .filter(|incarnation| incarnations.is_past(&id("a"), Incarnation(*incarnation)))
+        .collect();
     assert_eq!(past, (24..=39).collect::<Vec<_>>());
-    lives.began(&id("b"), Incarnation(1));
-    lives.began(&id("c"), Incarnation(1));
-    assert_eq!(lives.nodes.len(), 2);
-    assert!(!lives.is_past(&id("a"), Incarnation(39)));
+    incarnations.record(&id("b"), Incarnation(1));
+    incarnations.record(&id("c"), Incarnation(1));
+    assert_eq!(incarnations.nodes.len(), 2);
+    assert!(!incarnations.is_past(&id("a"), Incarnation(39)));
 }
 
 /// Each reason for a refusal, and that a refused node leaves no trace.
 #[test]
-fn greetings_are_refused_for_stated_reasons() {
+fn handshakes_are_refused_for_stated_reasons() {
     let denied = BTreeSet::from([id("evil")]);
     let mut listener = server_with(Options { peers_max: 1, denied });
     assert_eq!(
@@ -267,7 +273,7 @@ fn greetings_are_refused_for_stated_reasons() {
     assert_eq!(refusal(&hello(&mut listener, 0.0, "hub", (1, 1))), Some(RefuseReason::Itself));
     assert_eq!(refusal(&hello(&mut listener, 0.0, "hub", (8, 1))), Some(RefuseReason::DuplicateId));
     let other = Identity::new("other", id("x"), Incarnation(7)).greeting();
-    let outputs = say(&mut listener, 0.0, route(7, 1), System::Hello(other));
+    let outputs = receive(&mut listener, 0.0, route(7, 1), System::Hello(other));
     assert_eq!(refusal(&outputs), Some(RefuseReason::Cluster));
     assert!(listener.is_empty());
     assert_eq!(refusal(&hello(&mut listener, 0.0, "beta", (2, 1))), None);
@@ -275,24 +281,24 @@ fn greetings_are_refused_for_stated_reasons() {
     let (node, reason) = (id("gamma"), RefuseReason::Capacity);
     assert_eq!(outputs[0], Output::Event(ListenerEvent::ClientRefused { node, reason }));
     assert_eq!(refusal(&outputs), Some(reason));
-    // A full listener still takes a peer that is in already and made a new connection.
+    // A full listener still accepts a new connection from a joined peer.
     assert_eq!(refusal(&hello(&mut listener, 1.0, "beta", (2, 2))), None);
 }
 
-/// Asking unknown routes to greet again must not become a way to make us talk or remember.
+/// Unknown routes must not be able to cause unbounded traffic or memory use.
 #[test]
-fn strangers_are_asked_to_greet_rarely_and_within_limits() {
+fn handshake_requests_to_unknown_routes_are_limited() {
     let mut listener = listener();
     assert_eq!(ping(&mut listener, 0.0, route(5, 1)).len(), 1);
     assert_eq!(ping(&mut listener, 0.999, route(5, 1)).len(), 0);
     assert_eq!(feed(&mut listener, 1.0, Input::Alive { route: route(5, 1) }).len(), 1);
     let asked: usize = (0..10_000).map(|n| ping(&mut listener, 1.5, route(6, n)).len()).sum();
-    assert_eq!(asked, STRANGERS_MAX - 1);
-    assert_eq!(listener.strangers.len(), STRANGERS_MAX);
-    assert_eq!(ping(&mut listener, 2.5, route(6, 9_999)).len(), 1, "room comes back with time");
+    assert_eq!(asked, UNKNOWN_ROUTES_MAX - 1);
+    assert_eq!(listener.unknown_routes.len(), UNKNOWN_ROUTES_MAX);
+    assert_eq!(ping(&mut listener, 2.5, route(6, 9_999)).len(), 1, "expired entries free capacity");
 }
 
-/// Old news must not overwrite new ones; what breaks the limits is ignored.
+/// A stale update must not overwrite a newer one; labels over the limits are ignored.
 #[test]
 fn labels_of_a_peer_follow_the_highest_revision() {
     let mut listener = listener();
@@ -300,7 +306,7 @@ fn labels_of_a_peer_follow_the_highest_revision() {
     let mut update = |revision, value: &str| {
         let labels = Labels::from([("role".to_owned(), value.to_owned())]);
         let message = System::Labels(LabelsUpdate { revision, labels });
-        let outputs = say(&mut listener, 1.0, route(2, 1), message);
+        let outputs = receive(&mut listener, 1.0, route(2, 1), message);
         (outputs.len(), listener.peer_at(route(2, 1)).unwrap().labels["role"].clone())
     };
     assert_eq!(update(2, "math"), (2, "math".to_owned()));
@@ -310,9 +316,9 @@ fn labels_of_a_peer_follow_the_highest_revision() {
     assert_eq!(update(3, "text"), (2, "text".to_owned()));
 }
 
-/// Our own changes go to everybody who has joined, in the order of their ids.
+/// Changes to our identity are sent to all joined peers, in the order of their ids.
 #[test]
-fn own_changes_are_told_to_all_joined_peers() {
+fn own_changes_are_sent_to_all_joined_peers() {
     let mut listener = listener();
     hello(&mut listener, 0.0, "gamma", (3, 1));
     hello(&mut listener, 0.0, "beta", (2, 1));
@@ -328,9 +334,9 @@ fn own_changes_are_told_to_all_joined_peers() {
     assert_eq!(outputs[0], Output::Send { route: route(2, 1), message: welcome });
 }
 
-/// Goodbye to all, everybody left, nobody comes in until we listen again.
+/// All peers get a goodbye and leave, and none can join until the node listens again.
 #[test]
-fn stopped_server_says_goodbye_and_lets_nobody_in() {
+fn stopped_server_sends_goodbye_and_refuses_handshakes() {
     let mut listener = listener();
     hello(&mut listener, 0.0, "beta", (2, 1));
     let outputs = feed(&mut listener, 1.0, Input::Stop);
@@ -343,12 +349,12 @@ fn stopped_server_says_goodbye_and_lets_nobody_in() {
     assert_eq!(changes(&hello(&mut listener, 2.0, "beta", (2, 1))), ["+beta"]);
 }
 
-/// What the transport or the application knows ends a peer at once.
+/// A lost route or a denial by the application removes a peer immediately.
 #[test]
 fn peers_leave_with_their_route_and_by_denial() {
     let mut listener = listener();
-    for (node, life) in [("a", 2), ("b", 3), ("c", 4)] {
-        hello(&mut listener, 0.0, node, (life, 1));
+    for (node, incarnation) in [("a", 2), ("b", 3), ("c", 4)] {
+        hello(&mut listener, 0.0, node, (incarnation, 1));
     }
     let outputs = feed(&mut listener, 1.0, Input::Unreachable { route: route(2, 1) });
     assert_eq!(changes(&outputs), ["-a connection_lost"]);
@@ -359,8 +365,7 @@ fn peers_leave_with_their_route_and_by_denial() {
     assert_eq!(listener.expiries.len(), 0, "no timer is left behind");
 }
 
-/// Any sequence of inputs keeps the tables consistent, and `Joined` and `Left` of each node
-/// alternate: what routing and every observer rely on.
+/// Any sequence of inputs keeps the tables consistent, and `Joined` and `Left` of each node alternate. Routing and all observers rely on this.
 #[test]
 fn joined_and_left_alternate_for_any_sequence() {
     for seed in 0..200 {
@@ -398,19 +403,23 @@ fn joined_and_left_alternate_for_any_sequence() {
     }
 }
 
-/// An update that was lost is found out with the next ping, and comes with the greeting after it.
+/// A lost update is detected by the next ping and recovered from the following handshake.
 #[test]
-fn lost_labels_of_a_peer_are_asked_for() {
+fn lost_peer_labels_are_requested_again() {
     let mut listener = listener();
     hello(&mut listener, 0.0, "beta", (2, 1));
     let at = route(2, 1);
     let ping = Ping { number: 1, revision: 1, ticks: 0 };
     let pong = Output::Send { route: at, message: System::Pong(Ping { revision: 0, ..ping }) };
     let again = Output::Send { route: at, message: System::HelloAgain };
-    assert_eq!(say(&mut listener, 1.0, at, System::Ping(ping)), [pong.clone(), again]);
+    assert_eq!(receive(&mut listener, 1.0, at, System::Ping(ping)), [pong.clone(), again]);
     let mut theirs = identity("beta", 2);
     theirs.set_labels(Labels::from([("role".to_owned(), "math".to_owned())]));
-    say(&mut listener, 1.1, at, System::Hello(theirs.greeting()));
+    receive(&mut listener, 1.1, at, System::Hello(theirs.greeting()));
     assert_eq!(listener.peer_at(at).unwrap().labels["role"], "math");
-    assert_eq!(say(&mut listener, 2.0, at, System::Ping(ping)), [pong], "it has been told");
+    assert_eq!(
+        receive(&mut listener, 2.0, at, System::Ping(ping)),
+        [pong],
+        "the labels are up to date"
+    );
 }

@@ -1,4 +1,4 @@
-//! What nodes make of each other's keys.
+//! Tests of authorization by key.
 
 use super::*;
 use crate::keys::{Allowed, KeyPair};
@@ -56,26 +56,26 @@ fn peers_on_the_list_join_and_find_each_other() {
 
 #[test]
 fn a_name_of_another_key_is_refused_by_both_sides() {
-    // By b's list, the key of a is that of x; by a's list, all is well.
+    // In b's list, a's key belongs to x; a's list is correct.
     let mut world = keyed(2, &PEERS);
     allow(&mut world, 1, &[(0, "x", Role::Peer), (1, "b", Role::Peer)]);
     world.connect(0, 1);
     world.run_for(5.0);
     assert!(world.peers(0).is_empty() && world.peers(1).is_empty());
     let refused = "listener: refused a, the key is not allowed under this name".to_owned();
-    assert!(world.story(1).contains(&refused));
-    // And the other way round: who was dialed is not who its key says.
+    assert!(world.take_events(1).contains(&refused));
+    // The reverse case: the dialed node's name does not match its key.
     let mut world = keyed(2, &PEERS);
     allow(&mut world, 0, &[(1, "x", Role::Peer)]);
     world.connect(0, 1);
     world.run_for(5.0);
     assert!(world.peers(0).is_empty());
     let refused = "dialer: refused, the key is not allowed under this name".to_owned();
-    assert!(world.story(0).contains(&refused));
+    assert!(world.take_events(0).contains(&refused));
 }
 
 #[test]
-fn revoked_peers_leave_at_once_and_stay_out() {
+fn revoked_peers_leave_immediately_and_stay_out() {
     let mut world = keyed(2, &PEERS);
     world.connect(0, 1);
     world.settle();
@@ -85,7 +85,7 @@ fn revoked_peers_leave_at_once_and_stay_out() {
     assert!(world.peers(1).is_empty());
     let before = world.nodes[1].deliveries.len();
     let incarnations = [0, 1].map(|node: usize| world.nodes[node].core.identity().incarnation);
-    let frame = strangers::request_frame(incarnations[0], incarnations[1], 1, None);
+    let frame = violations::request_frame(incarnations[0], incarnations[1], 1, None);
     let now = world.now;
     for sender in [Some(key(0)), None] {
         let message = frame.clone();
@@ -98,7 +98,7 @@ fn revoked_peers_leave_at_once_and_stay_out() {
     world.run_for(60.0);
     assert!(world.peers(0).is_empty() && world.peers(1).is_empty());
     assert!(matches!(up, Route::Upstream(_)));
-    // And the side that dialed, which lets the other in again later.
+    // The side that dialed, which later allows the peer again.
     let mut world = keyed(2, &PEERS);
     world.connect(0, 1);
     world.settle();
@@ -110,7 +110,7 @@ fn revoked_peers_leave_at_once_and_stay_out() {
     assert_eq!((world.peers(0), world.peers(1)), (vec!["b".to_owned()], vec!["a".to_owned()]));
 }
 
-/// Routing ids are chosen by who dials: another key on the route of a peer is not that peer.
+/// Dialers choose their routing ids: another key on a peer's route is not that peer.
 #[test]
 fn messages_of_another_key_on_a_peers_route_are_dropped() {
     let mut world = keyed(2, &PEERS);
@@ -118,7 +118,7 @@ fn messages_of_another_key_on_a_peers_route_are_dropped() {
     world.settle();
     let route = world.route(1, 0);
     let incarnations = [0, 1].map(|node: usize| world.nodes[node].core.identity().incarnation);
-    let message = strangers::request_frame(incarnations[0], incarnations[1], 1, None);
+    let message = violations::request_frame(incarnations[0], incarnations[1], 1, None);
     let now = world.now;
     let event = |sender| transport::Event::Message { route, sender, message: message.clone() };
     world.nodes[1].core.handle_transport(now, event(Some(key(2))));
@@ -129,9 +129,9 @@ fn messages_of_another_key_on_a_peers_route_are_dropped() {
     assert_eq!(world.nodes[1].deliveries.len(), 1);
 }
 
-/// Keys are replaced one node at a time: for a while both are good.
+/// Keys are rotated one node at a time, so both keys are valid for a while.
 #[test]
-fn two_keys_of_one_node_are_good_at_once() {
+fn two_keys_of_one_node_are_both_valid() {
     let mut world = keyed(2, &PEERS);
     let both = [(0, "a", Role::Peer), (1, "b", Role::Peer), (5, "a", Role::Peer)];
     world.nodes[0].key = Some(key(5));
@@ -140,15 +140,15 @@ fn two_keys_of_one_node_are_good_at_once() {
     world.settle();
     assert_eq!(world.peers(1), ["a"]);
     allow(&mut world, 1, &both[1..]);
-    assert_eq!(world.peers(1), ["a"], "the new key stays when the old one goes");
-    world.story(1);
+    assert_eq!(world.peers(1), ["a"], "the new key survives removal of the old one");
+    world.take_events(1);
     allow(&mut world, 1, &both[..2]);
-    assert!(world.story(1).contains(&"node: a left Downstream, refused".to_owned()));
+    assert!(world.take_events(1).contains(&"node: a left Downstream, refused".to_owned()));
 }
 
-/// A dialer may ask, under any name that is nobody's, and may not pass for more than that.
+/// A client key may send requests under any unassigned name, and gets no peer privileges.
 #[test]
-fn clients_are_no_peers() {
+fn clients_get_no_peer_privileges() {
     let entries = [(0, "app", Role::Client), (1, "b", Role::Peer), (2, "c", Role::Peer)];
     let mut world = keyed(3, &entries);
     let now = world.now;
@@ -163,12 +163,12 @@ fn clients_are_no_peers() {
     let core = &world.nodes[1].core;
     let any = Filter::any();
     let known = core.peers().matching(&any).next().unwrap();
-    assert_eq!(known.labels.keys().collect::<Vec<_>>(), ["zone"], "not those of the system");
-    assert!(world.nodes[1].core.discovery.dialed().next().is_none(), "nobody dials a dialer");
+    assert_eq!(known.labels.keys().collect::<Vec<_>>(), ["zone"], "system labels are dropped");
+    assert!(world.nodes[1].core.discovery.dialed().next().is_none(), "a client is never dialed");
     world.request(0, 1, 1.0, 1).unwrap();
     world.settle();
     assert_eq!(world.nodes[1].deliveries[0].role, Role::Client);
-    // Nor is it believed about others: c is known to nobody but it.
+    // Its gossip is ignored too: only the client knows c.
     let known = crate::protocol::system::KnownPeers {
         peers: vec![crate::protocol::system::KnownPeer {
             node: name(2),

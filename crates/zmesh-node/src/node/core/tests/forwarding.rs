@@ -1,9 +1,9 @@
-//! Messages that go through another node: `b` has dialed `a` and `c`, which are not linked.
+//! Tests of forwarding: `b` has dialed `a` and `c`, which are not linked to each other.
 
 use super::*;
 use crate::error::{Effect, ErrorCode};
 use crate::node::forward::{FORWARD_SUBJECT, HOPS_MAX, Header};
-use crate::node::peers::Far;
+use crate::node::peers::Remote;
 
 fn chain() -> World {
     let mut world = World::default();
@@ -13,10 +13,10 @@ fn chain() -> World {
     world.connect(1, 0);
     world.connect(1, 2);
     world.settle();
-    for (node, far) in [(0, 2), (2, 0)] {
-        let incarnation = world.nodes[far].core.identity().incarnation;
-        let way = Far { via: name(1), incarnation, hops: 1, labels: Labels::new() };
-        world.nodes[node].core.set_far(vec![(name(far), Some(way))]);
+    for (node, remote) in [(0, 2), (2, 0)] {
+        let incarnation = world.nodes[remote].core.identity().incarnation;
+        let first_hop = Remote { via: name(1), incarnation, hops: 1, labels: Labels::new() };
+        world.nodes[node].core.set_remote(vec![(name(remote), Some(first_hop))]);
     }
     world
 }
@@ -29,7 +29,7 @@ fn error(world: &mut World) -> (ErrorCode, Effect) {
 }
 
 #[test]
-fn request_goes_through_and_its_time_runs_on_the_way() {
+fn request_is_forwarded_and_its_deadline_runs_in_transit() {
     let mut world = chain();
     world.nodes[2].echo = true;
     world.nodes[1].paused = true;
@@ -47,9 +47,9 @@ fn request_goes_through_and_its_time_runs_on_the_way() {
     assert_eq!(world.nodes[1].core.forwarded(), 0, "nothing is kept");
 }
 
-/// What was not passed on had no effect; of what was, nobody knows.
+/// A request that was not forwarded had no effect; the effect of a forwarded one is unknown.
 #[test]
-fn lost_link_on_the_way_says_whether_the_handler_may_have_run() {
+fn lost_relay_link_reports_whether_the_handler_may_have_run() {
     let mut world = chain();
     world.request(0, 2, 60.0, 1).expect("sent");
     world.settle();
@@ -74,7 +74,7 @@ fn lost_link_on_the_way_says_whether_the_handler_may_have_run() {
 }
 
 #[test]
-fn caller_that_gives_up_or_is_lost_is_noticed_at_the_end() {
+fn cancellation_and_caller_loss_reach_the_destination() {
     let mut world = chain();
     let request = world.request(0, 2, 60.0, 1).expect("sent");
     world.request(0, 2, 60.0, 2).expect("sent");
@@ -87,24 +87,26 @@ fn caller_that_gives_up_or_is_lost_is_noticed_at_the_end() {
     world.cut(0, 1);
     world.settle();
     assert_eq!(world.nodes[1].core.forwarded(), 0);
-    let taken_back = world.nodes[2].deliveries.iter().filter(|it| it.subject.as_str() == "_cancel");
-    assert_eq!(taken_back.count(), 2);
+    let cancels = world.nodes[2].deliveries.iter().filter(|it| it.subject.as_str() == "_cancel");
+    assert_eq!(cancels.count(), 2);
 }
 
-/// Nothing that a neighbour sends in the name of others makes a node panic or send it round in a circle.
+/// No forwarded message from a neighbour causes a panic or a routing loop.
 #[test]
-fn forwarded_nonsense_is_refused() {
+fn invalid_forwarded_messages_are_refused() {
     let mut world = chain();
-    let life = world.nodes[2].core.identity().incarnation;
+    let incarnation = world.nodes[2].core.identity().incarnation;
     let (a, c, ghost): (_, _, NodeId) = (name(0), name(2), "ghost".parse().unwrap());
-    let header = |hops, life, to| Header { hops, life, from: &a, to, subject: "x" }.encode(b"1");
+    let header = |hops, incarnation, to| {
+        Header { hops, incarnation, from: &a, to, subject: "x" }.encode(b"1")
+    };
     let messages = [
         (Bytes::new(), ErrorCode::InvalidPayload),
-        (header(0, life, &c), ErrorCode::NodeNotFound),
+        (header(0, incarnation, &c), ErrorCode::NodeNotFound),
         (header(HOPS_MAX, Incarnation(99), &c), ErrorCode::NodeNotFound),
-        (header(HOPS_MAX, life, &ghost), ErrorCode::NodeNotFound),
-        (header(HOPS_MAX, life, &a), ErrorCode::NodeNotFound),
-        (header(HOPS_MAX, life, &name(1)), ErrorCode::ProtocolNotReady),
+        (header(HOPS_MAX, incarnation, &ghost), ErrorCode::NodeNotFound),
+        (header(HOPS_MAX, incarnation, &a), ErrorCode::NodeNotFound),
+        (header(HOPS_MAX, incarnation, &name(1)), ErrorCode::ProtocolNotReady),
     ];
     for (payload, code) in messages {
         let message = Message::of_system(FORWARD_SUBJECT, &payload);

@@ -1,4 +1,4 @@
-//! Two processes with one name: everybody means the same one, and the other one knows.
+//! Tests of two processes with one name: all nodes agree on the owner, and the other process is notified.
 
 use super::*;
 
@@ -15,8 +15,8 @@ fn incarnation(world: &World, node: usize) -> Incarnation {
     world.nodes[node].core.identity().incarnation
 }
 
-/// The process that `node` means, by each of its links.
-fn meant(world: &World, node: usize) -> Option<Incarnation> {
+/// The process that `node` is linked to under that name, by all of its links.
+fn owner(world: &World, node: usize) -> Option<Incarnation> {
     let peers = &world.nodes[node].core.peers;
     let reached = peers.reached(&worker())?;
     assert_eq!(peers.others(&worker(), reached), [], "linked to both");
@@ -28,9 +28,9 @@ fn causes(world: &World, node: usize) -> Vec<String> {
     unlinked.into_iter().map(|unlinked| unlinked.cause).collect()
 }
 
-/// It does not matter who dialed whom: who is heard keeps the name, and who has lost it does not get it back.
+/// Regardless of which side dialed, an active process keeps the name, and a replaced one does not get it back.
 #[test]
-fn name_is_kept_while_its_process_is_heard_and_not_returned() {
+fn name_is_kept_while_its_process_is_active_and_not_returned() {
     let mut world = World::default();
     let hub = world.add(|_| {});
     let (old, new) = (world.add(is_worker), world.add(is_worker));
@@ -40,26 +40,28 @@ fn name_is_kept_while_its_process_is_heard_and_not_returned() {
     world.connect(new, hub);
     world.connect(hub, new);
     world.run_to(20.0);
-    assert_eq!(meant(&world, hub), Some(incarnation(&world, old)));
+    assert_eq!(owner(&world, hub), Some(incarnation(&world, old)));
     assert_eq!(causes(&world, new), ["refused: another node with this id has joined"]);
     assert_eq!(causes(&world, hub).len(), 1, "the address of the second one");
 
     world.nodes[old].paused = true;
     world.run_for(8.0);
-    assert_eq!(meant(&world, hub), Some(incarnation(&world, new)));
+    assert_eq!(owner(&world, hub), Some(incarnation(&world, new)));
     world.nodes[old].paused = false;
     for _ in 0..100 {
         world.run_for(1.0);
-        assert_eq!(meant(&world, hub), Some(incarnation(&world, new)));
+        assert_eq!(owner(&world, hub), Some(incarnation(&world, new)));
     }
-    let [refused, told] = &causes(&world, old)[..] else { panic!("it does not know") };
+    let [refused, reported] = &causes(&world, old)[..] else {
+        panic!("the conflict is not reported")
+    };
     assert_eq!(refused, "refused: a newer incarnation of this node has joined");
-    assert!(told.contains("has the name of this node, worker"), "{told}");
+    assert!(reported.contains("has the name of this node, worker"), "{reported}");
 }
 
-/// A restart is no second process: it listens where the first one did.
+/// A restart is not a conflict: the new process listens at the same address.
 #[test]
-fn restarted_process_has_its_name_at_once() {
+fn restarted_process_gets_its_name_immediately() {
     let mut world = World::default();
     let (hub, old) = (world.add(|_| {}), world.add(is_worker));
     world.connect(old, hub);
@@ -72,10 +74,10 @@ fn restarted_process_has_its_name_at_once() {
     });
     world.connect(hub, new);
     world.run_for(0.1);
-    assert_eq!(meant(&world, hub), Some(incarnation(&world, new)));
+    assert_eq!(owner(&world, hub), Some(incarnation(&world, new)));
 }
 
-/// After a partition each side has a process of its own. They agree on one of them when they are together again.
+/// During a partition each side has its own process. Both agree on one after the partition heals.
 #[test]
 fn halves_of_a_mesh_agree_on_one_process() {
     let mut world = World::default();
@@ -88,20 +90,20 @@ fn halves_of_a_mesh_agree_on_one_process() {
         [a, b].into_iter().for_each(|hub| world.connect(process, hub));
     }
     world.run_to(5.0);
-    assert_ne!(meant(&world, a), meant(&world, b));
+    assert_ne!(owner(&world, a), owner(&world, b));
     between.into_iter().for_each(|(one, other)| world.heal(one, other));
     world.run_for(45.0);
     for _ in 0..100 {
         world.run_for(1.0);
-        let both = [meant(&world, a), meant(&world, b)];
+        let both = [owner(&world, a), owner(&world, b)];
         assert_eq!(both, [Some(incarnation(&world, second)); 2]);
     }
-    assert_eq!(causes(&world, first).len(), 2, "it is told by both");
+    assert_eq!(causes(&world, first).len(), 2, "both nodes report the conflict");
 }
 
-/// A process that only listens is refused by nobody. Whoever dials it tells who has its name.
+/// A process that only listens is never refused. The node that dials it reports the holder of its name.
 #[test]
-fn process_that_only_listens_hears_that_its_name_is_taken() {
+fn process_that_only_listens_learns_that_its_name_is_taken() {
     let mut world = World::default();
     let hub = world.add(|_| {});
     let (known, other) = (world.add(is_worker), world.add(is_worker));
@@ -109,7 +111,7 @@ fn process_that_only_listens_hears_that_its_name_is_taken() {
     world.run_to(1.0);
     world.connect(hub, other);
     world.run_for(65.0);
-    let [cause] = &causes(&world, other)[..] else { panic!("it does not know") };
+    let [cause] = &causes(&world, other)[..] else { panic!("the conflict is not reported") };
     assert!(cause.contains("has the name of this node, worker"), "{cause}");
     assert!(causes(&world, known).is_empty());
 }

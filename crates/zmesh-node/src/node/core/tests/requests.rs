@@ -1,6 +1,6 @@
-//! What becomes of requests and ticks: delivered once, answered once, or failed at once.
+//! Tests of requests and ticks: delivered once, answered once, or failed immediately.
 
-use super::strangers::frame;
+use super::violations::frame;
 use super::*;
 use crate::node::core::incoming::reply_of_any_incarnation::breaks;
 use crate::protocol::envelope::{Envelope, Limits};
@@ -45,7 +45,7 @@ fn headers_are_sent_only_to_peers_that_understand_them() {
         let greeting = Identity::new("test", node.parse().unwrap(), Incarnation(666)).greeting();
         let (_, mut payload) = System::Hello(greeting).encode();
         if is_released {
-            // The last element is what the sender understands, and the first byte how many there are.
+            // The last element holds the sender's features, and the first byte the number of elements.
             payload.pop();
             payload[0] -= 1;
         }
@@ -68,9 +68,9 @@ fn headers_are_sent_only_to_peers_that_understand_them() {
     }
 }
 
-/// Waiting for a timeout would be no failure detection at all.
+/// Requests must fail when the peer leaves, not at their timeout.
 #[test]
-fn requests_in_flight_fail_at_once_and_once_when_the_peer_leaves() {
+fn requests_in_flight_fail_immediately_and_once_when_the_peer_leaves() {
     let mut world = World::pair();
     for ticket in 1..=3 {
         world.request(0, 1, 60.0, ticket).expect("sent");
@@ -89,7 +89,7 @@ fn requests_in_flight_fail_at_once_and_once_when_the_peer_leaves() {
 }
 
 #[test]
-fn request_to_nobody_fails_at_once_and_sends_nothing() {
+fn request_to_unknown_peer_fails_immediately_and_sends_nothing() {
     let mut world = World::pair();
     let before = world.counters(0).sent;
     let no_peer = RequestError::NoPeer { peer: "c".to_owned() };
@@ -97,19 +97,19 @@ fn request_to_nobody_fails_at_once_and_sends_nothing() {
     assert_eq!(tick(&mut world, 0, 2), Err(TickError::NoPeer { peer: "c".to_owned() }));
     world.settle();
     assert_eq!(world.counters(0).sent, before);
-    world.story(0);
+    world.take_events(0);
     let (now, none) = (world.now, Filter::label("role", "none"));
-    let nobody = world.nodes[0].core.choose(now, &none, &Choice::Random, &[], false);
-    assert_eq!(nobody, None);
+    let chosen = world.nodes[0].core.choose(now, &none, &Choice::Random, &[], false);
+    assert_eq!(chosen, None);
     world.settle();
-    assert_eq!(world.story(0), ["error: NO_NODES_MATCH_FILTER"]);
+    assert_eq!(world.take_events(0), ["error: NO_NODES_MATCH_FILTER"]);
     assert!(world.nodes[0].core.choose_all(now, &none, false).is_empty());
     world.settle();
-    assert_eq!(world.story(0), ["error: NO_NODES_MATCH_FILTER"]);
+    assert_eq!(world.take_events(0), ["error: NO_NODES_MATCH_FILTER"]);
 }
 
 #[test]
-fn timeout_comes_at_the_deadline_of_the_call() {
+fn request_times_out_at_its_deadline() {
     let mut world = World::pair();
     world.request(0, 1, 1.5, 1).expect("sent");
     world.run_to(1.499);
@@ -129,10 +129,9 @@ fn timeout_comes_at_the_deadline_of_the_call() {
     assert_eq!(world.nodes[0].resolved.len(), 1);
 }
 
-/// The receiver stands still for longer than the caller waits: running the handler then would do
-/// work that nobody wants, and perhaps for the second time.
+/// The receiver is paused for longer than the caller waits. Running the handler then would do unwanted work, possibly for the second time.
 #[test]
-fn requests_that_come_too_late_are_not_executed() {
+fn requests_that_arrive_too_late_are_not_executed() {
     let mut world = World::pair();
     // Lateness is measured against the quickest delivery that was seen.
     world.request(0, 1, 1.0, 1).expect("sent");
@@ -146,10 +145,14 @@ fn requests_that_come_too_late_are_not_executed() {
     world.nodes[1].paused = false;
     world.settle();
     let node = &world.nodes[1];
-    assert_eq!(node.deliveries.len(), 3, "the first, the patient one and the tick");
+    assert_eq!(
+        node.deliveries.len(),
+        3,
+        "the first request, the one with the long timeout and the tick"
+    );
     assert_eq!(node.core.counters().expired, 1);
     let left = node.deliveries[1].deadline.unwrap() - world.now;
-    assert_eq!(left, Duration::from_secs(2), "what was spent on the way is gone");
+    assert_eq!(left, Duration::from_secs(2), "the time in transit is deducted");
 }
 
 /// The receiver's answer to a request that came too late reaches a caller that still waits, such
@@ -163,7 +166,7 @@ fn expired_request_is_refused_as_such() {
     let from = world.nodes[0].core.identity().incarnation;
     let to = world.nodes[1].core.identity().incarnation;
     let frame =
-        |sent_ms| strangers::request_frame(from, to, sent_ms, Some(Duration::from_millis(10)));
+        |sent_ms| violations::request_frame(from, to, sent_ms, Some(Duration::from_millis(10)));
     let core = &mut world.nodes[1].core;
     core.handle_transport(
         now,
@@ -175,20 +178,19 @@ fn expired_request_is_refused_as_such() {
     );
     let delivered = std::iter::from_fn(|| core.poll_output());
     assert_eq!(delivered.filter(|o| matches!(o, Output::Deliver(_))).count(), 1);
-    let answer = strangers::decode(&core.poll_send().expect("an answer").frame);
+    let answer = violations::decode(&core.poll_send().expect("an answer").frame);
     assert_eq!((answer.kind, answer.code), (Kind::Error, ErrorCode::Expired.number()));
 }
 
-/// A full queue is the caller's to know: nothing is dropped behind its back, and nothing waits
-/// without a limit.
+/// A full queue is reported to the caller: nothing is dropped silently, and nothing is queued without a limit.
 #[test]
 fn full_queue_refuses_requests_and_ticks() {
     let mut world = World::pair();
     world.nodes[0].full = true;
     for number in 0..100 {
         match number % 2 {
-            0 => drop(world.request(0, 1, 5.0, number).expect("room for 100")),
-            _ => tick(&mut world, 0, 1).expect("room for 100"),
+            0 => drop(world.request(0, 1, 5.0, number).expect("capacity for 100")),
+            _ => tick(&mut world, 0, 1).expect("capacity for 100"),
         }
         world.settle();
     }
@@ -203,7 +205,7 @@ fn full_queue_refuses_requests_and_ticks() {
     assert_eq!(world.counters(1).lost_on_links, 0);
 }
 
-/// So many requests may be in flight, and no more.
+/// No more than `in_flight_max` requests may be in flight.
 #[test]
 fn table_of_requests_in_flight_has_a_limit() {
     let mut world = World::default();
@@ -211,23 +213,22 @@ fn table_of_requests_in_flight_has_a_limit() {
     world.add(|_| {});
     world.connect(0, 1);
     world.settle();
-    let first = world.request(0, 1, 5.0, 1).expect("room");
-    world.request(0, 1, 5.0, 2).expect("room");
+    let first = world.request(0, 1, 5.0, 1).expect("within the limit");
+    world.request(0, 1, 5.0, 2).expect("within the limit");
     assert_eq!(world.request(0, 1, 5.0, 3), Err(RequestError::Full { peer: name(1) }));
     world.nodes[0].core.cancel(world.now, first);
-    world.request(0, 1, 5.0, 4).expect("a place was freed");
+    world.request(0, 1, 5.0, 4).expect("a slot was freed");
     let views = world.nodes[0].core.peers().views(|_| 0);
     assert_eq!(views[0].in_flight, 2);
 }
 
-/// Who says too much in a second is refused, or dropped and counted; others are served, and so is he
-/// a second later.
+/// Over the rate limit, requests are refused and ticks are dropped and counted. Other peers are served, and so is the limited peer a second later.
 #[test]
-fn peer_that_says_too_much_is_told_and_others_are_served() {
+fn peer_over_the_rate_limit_is_refused_and_others_are_served() {
     let mut world = World::default();
-    world.add(listens_not);
+    world.add(dial_only);
     world.add(|settings| settings.peer_rate = NonZeroU32::new(10));
-    world.add(listens_not);
+    world.add(dial_only);
     world.connect(0, 1);
     world.connect(2, 1);
     world.settle();
@@ -245,7 +246,7 @@ fn peer_that_says_too_much_is_told_and_others_are_served() {
     };
     assert_eq!((refused(&world), world.counters(1).over_rate), (5, 6));
     assert_eq!(world.nodes[1].deliveries.len(), 10);
-    // A tick that waits for room counts like any other, and what members say to each other does not.
+    // A flow-controlled tick counts like any other; messages between members do not.
     for subject in ["_tick.metrics.cpu", "_kv.raft"] {
         let (now, message) = (world.now, Message { system: true, ..message(subject, b"1") });
         world.nodes[0].core.tick(now, name(1).as_str(), message).expect("sent");
@@ -258,15 +259,14 @@ fn peer_that_says_too_much_is_told_and_others_are_served() {
     world.run_for(1.0);
     world.request(0, 1, 5.0, 15).expect("sent");
     world.settle();
-    assert_eq!(refused(&world), 5, "a second later he is served");
+    assert_eq!(refused(&world), 5, "the peer is served a second later");
 }
 
-/// A peer asks ten thousand times and reads no answer: its answers are dropped and counted, its
-/// queue stays within its limit, and others are served.
+/// A peer sends ten thousand requests and reads no reply: the replies are dropped and counted, its queue stays within the limit, and other peers are served.
 #[test]
 fn replies_to_a_requester_that_does_not_read_are_dropped() {
     let mut world = World::pair();
-    world.add(listens_not);
+    world.add(dial_only);
     world.connect(2, 1);
     world.settle();
     world.nodes[1].echo = true;
@@ -336,7 +336,7 @@ fn counters_add_up() {
             world.run_for(0.1);
         }
         if number % 50 == 49 {
-            // Nothing is on its way when the connection breaks, so nothing is lost uncounted.
+            // Nothing is in transit when the connection breaks, so nothing is lost uncounted.
             world.settle();
             world.cut(0, 1);
             world.settle();
@@ -356,23 +356,23 @@ fn counters_add_up() {
     }
 }
 
-/// What a connection takes along when it breaks was sent and never comes: the next ping tells.
+/// Ticks in transit on a broken connection never arrive; the next ping reveals the loss.
 #[test]
 fn ticks_that_are_lost_with_a_connection_are_counted() {
     let mut world = World::pair();
-    let (mut sent, mut under_way) = ([0; 2], [0; 2]);
+    let (mut sent, mut in_transit) = ([0; 2], [0; 2]);
     for round in 1..=5 {
         for (from, to) in [(0, 1), (1, 0)] {
             (0..10).for_each(|_| tick(&mut world, from, to).expect("sent"));
             world.settle();
-            // They have left, and nobody hears them.
+            // These are sent but never delivered.
             world.silence(0, 1);
             (0..round + from).for_each(|_| tick(&mut world, from, to).expect("sent"));
             world.settle();
             sent[from] += 10 + round + from;
-            under_way[to] += round + from;
+            in_transit[to] += round + from;
             world.cut(0, 1);
-            // These wait for a connection, and hear that there is none.
+            // Let the nodes detect the lost connection.
             world.settle();
             world.heal(0, 1);
             world.settle();
@@ -380,16 +380,16 @@ fn ticks_that_are_lost_with_a_connection_are_counted() {
         world.run_for(5.0);
         for node in 0..2 {
             let counters = world.counters(node);
-            assert_eq!(counters.ticks_lost, under_way[node] as u64, "{node} in round {round}");
+            assert_eq!(counters.ticks_lost, in_transit[node] as u64, "{node} in round {round}");
             let arrived = world.nodes[node].deliveries.len();
-            assert_eq!(arrived + under_way[node], sent[1 - node]);
+            assert_eq!(arrived + in_transit[node], sent[1 - node]);
         }
     }
 }
 
-/// The id of a request may mean another one to an earlier life of the same peer.
+/// An earlier incarnation of the same peer may use the same id for a different request.
 #[test]
-fn replies_of_another_life_are_for_nobody() {
+fn replies_from_another_incarnation_are_ignored() {
     let promise = || {
         let mut world = World::pair();
         let request = world.request(0, 1, 5.0, 1).expect("sent");

@@ -1,10 +1,10 @@
-//! A network of cores in virtual time: it moves bytes, breaks connections, and does nothing else.
+//! A simulated network of cores in virtual time: it only moves bytes and breaks connections.
 
 use std::collections::BTreeSet;
 
 use super::*;
 
-/// One node and everything it wanted done.
+/// One simulated node and its recorded outputs.
 pub(super) struct Sim {
     pub(super) core: Core<u32>,
     pub(super) events: Vec<(Time, Event)>,
@@ -12,15 +12,15 @@ pub(super) struct Sim {
     pub(super) resolved: Vec<(u32, Result<Reply, RequestError>)>,
     pub(super) address: Address,
     pub(super) alive: bool,
-    /// Does not run; what arrives waits.
+    /// The node does not run; incoming events are queued.
     pub(super) paused: bool,
-    /// Its transport has no room for anything.
+    /// The node's transport accepts no frames.
     pub(super) full: bool,
     /// Answers every request with its own payload.
     pub(super) echo: bool,
-    /// What it proves to have when it dials; what it asks of others is in its settings.
+    /// The key it authenticates with when it dials; its own trust policy is in its settings.
     pub(super) key: Option<PublicKey>,
-    /// Whom its transport lets in; everybody while it has no key.
+    /// The keys that its transport accepts; ignored while it has no key.
     pub(super) allowed: Arc<AllowList>,
     incoming: VecDeque<transport::Event>,
     dials: Vec<Dial>,
@@ -38,7 +38,7 @@ struct Connection {
     link: LinkId,
     listener: usize,
     route: RoutingId,
-    /// Takes messages and delivers none.
+    /// Accepts messages but delivers none.
     silent: bool,
 }
 
@@ -48,11 +48,11 @@ pub(super) struct World {
     pub(super) nodes: Vec<Sim>,
     connections: Vec<Connection>,
     cut: BTreeSet<(usize, usize)>,
-    lives: u64,
-    /// Set by whoever changes the clock on the wall, of which nobody here is to know.
+    incarnations: u64,
+    /// A simulated step of the wall clock, which must not affect the nodes.
     pub(super) wall_clock_step: Duration,
-    /// A mistake: the nodes' time is that of the wall.
-    pub(super) time_of_the_wall: bool,
+    /// Injects a bug: the nodes use the wall clock as their time.
+    pub(super) uses_wall_clock: bool,
 }
 
 impl World {
@@ -63,7 +63,7 @@ impl World {
         change(&mut settings);
         let address = settings.identity.address.clone().unwrap_or_else(|| address(number));
         self.nodes.push(Sim {
-            core: Core::new(self.now, settings, fastrand::Rng::with_seed(self.lives)),
+            core: Core::new(self.now, settings, fastrand::Rng::with_seed(self.incarnations)),
             events: Vec::new(),
             deliveries: Vec::new(),
             resolved: Vec::new(),
@@ -81,8 +81,8 @@ impl World {
     }
 
     fn settings(&mut self, number: usize) -> Settings {
-        self.lives += 1;
-        let mut identity = Identity::new("test", name(number), Incarnation(self.lives));
+        self.incarnations += 1;
+        let mut identity = Identity::new("test", name(number), Incarnation(self.incarnations));
         identity.address = Some(address(number));
         Settings {
             identity: Arc::new(identity),
@@ -101,7 +101,7 @@ impl World {
     /// Two nodes, the first of which has dialed the second.
     pub(super) fn pair() -> Self {
         let mut world = Self::default();
-        world.add(listens_not);
+        world.add(dial_only);
         world.add(|_| {});
         world.connect(0, 1);
         world.settle();
@@ -113,7 +113,7 @@ impl World {
         self.nodes[from].core.connect(self.now, address).unwrap();
     }
 
-    /// Breaks the connections of two nodes, as a reset does, and lets no new one through.
+    /// Breaks the connections between two nodes, like a reset, and blocks new ones.
     pub(super) fn cut(&mut self, a: usize, b: usize) {
         self.cut.insert((a.min(b), a.max(b)));
         self.drop_connections(|connection| {
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// Messages between two nodes vanish; neither side is told.
+    /// Drops all messages between two nodes without notifying either side.
     pub(super) fn silence(&mut self, a: usize, b: usize) {
         for connection in &mut self.connections {
             if [(a, b), (b, a)].contains(&(connection.dialer, connection.listener)) {
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// The process ends; the system closes its sockets.
+    /// Kills the process; the operating system closes its sockets.
     pub(super) fn kill(&mut self, node: usize) {
         self.nodes[node].alive = false;
         self.nodes[node].incoming.clear();
@@ -153,7 +153,7 @@ impl World {
     pub(super) fn restart(&mut self, node: usize, gossip: bool) {
         let settings = Settings { gossip, ..self.settings(node) };
         let sim = &mut self.nodes[node];
-        sim.core = Core::new(self.now, settings, fastrand::Rng::with_seed(self.lives));
+        sim.core = Core::new(self.now, settings, fastrand::Rng::with_seed(self.incarnations));
         sim.alive = true;
         sim.events.clear();
     }
@@ -203,11 +203,11 @@ impl World {
                 return;
             }
         }
-        panic!("the nodes never come to rest");
+        panic!("the nodes do not settle");
     }
 
     fn turn(&mut self, node: usize) -> bool {
-        let step = if self.time_of_the_wall { self.wall_clock_step } else { Duration::ZERO };
+        let step = if self.uses_wall_clock { self.wall_clock_step } else { Duration::ZERO };
         let now = self.now + step;
         let sim = &mut self.nodes[node];
         if !sim.alive || sim.paused {
@@ -269,7 +269,7 @@ impl World {
         while let Some(outbound) = self.nodes[node].core.poll_send() {
             let result = match self.nodes[node].full {
                 true => Err(SendError::Full),
-                false => self.carry(node, outbound.route, &outbound.frame),
+                false => self.transmit(node, outbound.route, &outbound.frame),
             };
             busy |= result != Err(SendError::Full);
             self.nodes[node].core.sent(self.now, outbound, result);
@@ -277,7 +277,7 @@ impl World {
         busy
     }
 
-    fn carry(&mut self, from: usize, route: Route, message: &Bytes) -> Result<(), SendError> {
+    fn transmit(&mut self, from: usize, route: Route, message: &Bytes) -> Result<(), SendError> {
         let is_it = |c: &&Connection| match route {
             Route::Downstream(id) => c.listener == from && c.route == id,
             Route::Upstream(link) => c.dialer == from && c.link == link,
@@ -298,7 +298,7 @@ impl World {
         Ok(())
     }
 
-    /// The transport of `node` has room again.
+    /// Makes the transport of `node` writable again.
     pub(super) fn unblock(&mut self, node: usize) {
         self.nodes[node].full = false;
         let route = |c: &Connection| match (c.dialer == node, c.listener == node) {
@@ -313,7 +313,7 @@ impl World {
         self.settle();
     }
 
-    /// Lets time pass up to `seconds` after the start, and returns when something was due.
+    /// Advances time to `seconds` after the start, and returns the times at which timers fired.
     pub(super) fn run_to(&mut self, seconds: f64) -> Vec<Time> {
         let end = Time::from_start(Duration::from_secs_f64(seconds));
         let mut wakes = Vec::new();
@@ -332,12 +332,12 @@ impl World {
         wakes
     }
 
-    /// Lets so many seconds pass.
+    /// Advances time by `seconds`.
     pub(super) fn run_for(&mut self, seconds: f64) {
         self.run_to(self.now.since_start().as_secs_f64() + seconds);
     }
 
-    /// Sends a request of `from` to `to` whose reply comes under the number `ticket`.
+    /// Sends a request from `from` to `to`, whose result is recorded under `ticket`.
     pub(super) fn request(
         &mut self,
         from: usize,
@@ -352,8 +352,7 @@ impl World {
         sent.map_err(|(_, error)| error)
     }
 
-    /// Hands `frame` to `node`, as if it had come from the listener's side of a dialed connection
-    /// or from the dialer's side of an accepted one.
+    /// Delivers `frame` to `node` as if the other end of `route` had sent it.
     pub(super) fn inject(&mut self, node: usize, route: Route, frame: Bytes) {
         self.nodes[node].incoming.push_back(transport::Event::Message {
             route,
@@ -369,9 +368,12 @@ impl World {
         route
     }
 
-    /// What happened at `node` since the start, or since this was asked last.
-    pub(super) fn story(&mut self, node: usize) -> Vec<String> {
-        std::mem::take(&mut self.nodes[node].events).iter().map(|(_, event)| say(event)).collect()
+    /// Takes the events of `node` since the last call, as text.
+    pub(super) fn take_events(&mut self, node: usize) -> Vec<String> {
+        std::mem::take(&mut self.nodes[node].events)
+            .iter()
+            .map(|(_, event)| describe(event))
+            .collect()
     }
 
     pub(super) fn counters(&self, node: usize) -> Counters {
@@ -384,7 +386,7 @@ impl World {
     }
 }
 
-pub(super) fn listens_not(settings: &mut Settings) {
+pub(super) fn dial_only(settings: &mut Settings) {
     settings.listens = false;
     Arc::make_mut(&mut settings.identity).address = None;
 }
@@ -402,8 +404,8 @@ pub(super) fn address(number: usize) -> Address {
     format!("tcp://10.0.0.{}:7", number + 1).parse().expect("an address")
 }
 
-/// An event in a few words.
-fn say(event: &Event) -> String {
+/// A short description of an event.
+fn describe(event: &Event) -> String {
     match event {
         Event::Client { event, .. } => match event {
             DialerEvent::ServerJoined { node } => format!("dialer: listener {node} joined"),

@@ -1,9 +1,9 @@
-//! What nodes say that they should not: before the handshake, in another's name, or twice.
+//! Tests of protocol violations: messages before the handshake, under another name, or repeated.
 
 use super::*;
 use crate::protocol::envelope::Envelope;
 
-/// A frame with any sender, as only a stranger makes it.
+/// Builds a frame with an arbitrary sender, as a misbehaving peer would.
 pub(super) fn frame(kind: Kind, change: impl FnOnce(&mut Outgoing<'_>)) -> Bytes {
     let mut outgoing = Outgoing {
         kind,
@@ -51,7 +51,7 @@ fn greeting(node: &str, incarnation: u64, cluster: &str) -> Greeting {
     Identity::new(cluster, node.parse().unwrap(), Incarnation(incarnation)).greeting()
 }
 
-/// What a node that nobody has joined answers to one frame from nowhere.
+/// Delivers one frame to a node and returns its responses.
 fn answers(world: &mut World, node: usize, route: Route, frame: Bytes) -> Vec<Envelope> {
     let now = world.now;
     let core = &mut world.nodes[node].core;
@@ -60,7 +60,7 @@ fn answers(world: &mut World, node: usize, route: Route, frame: Bytes) -> Vec<En
     sent.map(|outbound| decode(&outbound.frame)).collect()
 }
 
-fn nowhere(number: u64) -> Route {
+fn unjoined_route(number: u64) -> Route {
     Route::Downstream(RoutingId::new(Incarnation(666), number))
 }
 
@@ -68,29 +68,29 @@ fn rejected(world: &World, node: usize, reason: &str) -> u64 {
     world.counters(node).rejected.get(reason).copied().unwrap_or(0)
 }
 
-/// Before the handshake nobody is anybody: requests are refused, ticks dropped, both counted.
+/// Before the handshake, requests are refused and ticks dropped; both are counted.
 #[test]
 fn nothing_is_delivered_before_the_handshake() {
     let mut world = World::pair();
     let to = world.nodes[1].core.identity().incarnation;
     let request = request_frame(Incarnation(666), to, 0, None);
-    let answers = answers(&mut world, 1, nowhere(1), request.clone());
+    let answers = answers(&mut world, 1, unjoined_route(1), request.clone());
     let kinds: Vec<(Kind, u16)> = answers.iter().map(|a| (a.kind, a.code)).collect();
     let refused = (Kind::Error, ErrorCode::ProtocolNotReady.number());
     assert_eq!(kinds, [refused, (Kind::HelloAgain, 0)]);
     let tick = frame(Kind::Tick, |outgoing| {
         (outgoing.subject, outgoing.to) = ("math.sum", to);
     });
-    world.inject(1, nowhere(1), tick);
+    world.inject(1, unjoined_route(1), tick);
     assert_eq!(rejected(&world, 1, "not_joined"), 2);
-    // The same request from one who has joined, in another's name.
+    // The same request on a joined route, but from another incarnation.
     let route = world.route(1, 0);
     world.inject(1, route, request);
     assert_eq!(rejected(&world, 1, "not_joined"), 3);
     assert!(world.nodes[1].deliveries.is_empty());
 }
 
-/// A request that was meant for an earlier life of ours must not run in this one.
+/// A request for an earlier incarnation of this node must not run in this one.
 #[test]
 fn request_for_another_incarnation_is_refused() {
     let mut world = World::pair();
@@ -101,18 +101,17 @@ fn request_for_another_incarnation_is_refused() {
     assert_eq!(rejected(&world, 1, "not_joined"), 1);
 }
 
-/// A greeting that comes twice is answered twice and changes nothing; one that claims to be
-/// somebody else gets the reason and nothing else.
+/// A repeated handshake is answered again and changes nothing. A conflicting handshake gets only a refusal with the reason.
 #[test]
-fn greetings_that_contradict_what_is_known_are_refused() {
+fn conflicting_handshakes_are_refused() {
     let mut world = World::pair();
-    let life = |world: &World, node: usize| world.nodes[node].core.identity().incarnation.0;
-    let (a, b) = (life(&world, 0), life(&world, 1));
-    world.story(1);
+    let incarnation = |world: &World, node: usize| world.nodes[node].core.identity().incarnation.0;
+    let (a, b) = (incarnation(&world, 0), incarnation(&world, 1));
+    world.take_events(1);
     let again = System::Hello(greeting("a", a, "test"));
     let route = world.route(1, 0);
     world.inject(1, route, system_frame(Incarnation(a), &again));
-    assert!(world.story(1).is_empty(), "nobody joined or left");
+    assert!(world.take_events(1).is_empty(), "nobody joined or left");
     for (hello, reason) in [
         (greeting("a", 666, "test"), RefuseReason::DuplicateId),
         (greeting("b", 666, "test"), RefuseReason::DuplicateId),
@@ -122,7 +121,7 @@ fn greetings_that_contradict_what_is_known_are_refused() {
     ] {
         let from = hello.incarnation;
         let hello = system_frame(from, &System::Hello(hello));
-        let answers = answers(&mut world, 1, nowhere(2), hello);
+        let answers = answers(&mut world, 1, unjoined_route(2), hello);
         let [answer] = &answers[..] else { panic!("{answers:?}") };
         let System::Refuse(refusal) = System::decode(answer.kind, &answer.payload).unwrap() else {
             panic!("{answer:?}");
@@ -130,30 +129,29 @@ fn greetings_that_contradict_what_is_known_are_refused() {
         assert_eq!(refusal.reason, reason);
     }
     world.settle();
-    assert_eq!(world.peers(1), ["a"], "the one that is known stays");
-    // The envelope and the greeting within disagree about the sender.
+    assert_eq!(world.peers(1), ["a"], "the joined peer stays");
+    // The envelope and its `Hello` disagree about the sender.
     let forged = system_frame(Incarnation(667), &System::Hello(greeting("x", 666, "test")));
-    assert!(answers(&mut world, 1, nowhere(3), forged).is_empty());
+    assert!(answers(&mut world, 1, unjoined_route(3), forged).is_empty());
     assert_eq!(rejected(&world, 1, "system_not_allowed"), 1);
 }
 
-/// One who has joined greets as somebody else by the same route: it is that peer then, and the
-/// old one has left. It cannot be both.
+/// A handshake under a new name on a joined route replaces the old peer: one route cannot be both.
 #[test]
 fn one_route_is_one_peer() {
     let mut world = World::pair();
     world.nodes[0].paused = true;
-    world.story(1);
+    world.take_events(1);
     let route = world.route(1, 0);
     let hello = System::Hello(greeting("x", 666, "test"));
     world.inject(1, route, system_frame(Incarnation(666), &hello));
-    let story = [
+    let take_events = [
         "listener: dialer a left, superseded",
         "node: a left Downstream, superseded",
         "listener: dialer x joined",
         "node: x joined Downstream",
     ];
-    assert_eq!(world.story(1), story);
+    assert_eq!(world.take_events(1), take_events);
     assert_eq!(world.peers(1), ["x"]);
 }
 
@@ -173,13 +171,13 @@ fn replaced_incarnation_is_refused() {
     world.run_for(1.0);
     assert!(world.peers(1).is_empty());
     let hello = System::Hello(greeting("a", old, "test"));
-    let answers = answers(&mut world, 1, nowhere(4), system_frame(Incarnation(old), &hello));
+    let answers = answers(&mut world, 1, unjoined_route(4), system_frame(Incarnation(old), &hello));
     let refusal = System::decode(answers[0].kind, &answers[0].payload).unwrap();
     let System::Refuse(refusal) = refusal else { panic!("{refusal:?}") };
     assert_eq!(refusal.reason, RefuseReason::Stale);
 }
 
-/// Numbers of pings mean nothing but "the same one comes back".
+/// Ping numbers are only echoed, so they need not be sequential.
 #[test]
 fn pings_may_jump() {
     let mut world = World::pair();
@@ -191,7 +189,7 @@ fn pings_may_jump() {
         let pong = System::decode(answers[0].kind, &answers[0].payload).unwrap();
         assert_eq!(pong, System::Pong(Ping { number, revision: 0, ticks: 0 }));
     }
-    // A ping in the name of another incarnation is a ping of nobody who has joined.
+    // A ping from another incarnation does not count as activity of the joined peer.
     let to = world.nodes[1].core.identity().incarnation;
     let other = Incarnation(77);
     let forged = system_frame(other, &System::Ping(Ping { number: 1, revision: 0, ticks: 0 }));
@@ -208,22 +206,22 @@ fn pings_may_jump() {
     }
     assert!(
         world.peers(1).is_empty(),
-        "the ghost was kept alive by what is not from it, or not for us"
+        "the peer was kept alive by messages from or for another incarnation"
     );
 }
 
-/// Only the peer that was asked may answer, and only by the route it was asked on.
+/// Only the peer that got the request may reply, and only on the same route.
 #[test]
 fn replies_from_elsewhere_are_ignored() {
     let mut world = World::pair();
-    world.add(listens_not);
+    world.add(dial_only);
     world.connect(2, 1);
     world.settle();
-    // b asks a; c, which has joined too, answers.
+    // b sends a request to a; c, which has joined too, replies.
     let request = world.request(1, 0, 5.0, 1).expect("sent");
     world.settle();
-    let life = |world: &World, node: usize| world.nodes[node].core.identity().incarnation;
-    let (c, b) = (life(&world, 2), life(&world, 1));
+    let incarnation = |world: &World, node: usize| world.nodes[node].core.identity().incarnation;
+    let (c, b) = (incarnation(&world, 2), incarnation(&world, 1));
     let reply = |from| {
         frame(Kind::Reply, |outgoing| {
             (outgoing.from, outgoing.to, outgoing.request) = (from, b, request);
@@ -232,17 +230,17 @@ fn replies_from_elsewhere_are_ignored() {
     let route = world.route(1, 2);
     world.inject(1, route, reply(c));
     assert_eq!(world.counters(1).misrouted_replies, 1);
-    // Somebody who has not joined, and a joined one in another's name.
-    world.inject(1, nowhere(1), reply(c));
+    // A sender that has not joined, and a joined one that claims another incarnation.
+    world.inject(1, unjoined_route(1), reply(c));
     let route = world.route(1, 0);
     world.inject(1, route, reply(c));
     assert_eq!(rejected(&world, 1, "not_joined"), 2);
     assert!(world.nodes[1].resolved.is_empty(), "still waiting for a");
-    world.inject(1, route, reply(life(&world, 0)));
+    world.inject(1, route, reply(incarnation(&world, 0)));
     assert_eq!(world.nodes[1].resolved.len(), 1);
     // Unknown ids, and the same reply again.
     let route = world.route(1, 0);
-    world.inject(1, route, reply(life(&world, 0)));
+    world.inject(1, route, reply(incarnation(&world, 0)));
     assert_eq!(world.counters(1).late_replies, 1);
 }
 
@@ -263,16 +261,17 @@ fn answers_to_pings_have_a_limit() {
     assert!(world.counters(1).dropped_full > 9_000);
 }
 
-/// Strangers cannot fill our memory with answers that nobody fetches either.
+/// Unjoined peers that never read cannot fill our memory with responses either.
 #[test]
-fn answers_to_strangers_have_a_limit() {
+fn responses_to_unjoined_peers_have_a_limit() {
     let mut world = World::default();
     world.add(|_| {});
     let to = world.nodes[0].core.identity().incarnation;
     let now = world.now;
     for number in 0..10_000 {
         let message = request_frame(Incarnation(666), to, 0, None);
-        let event = transport::Event::Message { route: nowhere(number), sender: None, message };
+        let event =
+            transport::Event::Message { route: unjoined_route(number), sender: None, message };
         world.nodes[0].core.handle_transport(now, event);
     }
     let core = &mut world.nodes[0].core;

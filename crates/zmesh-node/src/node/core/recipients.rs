@@ -1,4 +1,4 @@
-//! Who gets a message that is for any or for all of those that match a filter.
+//! Selects the recipients of a message for any or all nodes that match a filter.
 
 use super::{Core, Message};
 use crate::error::ErrorCode;
@@ -10,7 +10,7 @@ use crate::node::route::{Candidate, Choice, Filter};
 use crate::protocol::system::Labels;
 use crate::time::Time;
 
-/// The label of a node that finishes what it has and takes no more. It belongs to the system.
+/// The system label of a draining node, which finishes its requests and accepts no new ones.
 pub(crate) const DRAINING_LABEL: &str = "_draining";
 
 fn is_draining(labels: &Labels) -> bool {
@@ -18,8 +18,7 @@ fn is_draining(labels: &Labels) -> bool {
 }
 
 impl<T> Core<T> {
-    /// Picks one of those that match, except those that were tried before. `with_self` says whether this node
-    /// counts among them.
+    /// Picks one matching node that is not in `tried`. `with_self` makes this node a candidate.
     pub(crate) fn choose(
         &mut self,
         now: Time,
@@ -34,11 +33,11 @@ impl<T> Core<T> {
             labels: &identity.labels,
             up: false,
             down: false,
-            in_flight: self.itself.in_flight,
+            in_flight: self.loopback.in_flight,
         };
         let itself = Some(itself)
             .filter(|itself| with_self && !is_draining(itself.labels) && filter.accepts(itself));
-        let open = || {
+        let candidates = || {
             let peers = self.peers.matching(filter).filter(|peer| !is_draining(peer.labels));
             peers.chain(itself).filter(|candidate| !tried.contains(candidate.node))
         };
@@ -47,22 +46,22 @@ impl<T> Core<T> {
             let is_linked = candidate.up || candidate.down || *candidate.node == identity.node;
             (zone.is_some() && candidate.labels.get(ZONE_LABEL) != zone, !is_linked)
         };
-        // A sticky choice is the same whoever makes it, wherever he is.
-        let may_differ = zone.is_some() || self.peers.has_far();
+        // A sticky choice must be the same on every node, so it ignores locality.
+        let may_differ = zone.is_some() || self.peers.has_remote();
         let nearest = match may_differ && !matches!(choice, Choice::Sticky(_)) {
-            true => open().map(|candidate| distance(&candidate)).min(),
+            true => candidates().map(|candidate| distance(&candidate)).min(),
             false => None,
         };
-        let open =
-            open().filter(|candidate| nearest.is_none_or(|nearest| distance(candidate) == nearest));
-        let chosen = self.chooser.choose(choice, open).cloned();
+        let candidates = candidates()
+            .filter(|candidate| nearest.is_none_or(|nearest| distance(candidate) == nearest));
+        let chosen = self.chooser.choose(choice, candidates).cloned();
         if chosen.is_none() && tried.is_empty() {
-            self.nobody_matches(now);
+            self.report_no_match(now);
         }
         chosen
     }
 
-    /// Everybody who matches, for a message to all of them, in the order of their ids.
+    /// All matching nodes, in the order of their ids.
     pub(crate) fn choose_all(
         &mut self,
         now: Time,
@@ -79,7 +78,7 @@ impl<T> Core<T> {
             chosen.insert(place, node.clone());
         }
         if chosen.is_empty() {
-            self.nobody_matches(now);
+            self.report_no_match(now);
         }
         chosen
     }
@@ -89,7 +88,7 @@ impl<T> Core<T> {
         self.peers.matching(filter).map(|candidate| candidate.node.clone()).collect()
     }
 
-    /// Who would get a tick, and in which life.
+    /// The node and incarnation that would receive a tick.
     pub(crate) fn receiver(
         &mut self,
         now: Time,
@@ -104,20 +103,21 @@ impl<T> Core<T> {
         if self.is_itself(to) {
             return Ok((identity.node.clone(), identity.incarnation));
         }
-        let way = self.peers.way(to).map(|(node, _, life)| (node.clone(), life));
-        if way.is_none() {
-            self.found_nobody(now);
+        let first_hop =
+            self.peers.first_hop(to).map(|(node, _, incarnation)| (node.clone(), incarnation));
+        if first_hop.is_none() {
+            self.note_no_receiver(now);
         }
-        way.ok_or_else(|| TickError::NoPeer { peer: to.to_owned() })
+        first_hop.ok_or_else(|| TickError::NoPeer { peer: to.to_owned() })
     }
 
-    /// Whether a tick has to wait for room.
+    /// Whether the send queue to `to` has no capacity for this tick.
     pub(crate) fn is_full(&self, to: &str, message: Message<'_>) -> bool {
-        self.peers.way(to).is_some_and(|(_, route, _)| !self.has_room(route, message))
+        self.peers.first_hop(to).is_some_and(|(_, route, _)| !self.has_capacity(route, message))
     }
 
-    fn nobody_matches(&mut self, now: Time) {
-        self.found_nobody(now);
+    fn report_no_match(&mut self, now: Time) {
+        self.note_no_receiver(now);
         let joined = self.peers.len();
         let message = format!("{}; {joined} peers have joined", RequestError::NoNodesMatchFilter);
         let code = ErrorCode::NoNodesMatchFilter;

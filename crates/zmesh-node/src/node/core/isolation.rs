@@ -1,26 +1,25 @@
-//! Says in the log why messages find nobody, if that lies in how this node is connected: the error goes to a program,
-//! and often no further.
+//! Logs why messages find no receiver, if the cause is how this node is connected. The error itself is returned to the program, which often does not report it.
 
 use std::time::Duration;
 
 use super::Core;
 use crate::time::Time;
 
-/// How long after a start or a new peer it is no wonder that somebody is missing.
+/// How long after a start or a join it is normal for peers to be missing.
 const GRACE: Duration = Duration::from_secs(4);
-/// The time between two lines.
-const REMIND: Duration = Duration::from_secs(60);
+/// The minimum time between two warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// When a node last got a peer, and when it last complained.
+/// When a peer last joined, and when the last warning was logged.
 #[derive(Debug)]
-pub(super) struct Alone {
+pub(super) struct Isolation {
     joined: Time,
-    said: Option<Time>,
+    warned: Option<Time>,
 }
 
-impl Alone {
+impl Isolation {
     pub(super) const fn new(now: Time) -> Self {
-        Self { joined: now, said: None }
+        Self { joined: now, warned: None }
     }
 
     /// A peer has joined; others may follow.
@@ -30,20 +29,20 @@ impl Alone {
 
     fn is_due(&mut self, now: Time) -> bool {
         let is_due = now.saturating_since(self.joined) >= GRACE
-            && self.said.is_none_or(|at| now.saturating_since(at) >= REMIND);
+            && self.warned.is_none_or(|at| now.saturating_since(at) >= WARNING_INTERVAL);
         if is_due {
-            self.said = Some(now);
+            self.warned = Some(now);
         }
         is_due
     }
 }
 
 impl<T> Core<T> {
-    /// A message of the application has found nobody.
-    pub(super) fn found_nobody(&mut self, now: Time) {
+    /// Records that an application message found no receiver.
+    pub(super) fn note_no_receiver(&mut self, now: Time) {
         if !self.stopped
-            && let Some((cause, next)) = self.loneliness()
-            && self.alone.is_due(now)
+            && let Some((cause, next)) = self.isolation_cause()
+            && self.isolation.is_due(now)
         {
             let (peers, address) = (self.peers.len(), self.settings.identity.address.as_ref());
             let address = address.map(tracing::field::display);
@@ -51,9 +50,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Why this node may never meet whom it looks for, and what to do about it. What is wrong with an address that
-    /// it was given [is said](super::unlinked) anyway.
-    fn loneliness(&self) -> Option<(&'static str, &'static str)> {
+    /// Why this node may never reach its target, and how to fix that. Problems with a configured address are [reported separately](super::unlinked).
+    fn isolation_cause(&self) -> Option<(&'static str, &'static str)> {
         let listens = self.settings.listens;
         match (self.peers.len(), listens) {
             (0, _) if !self.discovery.unlinked().is_empty() => None,
@@ -66,7 +64,7 @@ impl<T> Core<T> {
                 "give it an address to dial (connect) or to listen on (bind)",
             )),
             (_, false) => Some((
-                "this node only dials, so it never meets others that only dial",
+                "this node only dials, so it cannot reach other nodes that only dial",
                 "let this node or the others listen (bind)",
             )),
             (_, true) => None,
@@ -78,14 +76,15 @@ impl<T> Core<T> {
 mod tests {
     use super::*;
 
-    /// Nodes that start together find nobody at first, and what lasts is said once a minute.
+    /// Nodes that start together have no peers at first; lasting isolation is logged once a minute.
     #[test]
-    fn loneliness_is_told_when_it_lasts() {
+    fn lasting_isolation_is_logged() {
         let at = |second| Time::from_start(Duration::from_secs(second));
-        let mut alone = Alone::new(at(10));
-        let mut said: Vec<u64> = (10..100).filter(|second| alone.is_due(at(*second))).collect();
-        alone.joined(at(130));
-        said.extend((130..140).filter(|second| alone.is_due(at(*second))));
-        assert_eq!(said, [14, 74, 134]);
+        let mut isolation = Isolation::new(at(10));
+        let mut warned: Vec<u64> =
+            (10..100).filter(|second| isolation.is_due(at(*second))).collect();
+        isolation.joined(at(130));
+        warned.extend((130..140).filter(|second| isolation.is_due(at(*second))));
+        assert_eq!(warned, [14, 74, 134]);
     }
 }

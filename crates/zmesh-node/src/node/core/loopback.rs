@@ -1,5 +1,4 @@
-//! Messages of a node to itself. They have the same checks, limits and deadlines as all others, and are not
-//! sent anywhere.
+//! Loopback: messages from a node to itself. They have the same checks, limits and deadlines as other messages, but bypass the transport.
 
 use bytes::Bytes;
 
@@ -12,27 +11,27 @@ use crate::protocol::envelope::{Kind, Subject};
 use crate::time::Time;
 use crate::transport::{LinkId, Route};
 
-/// The route of a node to itself; links are counted from 1.
-pub(super) const ITSELF: Route = Route::Upstream(LinkId(0));
+/// The loopback route; real links are numbered from 1.
+pub(super) const LOOPBACK: Route = Route::Upstream(LinkId(0));
 
-/// What a node has sent to itself.
+/// Accounting of a node's messages to itself.
 #[derive(Debug, Default)]
-pub(super) struct Itself {
-    /// Its requests that are not answered.
+pub(super) struct Loopback {
+    /// Loopback requests in flight.
     pub(super) in_flight: usize,
-    /// Bytes delivered since the outputs were last empty: they wait there for the shell.
+    /// Bytes delivered since the output queue was last empty, which the shell has not taken yet.
     waiting_bytes: usize,
 }
 
 impl<T> Core<T> {
-    /// Whether messages to this name stay here.
+    /// Whether `to` is this node's own name.
     pub(super) fn is_itself(&self, to: &str) -> bool {
         to == self.settings.identity.node.as_str()
     }
 
-    /// Whether somebody would get an answer by this route.
+    /// Whether a response on this route can still be delivered.
     pub(crate) fn reaches(&self, route: Route) -> bool {
-        route == ITSELF && !self.stopped || self.joined_as(route).is_some()
+        route == LOOPBACK && !self.stopped || self.joined_as(route).is_some()
     }
 
     pub(super) fn request_itself(
@@ -49,26 +48,26 @@ impl<T> Core<T> {
         if let Err(invalid) = self.check(message) {
             return Err((ticket, RequestError::Invalid(invalid)));
         }
-        if !self.takes_from_itself(message) {
+        if !self.has_loopback_capacity(message) {
             return Err((ticket, RequestError::Full { peer }));
         }
-        let waiting = Waiting { caller: Caller::Here(ticket), peer: peer.clone(), timeout };
-        match self.requests.insert(now + timeout, ITSELF, waiting) {
+        let waiting = Waiting { caller: Caller::Local(ticket), peer: peer.clone(), timeout };
+        match self.requests.insert(now + timeout, LOOPBACK, waiting) {
             Ok(request) => {
-                self.itself.in_flight += 1;
+                self.loopback.in_flight += 1;
                 self.deliver_to_itself(request, Some(now + timeout), message);
                 Ok(request)
             }
             Err(full) => match full.ticket.caller {
-                Caller::Here(ticket) => Err((ticket, RequestError::Full { peer })),
-                Caller::There(_) => unreachable!("it was made here"),
+                Caller::Local(ticket) => Err((ticket, RequestError::Full { peer })),
+                Caller::Remote(_) => unreachable!("the caller is local"),
             },
         }
     }
 
     pub(super) fn tick_itself(&mut self, message: Message<'_>) -> Result<(), TickError> {
         self.check(message).map_err(TickError::Invalid)?;
-        if !self.takes_from_itself(message) {
+        if !self.has_loopback_capacity(message) {
             self.counters.ticks_refused_full += 1;
             return Err(TickError::Full { peer: self.settings.identity.node.clone() });
         }
@@ -76,15 +75,15 @@ impl<T> Core<T> {
         Ok(())
     }
 
-    /// The limits are those of a queue to a peer.
-    fn takes_from_itself(&mut self, message: Message<'_>) -> bool {
+    /// Whether a loopback message fits; the limits are those of a peer's send queue.
+    fn has_loopback_capacity(&mut self, message: Message<'_>) -> bool {
         if self.outputs.is_empty() {
-            self.itself.waiting_bytes = 0;
+            self.loopback.waiting_bytes = 0;
             return true;
         }
         let limits = self.settings.queue;
         self.outputs.len() < limits.messages_max
-            && self.itself.waiting_bytes + message.payload.len() <= limits.bytes_max
+            && self.loopback.waiting_bytes + message.payload.len() <= limits.bytes_max
     }
 
     fn deliver_to_itself(
@@ -93,11 +92,11 @@ impl<T> Core<T> {
         deadline: Option<Time>,
         message: Message<'_>,
     ) {
-        self.itself.waiting_bytes += message.payload.len();
+        self.loopback.waiting_bytes += message.payload.len();
         self.outputs.push_back(Output::Deliver(Delivery {
             peer: self.settings.identity.node.clone(),
             role: Role::Peer,
-            route: ITSELF,
+            route: LOOPBACK,
             request,
             subject: Subject::new(message.subject).unwrap_or_default(),
             format: message.format,
@@ -107,7 +106,7 @@ impl<T> Core<T> {
         }));
     }
 
-    /// Resolves a request of this node with its own answer.
+    /// Completes a loopback request with its response.
     pub(super) fn answer_itself(
         &mut self,
         kind: Kind,
@@ -115,7 +114,7 @@ impl<T> Core<T> {
         code: u16,
         message: Message<'_>,
     ) {
-        let Some(waiting) = self.requests.complete(request, ITSELF) else { return };
+        let Some(waiting) = self.requests.complete(request, LOOPBACK) else { return };
         let (peer, payload) = (waiting.peer.clone(), message.payload);
         let result = match kind == Kind::Error {
             true => Err(RequestError::Handler {
@@ -131,10 +130,10 @@ impl<T> Core<T> {
         self.resolve(waiting, result);
     }
 
-    /// A request is not in flight any more.
+    /// Decrements the in-flight count of a completed request.
     pub(super) fn request_ended(&mut self, waiting: &Waiting<T>) {
         match self.is_itself(waiting.peer.as_str()) {
-            true => self.itself.in_flight = self.itself.in_flight.saturating_sub(1),
+            true => self.loopback.in_flight = self.loopback.in_flight.saturating_sub(1),
             false => self.peers.request_ended(&waiting.peer),
         }
     }

@@ -1,7 +1,6 @@
-//! Shell: Finds one of several nodes that takes a request.
+//! Shell: Failover for a request to any one of several nodes.
 //!
-//! A request that had no effect where it was sent first goes to the next node that matches, as long as there is
-//! time. One whose effect is unknown is never sent again.
+//! A request that had no effect is sent to the next matching node, until its deadline. A request whose effect is unknown is never sent again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +16,8 @@ use crate::id::NodeId;
 use crate::protocol::handlers::Verb;
 use crate::time::Time;
 
-/// A request to any of those that match.
-pub(super) struct Search {
+/// A request to any matching node.
+pub(super) struct Failover {
     pub(super) filter: Filter,
     pub(super) choice: Choice,
     pub(super) subject: Box<str>,
@@ -26,12 +25,12 @@ pub(super) struct Search {
     pub(super) system: bool,
     pub(super) timeout: Duration,
     pub(super) deadline: Time,
-    /// Who was asked, the last one included.
+    /// The nodes tried so far, including the current one.
     pub(super) tried: Vec<NodeId>,
 }
 
-impl Search {
-    /// Sends the request to the next one.
+impl Failover {
+    /// Sends the request to the next candidate.
     pub(super) fn send(&mut self, shared: &Arc<Shared>) -> Result<InFlight, RequestError> {
         let (filter, choice) = (&self.filter, &self.choice);
         let with_self = shared.counts(filter, Some(choice), Verb::Request, &self.subject);
@@ -49,7 +48,7 @@ impl Search {
                 tried.push(node);
                 match sent {
                     Ok(request) => return Ok((request, receiver)),
-                    Err((_, error)) if others_may_take(&error) => refused = error,
+                    Err((_, error)) if may_fail_over(&error) => refused = error,
                     Err((_, error)) => return Err(error),
                 }
             }
@@ -59,26 +58,26 @@ impl Search {
         Ok(InFlight { shared: Arc::clone(shared), request, receiver })
     }
 
-    /// What follows from an error: the same request to another node, or the error for the caller.
-    pub(super) fn go_on(
+    /// Handles an error: resends the request to another node, or returns the error for the caller.
+    pub(super) fn retry(
         &mut self,
         shared: &Arc<Shared>,
         error: RequestError,
     ) -> Result<InFlight, RequestError> {
         if let RequestError::Timeout { peer, .. } = error {
-            // The last one had only what was left.
+            // The last attempt had only the remaining time, so report the original timeout.
             return Err(RequestError::Timeout { peer, after: self.timeout });
         }
-        if !others_may_take(&error) || self.deadline <= shared.clock.now() {
+        if !may_fail_over(&error) || self.deadline <= shared.clock.now() {
             return Err(error);
         }
-        let nobody_is_left = |next: &RequestError| *next == RequestError::NoNodesMatchFilter;
-        self.send(shared).map_err(|next| if nobody_is_left(&next) { error } else { next })
+        let is_exhausted = |next: &RequestError| *next == RequestError::NoNodesMatchFilter;
+        self.send(shared).map_err(|next| if is_exhausted(&next) { error } else { next })
     }
 }
 
-/// Whether a request that failed like this had no effect, for a reason that others need not have.
-fn others_may_take(error: &RequestError) -> bool {
+/// Whether a request with this error had no effect, and another node might accept it.
+fn may_fail_over(error: &RequestError) -> bool {
     if let RequestError::Handler { code, .. } = error {
         let busy = matches!(code, ErrorCode::Busy | ErrorCode::WouldBlock);
         let absent = matches!(code, ErrorCode::ProtocolNotReady | ErrorCode::ShuttingDown);

@@ -1,0 +1,52 @@
+//! Shell: Flow-control windows, which limit the unacknowledged ticks per receiver and subject.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::id::{Incarnation, NodeId};
+
+/// The window size: enough ticks to keep the receiver busy while acknowledgements are in transit.
+const PERMITS: u32 = 64;
+/// A tick takes one more permit for each multiple of this payload size.
+const PERMIT_BYTES: usize = 16 * 1024;
+
+/// The windows of all receivers and subjects.
+#[derive(Debug, Default)]
+pub(crate) struct Windows(Mutex<BTreeMap<Receiver, Arc<Window>>>);
+
+/// A peer and a subject.
+type Receiver = (NodeId, Box<str>);
+
+/// The window for the ticks of one subject to one peer.
+#[derive(Debug)]
+pub(crate) struct Window {
+    pub(crate) permits: Arc<Semaphore>,
+    /// The incarnation of the peer that was probed, and whether it acknowledges flow-controlled ticks.
+    pub(crate) supports_acks: Mutex<Option<(Incarnation, bool)>>,
+}
+
+impl Windows {
+    pub(crate) fn of(&self, peer: &NodeId, subject: &str) -> Arc<Window> {
+        let mut windows = self.0.lock();
+        let key = (peer.clone(), subject.into());
+        if let Some(window) = windows.get(&key) {
+            return Arc::clone(window);
+        }
+        // Idle windows are swept when their number doubles.
+        if windows.len() >= 64 && windows.len().is_power_of_two() {
+            windows.retain(|_, window| window.permits.available_permits() < PERMITS as usize);
+        }
+        let permits = Arc::new(Semaphore::new(PERMITS as usize));
+        let window = Arc::new(Window { permits, supports_acks: Mutex::default() });
+        windows.insert(key, Arc::clone(&window));
+        window
+    }
+}
+
+/// The number of permits that a payload takes.
+pub(crate) fn permits_for(bytes: usize) -> u32 {
+    u32::try_from(1 + bytes / PERMIT_BYTES).unwrap_or(PERMITS).min(PERMITS)
+}
