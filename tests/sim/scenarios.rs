@@ -1,4 +1,4 @@
-//! Replicas with real stores over disks in memory: what is answered, when, and with what effect.
+//! Tests of the core with real stores on in-memory disks: which operations complete, when, and with what effect.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,23 +20,23 @@ struct NodeOf<M> {
     unwritten: Option<Persist>,
     frames: Vec<(u64, Bytes)>,
     done: BTreeMap<u32, Reply>,
-    /// Whether the disk fails whatever is done for snapshots.
+    /// Whether the disk fails all snapshot jobs.
     broken_jobs: bool,
-    /// How long the disk takes for a write, and which is under way until when.
+    /// The disk's write latency, and the completion time and number of the in-flight write.
     write_time: Duration,
     writing: Option<(Time, u64)>,
 }
 
 type Node = NodeOf<KvMachine>;
 
-/// Replicas 1 to n that hear each other at once, unless one is cut off.
+/// Replicas 1 to n with instant message delivery, unless one is partitioned.
 struct ClusterOf<M> {
     nodes: Vec<NodeOf<M>>,
-    /// What a new replica runs.
+    /// Creates the state machine of a new replica.
     machine: fn() -> M,
     now: Time,
     cut_off: Option<u64>,
-    /// Replicas that do not run.
+    /// Replicas that are not running.
     down: Vec<u64>,
     /// The most bytes that one replica sent in one turn.
     turn_bytes_max: usize,
@@ -61,7 +61,6 @@ mod agreement;
 mod applied_log;
 mod changes;
 mod disks;
-mod floors;
 mod full;
 #[path = "../../../tests/replica/journal.rs"]
 mod journal;
@@ -140,7 +139,7 @@ impl<M: Machine> NodeOf<M> {
 }
 
 impl<M: Machine> NodeOf<M> {
-    /// As [`settle`], with a disk that takes its time, and a replica that goes on meanwhile.
+    /// Like [`settle`], but with a slow disk: the replica keeps running during a write.
     fn settle_slowly(&mut self, now: Time) -> Vec<Done<u32>> {
         if let Some((_, number)) = self.writing.take_if(|(end, _)| *end <= now) {
             self.core.persisted(number);
@@ -217,12 +216,12 @@ impl<M: Machine> ClusterOf<M> {
             }
             for (from, (to, frame)) in frames {
                 let taken = self.at(to).core.handle_frame(from, &frame);
-                // Who was removed does not know it yet, nor does who has lost something.
+                // A replica that was removed, or has lost entries, may not have noticed yet.
                 let known = |it: &Refusal| {
                     matches!(it, Refusal::Forgotten { .. } | Refusal::NotMember { .. })
                 };
-                let honest = taken.as_ref().err().is_none_or(known);
-                assert!(honest, "{taken:?}");
+                let is_expected = taken.as_ref().err().is_none_or(known);
+                assert!(is_expected, "{taken:?}");
             }
         }
     }
@@ -238,7 +237,7 @@ impl<M: Machine> ClusterOf<M> {
     fn leader(&self) -> u64 {
         let cores = self.nodes.iter().map(|node| &node.core);
         let leaders = cores.filter(|core| core.status().role == Role::Leader);
-        leaders.max_by_key(|core| core.status().term).expect("somebody leads").raft_id()
+        leaders.max_by_key(|core| core.status().term).expect("there is a leader").raft_id()
     }
 
     fn propose(&mut self, raft_id: u64, value: &str, ticket: u32) {
@@ -266,7 +265,7 @@ fn value(reply: &Reply) -> Response {
     Response::decode(&reply.as_ref().unwrap().response).unwrap()
 }
 
-/// The way of a write and a read through a healthy cluster.
+/// The happy path of a write and a read.
 #[test]
 fn write_is_answered_with_its_index_and_read_sees_it() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -286,7 +285,7 @@ fn write_is_answered_with_its_index_and_read_sees_it() {
     assert_eq!(index, applied.index, "followers learn the commit without further writes");
 }
 
-/// Another node can be asked at once, since nothing was proposed.
+/// The caller can retry at another node immediately, since nothing was proposed.
 #[test]
 fn follower_names_the_leader() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -299,7 +298,7 @@ fn follower_names_the_leader() {
     assert_eq!(cluster.answer(follower, 2), Some(expected));
 }
 
-/// Before any election nobody can be named.
+/// Before the first election there is no leader to redirect to.
 #[test]
 fn without_a_leader_nothing_is_proposed() {
     let mut cluster = Cluster::new(3, &Options::default());
@@ -309,7 +308,7 @@ fn without_a_leader_nothing_is_proposed() {
     assert_eq!((error.clone(), error.effect()), (ReplicaError::NoQuorum, Effect::None));
 }
 
-/// A write that nobody confirmed may yet happen; a read has no effect either way.
+/// An unconfirmed write may still take effect; a read never has one.
 #[test]
 fn deadline_passes_without_a_quorum() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -326,7 +325,7 @@ fn deadline_passes_without_a_quorum() {
     assert_eq!(cluster.at(leader).core.status().waiting, Waiting::default());
 }
 
-/// A leader that was deposed finds another entry where its own was: that one never happened.
+/// A deposed leader finds its entry overwritten, so that proposal had no effect.
 #[test]
 fn replaced_proposal_is_known_to_have_had_no_effect() {
     let (mut cluster, old) = Cluster::elected(3);
@@ -335,7 +334,7 @@ fn replaced_proposal_is_known_to_have_had_no_effect() {
     cluster.read(old, 2);
     cluster.pass(2 * SECOND);
     assert_eq!(cluster.answer(old, 1), None, "it may still be committed");
-    assert_eq!(cluster.answer(old, 2), Some(Err(ReplicaError::NoQuorum)), "the office is lost");
+    assert_eq!(cluster.answer(old, 2), Some(Err(ReplicaError::NoQuorum)), "leadership was lost");
     let new = cluster.leader();
     cluster.propose(new, "kept", 3);
     cluster.cut_off = None;
@@ -346,7 +345,7 @@ fn replaced_proposal_is_known_to_have_had_no_effect() {
     assert!(cluster.answer(new, 3).unwrap().is_ok());
 }
 
-/// A leader that lost its office after its entry had spread learns that it was committed.
+/// A leader deposed after its entry was replicated learns that the entry was committed.
 #[test]
 fn proposal_that_outlives_its_leader_is_answered() {
     let (mut cluster, old) = Cluster::elected(3);
@@ -393,7 +392,7 @@ fn cluster_deadline() -> Time {
     Time::from_start(60 * SECOND)
 }
 
-/// Everything that was acknowledged is there again after the power fails everywhere.
+/// All acknowledged writes survive a power failure of the whole cluster.
 #[test]
 fn restart_replays_what_was_committed() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -420,7 +419,7 @@ fn restart_replays_what_was_committed() {
     }
 }
 
-/// After a failed sync nobody knows what is on the disk, so nothing may be promised any more.
+/// After a failed sync the disk content is unknown, so nothing may be acknowledged any more.
 #[test]
 fn failed_sync_is_final() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -443,11 +442,10 @@ fn failed_sync_is_final() {
     cluster.pass(2 * SECOND);
     let cores = cluster.nodes.iter().map(|node| node.core.status());
     let leads = |status: &Status| status.role == Role::Leader && status.failure.is_none();
-    assert_eq!(cores.filter(leads).count(), 1, "the others go on");
+    assert_eq!(cores.filter(leads).count(), 1, "the others elect a leader");
 }
 
-/// A write that failed was not done: nothing that waits for it may be answered or sent, not even in
-/// the same turn.
+/// Nothing that depends on a failed write may be acknowledged or sent, even in the same turn.
 #[test]
 fn failed_write_is_not_answered_as_done() {
     let (mut cluster, only) = Cluster::elected(1);
@@ -501,7 +499,7 @@ fn confirmed_read_waits_until_its_index_is_applied() {
     assert!(matches!(value(&read), Response::Value { value, .. } if value == "one"), "{read:?}");
 }
 
-/// A follower that was away catches up while the others go on, and the status shows it.
+/// A disconnected follower catches up while the others continue, and the status shows it.
 #[test]
 fn follower_that_was_away_is_repaired_and_reported() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -510,7 +508,7 @@ fn follower_that_was_away_is_repaired_and_reported() {
     for ticket in 0..40 {
         cluster.propose(leader, "x", ticket);
         cluster.talk();
-        assert!(cluster.answer(leader, ticket).unwrap().is_ok(), "the quorum waits for nobody");
+        assert!(cluster.answer(leader, ticket).unwrap().is_ok(), "the quorum does not need it");
     }
     cluster.pass(3 * SECOND);
     let status = cluster.at(leader).core.status();
@@ -525,10 +523,9 @@ fn follower_that_was_away_is_repaired_and_reported() {
     assert!(status.repair.entries >= 40, "{status:?}");
 }
 
-/// A follower that lacks a lot is sent it in portions: reading all of it at once would keep the
-/// leader from its heartbeats, and cost it memory for everything that no follower has room for yet.
+/// A far-behind follower receives entries in batches. Reading them all in one go would delay the leader's heartbeats and buffer data that no follower can accept yet.
 #[test]
-fn follower_that_lacks_much_gets_it_in_portions() {
+fn far_behind_follower_catches_up_in_batches() {
     let (mut cluster, leader) = Cluster::elected(3);
     let away = leader % 3 + 1;
     cluster.cut_off = Some(away);
@@ -546,9 +543,9 @@ fn follower_that_lacks_much_gets_it_in_portions() {
     assert!(bytes < 20 << 20, "{bytes} bytes in one turn");
 }
 
-/// A pause of the leader must not let it answer from what it knew before.
+/// After a pause, the leader must not serve reads from confirmations received before it.
 #[test]
-fn read_round_from_before_a_pause_is_asked_again() {
+fn read_round_from_before_a_pause_is_repeated() {
     let (mut cluster, leader) = Cluster::elected(3);
     cluster.read(leader, 1);
     let now = cluster.now;
@@ -561,7 +558,7 @@ fn read_round_from_before_a_pause_is_asked_again() {
         follower.turn(now);
         answers.extend(follower.frames.drain(..).map(|(_, frame)| (to, frame)));
     }
-    // The process stops here, with the answers in its sockets, for longer than an election takes.
+    // The process pauses here for longer than an election, with the responses in its sockets.
     cluster.now = now + SECOND;
     let later = cluster.now;
     cluster.at(leader).turn(later);
@@ -570,10 +567,10 @@ fn read_round_from_before_a_pause_is_asked_again() {
     }
     cluster.cut_off = Some(leader);
     cluster.pass(Duration::from_millis(100));
-    assert!(cluster.answer(leader, 1).is_none_or(|reply| reply.is_err()), "answered from the past");
+    assert!(cluster.answer(leader, 1).is_none_or(|reply| reply.is_err()), "served a stale read");
 }
 
-/// Proposes values of 16 KiB, one a turn, until one is refused; returns its ticket and its error.
+/// Proposes one 16 KiB value per turn until one is rejected, and returns its ticket and error.
 fn write_until_refused(cluster: &mut Cluster, leader: u64) -> (u32, ReplicaError) {
     for ticket in 0..400 {
         cluster.propose(leader, &"x".repeat(16 * 1024), ticket);
@@ -585,32 +582,30 @@ fn write_until_refused(cluster: &mut Cluster, leader: u64) -> (u32, ReplicaError
     panic!("the disk was never full");
 }
 
-/// A follower whose disk is full must still help to elect a leader when the old one is lost, and
-/// catch up when there is room.
+/// A follower with a full disk must still vote when the leader fails, and catch up once space is freed.
 #[test]
-fn full_disk_of_a_follower_goes_on_voting() {
+fn follower_with_a_full_disk_keeps_voting() {
     let (mut cluster, leader) = Cluster::elected(3);
     let full = leader % 3 + 1;
     cluster.at(full).disk.set_capacity(Some(0));
     for ticket in 0..100 {
         cluster.propose(leader, &"x".repeat(16 * 1024), ticket);
         cluster.pass(Duration::from_millis(50));
-        assert!(matches!(cluster.answer(leader, ticket), Some(Ok(_))), "a quorum has room");
+        assert!(matches!(cluster.answer(leader, ticket), Some(Ok(_))), "a quorum has free space");
     }
     assert!(!cluster.at(full).store.has_room(), "the disk is not full");
     cluster.cut_off = Some(leader);
     cluster.pass(5 * SECOND);
-    let heir = cluster.leader();
-    assert!(![leader, full].contains(&heir), "{heir} leads; {full} gave no vote");
+    let successor = cluster.leader();
+    assert!(![leader, full].contains(&successor), "{successor} leads; {full} gave no vote");
 
     cluster.at(full).disk.set_capacity(None);
-    cluster.propose(heir, "there is room again", 1_001);
+    cluster.propose(successor, "after space is freed", 1_001);
     cluster.pass(3 * SECOND);
-    assert!(matches!(cluster.answer(heir, 1_001), Some(Ok(_))), "it did not catch up");
+    assert!(matches!(cluster.answer(successor, 1_001), Some(Ok(_))), "it did not catch up");
 }
 
-/// A follower hears that entries are committed before it has written them. On its disk there may be others
-/// where these belong, which must not count as committed if it stops now.
+/// A follower learns that entries are committed before it has written them. Its disk may hold other entries at those indexes, which must not count as committed if it stops now.
 #[test]
 fn commit_is_durable_as_far_as_the_log_is() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -640,11 +635,10 @@ fn commit_is_durable_as_far_as_the_log_is() {
             let _ = cluster.at(leader).core.handle_frame(late, &frame);
         }
     }
-    panic!("it never heard of a commit before it wrote");
+    panic!("the commit index never got ahead of the write");
 }
 
-/// A replica that starts with a long log must not keep its node from everything else until it has
-/// applied the last entry.
+/// Replaying a long log at startup must not block the rest of the node.
 #[test]
 fn long_log_is_applied_in_steps() {
     let mut cluster = Cluster::new(1, &Options::default());
@@ -668,7 +662,10 @@ fn long_log_is_applied_in_steps() {
         assert!((1..50_000).contains(&step), "{step} entries in one turn");
         let more = node.core.poll_timeout().is_some_and(|due| due <= cluster.now);
         assert_eq!(more, node.core.has_more());
-        assert!(more || node.core.applied() == commit, "it would sleep over committed entries");
+        assert!(
+            more || node.core.applied() == commit,
+            "it would sleep with committed entries unapplied"
+        );
     }
     assert_eq!(node.core.machine(), &before);
 }

@@ -1,20 +1,15 @@
-//! A replica: consensus, a log on disk and a state machine, put together.
+//! A replica: Raft consensus, a WAL and a state machine.
 //!
-//! [`Core`] decides and is pure; [`Store`] owns the disk. A driver repeats one turn:
+//! [`Core`] holds the logic and is pure; [`Store`] owns the disk. A driver repeats one turn:
 //!
-//! 1. hand in everything that has arrived: frames, proposals, reads;
-//! 2. [`Core::turn`] with the present time;
-//! 3. until there is nothing left: send [`Core::take_frames`], deliver [`Core::take_done`], and then either
-//!    call [`Core::apply`], or [`Store::persist`] what [`Core::take_persist`] returns and then call
-//!    [`Core::persisted`]. A leader applies first, since clients wait for that while its followers write; a
-//!    follower writes first, since the leader waits for that;
+//! 1. pass in all pending inputs: frames, proposals, reads;
+//! 2. call [`Core::turn`] with the current time;
+//! 3. until no work is left: send [`Core::take_frames`], deliver [`Core::take_done`], and then either call [`Core::apply`], or pass the result of [`Core::take_persist`] to [`Store::persist`] and call [`Core::persisted`]. A leader applies first, because clients wait for that while its followers write. A follower writes first, because the leader waits for that;
 //! 4. sleep until [`Core::poll_timeout`] or the next input.
 //!
 //! [`Replica`] is such a driver, on a [`Node`](crate::node::Node) and a real disk.
 //!
-//! [`settle`] is step 3 for a driver that writes on its own thread, with [`do_file_work`] for snapshots in
-//! between. [`Core::take_job`] returns work that should not hold up a turn; it may be done in another thread,
-//! and its result handed in with any later turn.
+//! [`settle`] implements step 3 for a driver that writes on its own thread, including the snapshot work of [`do_file_work`]. [`Core::take_job`] returns work that must not block a turn. It may run on another thread, and its result may be passed in with any later turn.
 
 mod ack;
 mod admin;
@@ -139,7 +134,7 @@ pub use status::{
 #[cfg(feature = "replica")]
 pub use turn::{do_file_work, settle};
 
-/// What makes a write safe to retry: the [submissions](session::Submission) of a session, and what becomes of them.
+/// Client sessions, which make writes safe to retry: [submissions](session::Submission) and their outcomes.
 pub mod session {
     #[cfg(feature = "replica")]
     pub use super::sessions::{SessionLimits, Sessions};

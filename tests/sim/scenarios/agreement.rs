@@ -1,4 +1,4 @@
-//! Members of several builds: what they agree on, when, and what holds until then.
+//! Mixed-version clusters: which feature level is agreed, when, and what applies until then.
 
 use super::changes::done;
 use super::*;
@@ -16,7 +16,7 @@ fn elected(voters: u64) -> (Counted, u64) {
 }
 
 impl Counted {
-    /// Tells the leader what others announce, and returns what the members have agreed on then.
+    /// Passes the announced levels to the leader, and returns each member's resulting agreed level.
     fn announce(&mut self, leader: u64, levels: &[(u64, u32)]) -> Vec<u32> {
         self.at(leader).core.announced(&levels.iter().copied().collect());
         self.pass(SECOND);
@@ -31,12 +31,12 @@ impl Counted {
     }
 }
 
-/// One member of the first release, or one that nobody hears, holds the others back.
+/// A single member that runs the first release, or is disconnected, holds the level back.
 #[test]
 fn level_rises_only_when_every_member_announces_it() {
     let (mut cluster, leader) = elected(3);
     let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    assert_eq!(cluster.announce(leader, &[(one, 2)]), [1, 1, 1], "one is not heard");
+    assert_eq!(cluster.announce(leader, &[(one, 2)]), [1, 1, 1], "one member is disconnected");
     assert_eq!(cluster.announce(leader, &[(one, 2), (other, 1)]), [1, 1, 1]);
     assert_eq!(cluster.announce(one, &[(leader, 2), (other, 2)]), [1, 1, 1], "it does not lead");
     let newer = FEATURE_LEVEL + 1;
@@ -44,9 +44,9 @@ fn level_rises_only_when_every_member_announces_it() {
     assert_eq!(cluster.announce(leader, &[(one, 1), (other, 1)]), [2, 2, 2], "it never falls");
 }
 
-/// A learner applies everything too, and gets the level with its snapshot.
+/// A learner applies all entries too, and receives the level with its snapshot.
 #[test]
-fn learners_count_and_are_told_by_snapshots() {
+fn learners_count_and_get_the_level_from_snapshots() {
     let (mut cluster, leader) = elected(1);
     let new = cluster.join(1);
     let add = MemberChange::AddLearner { node: name(new), raft_id: new };
@@ -64,9 +64,9 @@ fn learners_count_and_are_told_by_snapshots() {
     assert_eq!(cluster.at(late).core.level(), 2);
 }
 
-/// Whoever is a member when the level rises was one when all of them were asked.
+/// The membership must not change between checking the members' levels and raising the level.
 #[test]
-fn level_and_members_do_not_change_at_once() {
+fn level_and_members_do_not_change_concurrently() {
     let (mut cluster, leader) = elected(1);
     let new = cluster.join(1);
     cluster.at(leader).core.announced(&BTreeMap::new());
@@ -77,10 +77,9 @@ fn level_and_members_do_not_change_at_once() {
     assert!(done(cluster.change(leader, add, 2)));
 }
 
-/// The lost members may have had more, of which clients remember sessions, revisions and tokens. Nothing
-/// of that may mean something else in the cluster that takes their place.
+/// The lost members may have assigned further sessions, revisions and fencing tokens that clients still hold. The recovered cluster must not reuse those numbers.
 #[test]
-fn recovered_cluster_goes_on_far_above_and_knows_the_former_ones() {
+fn recovered_cluster_skips_numbers_and_records_its_predecessors() {
     let (mut cluster, leader) = elected(1);
     cluster.submit(leader, &Submission::Once { command: set("old") }, 1);
     let NodeOf { core, store, disk, .. } = cluster.nodes.remove(0);
@@ -117,8 +116,7 @@ fn recovered_cluster_goes_on_far_above_and_knows_the_former_ones() {
     }
 }
 
-/// Members that do not know a submission refuse it and change nothing; so does everybody else, until
-/// all of them know it.
+/// Older members reject a newer submission without effect, so all members do until the level is raised.
 #[test]
 fn newer_submission_is_unknown_until_the_level_has_risen() {
     let (mut cluster, leader) = elected(1);

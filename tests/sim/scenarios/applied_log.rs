@@ -1,4 +1,4 @@
-//! What a machine is shown of the log behind it.
+//! Tests of the applied log that a state machine can read.
 
 use super::*;
 use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError};
@@ -7,16 +7,16 @@ fn indexes(past: &AppliedCommands) -> Vec<u64> {
     past.commands.iter().map(|(index, _)| *index).collect()
 }
 
-/// What a query is told must have happened, and a machine has not seen what is only in the log.
+/// A query must only see applied commands, not entries that are merely in the log.
 #[test]
-fn past_ends_with_what_was_applied_and_has_commands_only() {
+fn applied_log_has_only_applied_commands() {
     let (mut cluster, leader) = Cluster::elected(3);
     for ticket in 0..3 {
         cluster.propose(leader, &format!("{ticket}"), ticket);
         cluster.talk();
     }
     cluster.cut_off = Some(leader);
-    cluster.propose(leader, "nobody confirms it", 3);
+    cluster.propose(leader, "unconfirmed", 3);
     cluster.pass(Duration::from_millis(50));
     let core = &cluster.at(leader).core;
     let applied = core.applied();
@@ -29,32 +29,32 @@ fn past_ends_with_what_was_applied_and_has_commands_only() {
     assert_eq!(end, AppliedCommands { commands: Vec::new(), next: past.next });
 }
 
-/// A question that is asked for a few bytes must not read the whole log, and must get on.
+/// A read with a small byte limit must not read the whole log, and must make progress.
 #[test]
-fn past_is_read_in_portions_that_go_on() {
+fn applied_log_is_read_in_batches_that_make_progress() {
     let (mut cluster, leader) = Cluster::elected(1);
     for ticket in 0..20 {
         cluster.propose(leader, &format!("{ticket:>100}"), ticket);
         cluster.talk();
     }
     let core = &cluster.at(leader).core;
-    let (mut next, mut seen, mut portions) = (Bootstrap::INDEX + 1, Vec::new(), 0);
+    let (mut next, mut seen, mut batches) = (Bootstrap::INDEX + 1, Vec::new(), 0);
     while next <= core.applied() {
         let past = core.past().commands(next, 500).unwrap();
-        assert!(past.next > next, "it stands still");
-        assert!(past.commands.len() <= 5, "{} commands at once", past.commands.len());
+        assert!(past.next > next, "no progress");
+        assert!(past.commands.len() <= 5, "{} commands in one batch", past.commands.len());
         seen.extend(indexes(&past));
-        (next, portions) = (past.next, portions + 1);
+        (next, batches) = (past.next, batches + 1);
     }
     assert_eq!(seen, (core.applied() - 19..=core.applied()).collect::<Vec<_>>());
-    assert!(portions >= 4);
+    assert!(batches >= 4);
     let one = core.past().commands(core.applied(), 0).unwrap();
-    assert_eq!(indexes(&one), [core.applied()], "at least one, however small the portion");
+    assert_eq!(indexes(&one), [core.applied()], "at least one, however small the limit");
 }
 
-/// A machine must not take what is gone for what never was.
+/// A state machine must be able to distinguish compacted entries from absent ones.
 #[test]
-fn forgotten_past_is_told_from_an_empty_one() {
+fn compacted_range_is_distinguished_from_an_empty_one() {
     let (mut cluster, leader) = Cluster::elected(1);
     let first = Bootstrap::INDEX + 1;
     let forgotten = cluster.at(leader).core.past().commands(first - 1, 1).unwrap_err();

@@ -1,4 +1,4 @@
-//! Members that change by request, and snapshots, over disks in memory.
+//! Tests of membership changes and snapshots, on in-memory disks.
 
 use super::*;
 use crate::ErrorCode;
@@ -19,7 +19,7 @@ fn elected(voters: u64) -> (Cluster, u64) {
 }
 
 impl<M: Machine> ClusterOf<M> {
-    /// Another replica with a new directory.
+    /// Starts another replica with a new directory.
     pub(super) fn join(&mut self, voters: u64) -> u64 {
         let raft_id = self.nodes.len() as u64 + 1;
         let disk = MemoryDisk::new();
@@ -56,8 +56,7 @@ pub(super) fn done(reply: Option<Reply>) -> bool {
     matches!(reply, Some(Ok(_)))
 }
 
-/// The way of a new member: a learner that catches up by a snapshot, then a voter, and then it can
-/// lead; each step is answered when it is done.
+/// A new member catches up from a snapshot as a learner, is promoted, and can then lead. Each request completes when its step is done.
 #[test]
 fn new_member_catches_up_by_a_snapshot_votes_and_leads() {
     let (mut cluster, leader) = elected(3);
@@ -65,7 +64,7 @@ fn new_member_catches_up_by_a_snapshot_votes_and_leads() {
     let new = cluster.join(3);
     let add = MemberChange::AddLearner { node: name(new), raft_id: new };
     assert!(done(cluster.change(leader, add.clone(), 1)));
-    assert!(done(cluster.change(leader, add, 2)), "it is so already");
+    assert!(done(cluster.change(leader, add, 2)), "the change is already in effect");
     cluster.pass(SECOND);
     assert_eq!(cluster.at(new).core.status().snapshots.installed, 1);
     let applied = cluster.at(leader).core.applied();
@@ -80,7 +79,7 @@ fn new_member_catches_up_by_a_snapshot_votes_and_leads() {
     assert!(states.windows(2).all(|pair| pair[0] == pair[1]), "states differ");
 }
 
-/// Who lacks too much would make the quorum wait, and who is not there makes it wait for ever.
+/// A lagging voter would delay the quorum, and an unreachable one would block it.
 #[test]
 fn learner_that_lags_is_not_promoted() {
     let (mut cluster, leader) = elected(3);
@@ -93,20 +92,19 @@ fn learner_that_lags_is_not_promoted() {
     assert!(matches!(refused, Some(Err(ReplicaError::MemberLags { .. }))), "{refused:?}");
 }
 
-/// A leader that is to go hands over first: the request is for the next one, and no command that
-/// comes in between is refused as if the cluster were full.
+/// A leader being removed transfers leadership first and redirects the request. Commands that arrive meanwhile are not rejected as overload.
 #[test]
-fn leader_hands_over_before_it_is_removed_and_commands_wait() {
+fn leader_transfers_leadership_before_its_removal_and_commands_wait() {
     let (mut cluster, leader) = elected(3);
     let deadline = cluster.now + 5 * SECOND;
     let remove = MemberChange::Remove(name(leader));
     cluster.at(leader).core.change_member(remove.clone(), deadline, 1);
     cluster.propose(leader, "meanwhile", 2);
     cluster.pass(SECOND);
-    let unled = Some(Err(ReplicaError::NotLeader { leader: None }));
-    assert_eq!(cluster.answer(leader, 1), unled);
+    let no_leader = Some(Err(ReplicaError::NotLeader { leader: None }));
+    assert_eq!(cluster.answer(leader, 1), no_leader);
     let meanwhile = cluster.answer(leader, 2).expect("it is answered");
-    // Whoever asks another replica next gets it done; a full leader would be a reason to give up.
+    // A redirect lets the client succeed at another replica; an overload error would make it stop retrying.
     let elsewhere = [ReplicaError::NotLeader { leader: None }.code(), ErrorCode::NoQuorum];
     let waited =
         meanwhile.as_ref().map_or_else(|error| elsewhere.contains(&error.code()), |_| true);
@@ -117,7 +115,7 @@ fn leader_hands_over_before_it_is_removed_and_commands_wait() {
     assert!(!cluster.at(next).core.consensus().membership().contains(leader));
 }
 
-/// With one of three silent, nobody who answers can be spared; the silent one can.
+/// With one of three voters silent, only the silent one may be removed.
 #[test]
 fn member_that_is_needed_is_not_removed() {
     let (mut cluster, leader) = elected(3);
@@ -127,13 +125,12 @@ fn member_that_is_needed_is_not_removed() {
     let refused = cluster.change(leader, MemberChange::Remove(name(other)), 1);
     assert!(matches!(refused, Some(Err(ReplicaError::QuorumAtRisk { .. }))), "{refused:?}");
     assert!(done(cluster.change(leader, MemberChange::Remove(name(silent)), 2)));
-    let (mut alone, only) = elected(1);
-    let refused = alone.change(only, MemberChange::Remove(name(only)), 1);
+    let (mut single, only) = elected(1);
+    let refused = single.change(only, MemberChange::Remove(name(only)), 1);
     assert!(matches!(refused, Some(Err(ReplicaError::QuorumAtRisk { .. }))), "{refused:?}");
 }
 
-/// A leader that was cut off with a command in its log, and continues from a snapshot, cannot know
-/// whether the command is in there: it must not say either.
+/// A partitioned leader with a pending command that later installs a snapshot cannot tell whether the snapshot includes the command. The outcome must be reported as unknown.
 #[test]
 fn command_of_a_lost_leader_is_unknown_after_a_snapshot() {
     let (mut cluster, old) = elected(3);
@@ -149,12 +146,12 @@ fn command_of_a_lost_leader_is_unknown_after_a_snapshot() {
     cluster.cut_off = None;
     cluster.pass(2 * SECOND);
     assert_eq!(cluster.at(old).core.status().snapshots.installed, 1);
-    let told = cluster.answer(old, 1).unwrap().unwrap_err();
-    assert_eq!((told.clone(), told.effect()), (ReplicaError::QuorumFailed, Effect::Unknown));
+    let error = cluster.answer(old, 1).unwrap().unwrap_err();
+    assert_eq!((error.clone(), error.effect()), (ReplicaError::QuorumFailed, Effect::Unknown));
     assert_eq!(cluster.at(old).core.status().waiting, Waiting::default());
 }
 
-/// The newest snapshot is damaged on disk: the one before and the log behind it give the same state.
+/// If the newest snapshot is corrupt, the previous one plus the log yields the same state.
 #[test]
 fn start_with_a_damaged_snapshot_comes_to_the_same_state() {
     let (mut cluster, leader) = elected(1);
@@ -193,8 +190,7 @@ fn start_with_a_damaged_snapshot_comes_to_the_same_state() {
     assert!(error.contains(".snapshot is corrupt at byte"), "{error}");
 }
 
-/// Two of three are gone for good. What the third has becomes another cluster, which the others, if
-/// they come back, cannot talk to.
+/// Two of three members are lost permanently. The third is recovered as a new cluster, which rejects the others if they return.
 #[test]
 fn recovered_directory_is_another_cluster_with_the_same_state() {
     let (mut cluster, leader) = elected(3);
@@ -230,15 +226,17 @@ fn recovered_directory_is_another_cluster_with_the_same_state() {
         node.core.admit(from);
         (0..40).for_each(|tick| other.turn(cluster.now + Duration::from_millis(50) * tick));
         for (_, frame) in other.frames.drain(..) {
-            assert!(node.core.handle_frame(from, &frame).is_err(), "the old cluster is heard");
+            assert!(
+                node.core.handle_frame(from, &frame).is_err(),
+                "a frame of the old cluster was accepted"
+            );
             refused += 1;
         }
     }
-    assert!(refused > 0, "they said nothing");
+    assert!(refused > 0, "the old members sent nothing");
 }
 
-/// The power may fail after a received snapshot got its name and before the log was told: the start
-/// completes what was begun, with a term that is not behind it.
+/// The power may fail after a received snapshot is renamed but before the log is reset. Startup completes the installation, with a term no lower than the snapshot's.
 #[test]
 fn start_after_a_half_done_installation_completes_it() {
     let (mut cluster, leader) = elected(1);
@@ -256,10 +254,9 @@ fn start_after_a_half_done_installation_completes_it() {
     assert_eq!((node.core.applied(), node.core.consensus().last_index()), (500, 500));
 }
 
-/// A snapshot that cannot be written costs nothing but itself: the log keeps what it has, and the
-/// next attempt comes later.
+/// A failed snapshot write loses nothing: the log keeps its entries, and the write is retried later.
 #[test]
-fn failed_snapshot_is_tried_again_and_nothing_is_forgotten() {
+fn failed_snapshot_is_retried_and_nothing_is_compacted() {
     let (mut cluster, leader) = elected(1);
     let node = cluster.at(leader);
     node.broken_jobs = true;
@@ -273,9 +270,7 @@ fn failed_snapshot_is_tried_again_and_nothing_is_forgotten() {
     assert_eq!(cluster.at(leader).core.status().snapshots.taken, 1);
 }
 
-/// A directory that was removed never votes again: what it had confirmed may be gone with it. A node
-/// that comes back with a new one may still be announced by the old one, and counting that as a
-/// voter, which nobody runs any more, could take the quorum from the others for good.
+/// A removed directory never votes again, because the entries it acknowledged may be gone. A node that returns with a new directory may still be announced under the old id. Counting that dead id as a voter could cost the others their quorum permanently.
 #[test]
 fn removed_raft_id_is_not_added_again() {
     let (mut cluster, leader) = elected(3);
@@ -288,8 +283,7 @@ fn removed_raft_id_is_not_added_again() {
     assert_eq!(refused, Some(Err(ReplicaError::MemberUnknown { node: name(new) })));
 }
 
-/// Whoever was removed while it was away does not know it, and asks for votes as long as it runs. The
-/// others have a leader, and keep it.
+/// A member removed while it was disconnected is unaware of it, and keeps campaigning. The others keep their leader.
 #[test]
 fn removed_member_that_campaigns_for_a_minute_changes_no_leader() {
     let (mut cluster, leader) = elected(3);
@@ -302,7 +296,7 @@ fn removed_member_that_campaigns_for_a_minute_changes_no_leader() {
     for second in 0..60 {
         cluster.pass(SECOND);
         let campaigns = cluster.at(removed).core.consensus();
-        assert_eq!(campaigns.role(), Role::Candidate, "after {second} s: it disturbs nobody");
+        assert_eq!(campaigns.role(), Role::Candidate, "after {second} s: it is still campaigning");
         for member in (1..=3).filter(|member| *member != removed) {
             let consensus = cluster.at(member).core.consensus();
             assert_eq!((consensus.term(), consensus.leader()), (term, Some(leader)));
@@ -312,9 +306,9 @@ fn removed_member_that_campaigns_for_a_minute_changes_no_leader() {
     assert!(done(cluster.answer(leader, 2)));
 }
 
-/// While the leadership is handed over no write is taken: it is not offered to who is silent.
+/// No writes are accepted during a transfer, so leadership is not offered to a silent voter.
 #[test]
-fn leadership_is_not_offered_to_who_is_silent() {
+fn leadership_is_not_offered_to_a_silent_voter() {
     let (mut cluster, leader) = elected(3);
     let silent = leader % 3 + 1;
     cluster.cut_off = Some(silent);
@@ -328,10 +322,9 @@ fn leadership_is_not_offered_to_who_is_silent() {
     assert!(done(cluster.answer(leader, 2)), "a write waits");
 }
 
-/// Raft's dissertation, 3.10: a successor that does not take over within an election timeout is given
-/// up. Whoever asks for it again and again does not stop the writes by that.
+/// Raft dissertation, section 3.10: a transfer is aborted if the target does not take over within an election timeout. Repeated requests for it must not block writes.
 #[test]
-fn successor_that_does_not_take_over_is_given_up() {
+fn transfer_is_aborted_if_the_target_does_not_take_over() {
     let (mut cluster, leader) = elected(3);
     let silent = leader % 3 + 1;
     cluster.cut_off = Some(silent);
@@ -341,8 +334,8 @@ fn successor_that_does_not_take_over_is_given_up() {
     cluster.talk();
     assert_eq!((cluster.answer(leader, 1), cluster.answer(leader, 2)), (None, None));
     cluster.pass(Options::default().consensus.election_timeout_min);
-    let given_up = cluster.answer(leader, 1);
-    assert!(matches!(given_up, Some(Err(ReplicaError::MemberLags { .. }))), "{given_up:?}");
+    let aborted = cluster.answer(leader, 1);
+    assert!(matches!(aborted, Some(Err(ReplicaError::MemberLags { .. }))), "{aborted:?}");
     assert!(done(cluster.answer(leader, 2)), "the write that waited is done");
 
     cluster.cut_off = None;
@@ -351,6 +344,9 @@ fn successor_that_does_not_take_over_is_given_up() {
     cluster.at(leader).core.change_member(MemberChange::Transfer(name(silent)), deadline, 3);
     cluster.propose(leader, "after", 4);
     cluster.talk();
-    assert!(cluster.answer(leader, 3).is_some_and(|again| again.is_err()), "tried again at once");
+    assert!(
+        cluster.answer(leader, 3).is_some_and(|again| again.is_err()),
+        "the transfer was retried immediately"
+    );
     assert!(done(cluster.answer(leader, 4)));
 }

@@ -1,12 +1,11 @@
-//! Disks that are full or slow: who leads then, and what the others notice of it.
+//! Tests of full and slow disks: which replica leads, and how clients are affected.
 
 use super::*;
 use crate::ErrorCode;
 
-/// What a full disk did not take must not stand between a leader and its reads. Nobody else has room, so
-/// the leadership stays where it is.
+/// Writes that a full disk rejected must not block reads. No other replica has free space, so the leader stays.
 #[test]
-fn full_disks_refuse_writes_and_go_on_reading() {
+fn full_disks_reject_writes_and_keep_serving_reads() {
     let (mut cluster, leader) = Cluster::elected(3);
     cluster.nodes.iter().for_each(|node| node.disk.set_capacity(Some(0)));
     let (refused, error) = write_until_refused(&mut cluster, leader);
@@ -21,14 +20,17 @@ fn full_disks_refuse_writes_and_go_on_reading() {
 
     cluster.nodes.iter().for_each(|node| node.disk.set_capacity(None));
     cluster.pass(SECOND);
-    cluster.propose(leader, "there is room again", 1_001);
+    cluster.propose(leader, "after space is freed", 1_001);
     cluster.pass(SECOND);
-    assert!(matches!(cluster.answer(leader, 1_001), Some(Ok(_))), "room was not found again");
+    assert!(
+        matches!(cluster.answer(leader, 1_001), Some(Ok(_))),
+        "the freed space was not detected"
+    );
 }
 
-/// Two of three have room: no write is refused for want of it.
+/// Two of three replicas have free space, so no write is rejected for lack of it.
 #[test]
-fn leader_with_a_full_disk_gives_way_to_who_has_room() {
+fn leader_with_a_full_disk_transfers_to_a_voter_with_space() {
     let (mut cluster, full) = Cluster::elected(3);
     cluster.at(full).disk.set_capacity(Some(0));
     for ticket in 0..150 {
@@ -45,7 +47,7 @@ fn leader_with_a_full_disk_gives_way_to_who_has_room() {
     assert_ne!(cluster.leader(), full);
 }
 
-/// With two full disks of three nobody can commit anything, whoever leads.
+/// With two of three disks full, no leader could commit anything.
 #[test]
 fn leadership_stays_when_a_majority_is_full() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -58,34 +60,33 @@ fn leadership_stays_when_a_majority_is_full() {
     assert_eq!(cluster.leader(), leader);
 }
 
-/// Writes one value every 50 ms, to who leads. Returns how many were answered at once, and how often the
-/// leadership moved.
+/// Writes one value to the leader every 50 ms. Returns the number of writes, how many completed immediately, and how often the leader changed.
 fn write_for(cluster: &mut Cluster, duration: Duration) -> (usize, usize, usize) {
     let end = cluster.now + duration;
-    let (mut leader, mut ticket, mut at_once, mut moved) = (cluster.leader(), 0, 0, 0);
+    let (mut leader, mut ticket, mut immediate, mut moved) = (cluster.leader(), 0, 0, 0);
     while cluster.now < end {
         cluster.propose(leader, "value", ticket);
         cluster.talk();
-        at_once += usize::from(matches!(cluster.answer(leader, ticket), Some(Ok(_))));
+        immediate += usize::from(matches!(cluster.answer(leader, ticket), Some(Ok(_))));
         ticket += 1;
         cluster.pass(Duration::from_millis(50));
         moved += usize::from(std::mem::replace(&mut leader, cluster.leader()) != leader);
     }
-    (ticket as usize, at_once, moved)
+    (ticket as usize, immediate, moved)
 }
 
-/// No client waits for the slow disk: two others have what is committed, and soon one of them leads.
+/// No client waits for the slow disk: the two followers form a quorum, and one of them soon takes over.
 #[test]
-fn leader_with_a_slow_disk_gives_way_and_nobody_waits_for_it() {
+fn leader_with_a_slow_disk_transfers_without_delaying_writes() {
     let (mut cluster, slow) = Cluster::elected(3);
     cluster.at(slow).write_time = Duration::from_millis(100);
-    let (writes, at_once, moved) = write_for(&mut cluster, 20 * SECOND);
+    let (writes, immediate, moved) = write_for(&mut cluster, 20 * SECOND);
     assert_eq!(moved, 1);
     assert_ne!(cluster.leader(), slow);
-    assert!(at_once + 2 >= writes, "{at_once} of {writes} writes waited for nothing");
+    assert!(immediate + 2 >= writes, "{immediate} of {writes} writes completed immediately");
 }
 
-/// Whoever leads, two disks have to write: no other leader would be quicker.
+/// Every commit needs two disks, so no other leader would be faster.
 #[test]
 fn leadership_stays_when_the_others_are_as_slow() {
     for slow in [2, 3] {

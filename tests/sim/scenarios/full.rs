@@ -1,4 +1,4 @@
-//! A disk that the replica's own log has filled.
+//! Tests of a disk filled by the replica's own WAL.
 
 use super::*;
 use crate::kv::Limits;
@@ -12,13 +12,12 @@ fn write(cluster: &mut Cluster, ticket: u32) -> Reply {
     let command = Command::Set { key, value: vec![b'x'; VALUE].into() }.encode().unwrap();
     cluster.at(1).core.propose(command, deadline, ticket);
     cluster.pass(Duration::from_millis(100));
-    cluster.answer(1, ticket).expect("it is alone")
+    cluster.answer(1, ticket).expect("a single replica responds immediately")
 }
 
-/// A megabyte of values is written again and again where there is room for a few times as much. What
-/// the log takes comes back without anybody's help, and most writes never notice.
+/// One megabyte of values is overwritten repeatedly on a disk a few times that size. Compaction reclaims the space automatically, and most writes succeed.
 #[test]
-fn log_makes_room_for_itself() {
+fn compaction_frees_space_automatically() {
     let options = Options { snapshot_bytes: 1 << 20, ..Options::default() };
     let mut cluster = Cluster::new(1, &options);
     cluster.at(1).disk.set_capacity(Some(5 << 20));
@@ -44,10 +43,9 @@ fn log_makes_room_for_itself() {
     assert!(status.snapshots.taken > 5, "{status:?}");
 }
 
-/// A disk that takes nothing at all, as one that never writes twice to one place when it is full: the
-/// replica answers reads, and goes on with what it had in hand when there is room.
+/// The disk rejects every write, as a full copy-on-write file system does. The replica serves reads, and resumes its pending write once space is freed.
 #[test]
-fn replica_waits_for_a_disk_that_takes_nothing() {
+fn replica_waits_for_a_disk_that_rejects_all_writes() {
     let (mut cluster, _) = Cluster::elected(1);
     assert!(write(&mut cluster, 1).is_ok());
     cluster.at(1).disk.fail_all(DiskOperation::Write, Fault::Full);
@@ -59,7 +57,7 @@ fn replica_waits_for_a_disk_that_takes_nothing() {
     assert_eq!(cluster.at(1).core.failure(), None);
     let query = Query::Get { key: Bytes::from_static(b"key-1") }.encode().unwrap();
     let (_, read) = cluster.at(1).core.read_stale(&query);
-    assert!(matches!(Response::decode(&read), Ok(Response::Value { .. })), "reads go on");
+    assert!(matches!(Response::decode(&read), Ok(Response::Value { .. })), "reads still work");
     cluster.at(1).disk.heal();
     cluster.pass(SECOND);
     assert!(cluster.answer(1, 2).unwrap().is_ok());

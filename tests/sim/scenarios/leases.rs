@@ -1,4 +1,4 @@
-//! Reads that a leader answers alone: how long it may, and that nobody else leads meanwhile.
+//! Tests of read leases: how long a leader may serve reads locally, and that no other replica leads meanwhile.
 
 use super::*;
 
@@ -13,8 +13,8 @@ fn leased(voters: u64) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// Reads once more, with nobody to ask; returns whether there was an answer at once.
-fn reads_alone(cluster: &mut Cluster, leader: u64, ticket: u32) -> bool {
+/// Issues a read without delivering any frames, and returns whether it completed immediately.
+fn reads_locally(cluster: &mut Cluster, leader: u64, ticket: u32) -> bool {
     cluster.read(leader, ticket);
     let now = cluster.now;
     cluster.at(leader).turn(now);
@@ -25,56 +25,55 @@ fn after(cluster: &mut Cluster, millis: u64) {
     cluster.now = cluster.now + Duration::from_millis(millis);
 }
 
-/// A quarter of the election timeout after a quorum was asked, it has to be asked again.
+/// The lease expires a quarter of the election timeout after the quorum was contacted.
 #[test]
-fn leader_answers_alone_for_a_quarter_of_the_election_timeout() {
+fn leader_reads_locally_for_a_quarter_of_the_election_timeout() {
     let (mut cluster, leader) = leased(3);
-    assert!(reads_alone(&mut cluster, leader, 3));
-    assert!(cluster.at(leader).frames.is_empty(), "nobody had to be asked");
+    assert!(reads_locally(&mut cluster, leader, 3));
+    assert!(cluster.at(leader).frames.is_empty(), "no quorum round was needed");
     after(&mut cluster, 40);
-    assert!(reads_alone(&mut cluster, leader, 4));
-    assert!(!cluster.at(leader).frames.is_empty(), "it is lengthened before it ends");
+    assert!(reads_locally(&mut cluster, leader, 4));
+    assert!(!cluster.at(leader).frames.is_empty(), "the lease is extended before it expires");
     after(&mut cluster, 34);
-    assert!(reads_alone(&mut cluster, leader, 5));
+    assert!(reads_locally(&mut cluster, leader, 5));
     after(&mut cluster, 1);
-    assert!(!reads_alone(&mut cluster, leader, 6), "answered after its time");
+    assert!(!reads_locally(&mut cluster, leader, 6), "served after the lease expired");
     cluster.talk();
     assert!(cluster.answer(leader, 6).unwrap().is_ok());
 }
 
-/// Without the option, every read asks a quorum.
+/// Without the option, every read is confirmed by a quorum.
 #[test]
-fn clocks_are_not_trusted_unless_it_is_asked_for() {
+fn clocks_are_not_trusted_by_default() {
     let (mut cluster, leader) = Cluster::elected(3);
     cluster.read(leader, 1);
     cluster.talk();
     assert!(cluster.answer(leader, 1).unwrap().is_ok());
-    assert!(!reads_alone(&mut cluster, leader, 2));
+    assert!(!reads_locally(&mut cluster, leader, 2));
 }
 
-/// Its successor was told to take over, and waits for no promise.
+/// The transfer target starts its election without waiting for promises to expire.
 #[test]
-fn leader_that_hands_over_answers_no_more_alone() {
+fn leadership_transfer_ends_the_lease() {
     let (mut cluster, leader) = leased(3);
     cluster.at(leader).core.transfer(leader % 3 + 1);
-    assert!(!reads_alone(&mut cluster, leader, 3));
+    assert!(!reads_locally(&mut cluster, leader, 3));
 }
 
-/// With other members there is another quorum, which may have promised nothing.
+/// A new membership has different quorums, which may not have promised anything.
 #[test]
-fn change_of_members_ends_what_was_promised() {
+fn membership_change_ends_the_lease() {
     let (mut cluster, leader) = leased(3);
     let gone = leader % 3 + 1;
     cluster.at(leader).core.change_membership(&[Change::Remove(gone)]).unwrap();
-    assert!(!reads_alone(&mut cluster, leader, 3), "while it is proposed");
+    assert!(!reads_locally(&mut cluster, leader, 3), "while it is proposed");
     cluster.talk();
     assert!(cluster.answer(leader, 3).unwrap().is_ok());
 }
 
-/// Whoever starts may have promised something before: it helps nobody to the leadership until that
-/// has run out, whatever it is asked.
+/// A restarted voter may have an outstanding promise, so it votes for no candidate until that has expired.
 #[test]
-fn restarted_voters_keep_the_promise_of_their_former_selves() {
+fn restarted_voters_keep_their_earlier_promises() {
     let (mut cluster, leader) = leased(3);
     let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let term = cluster.at(leader).core.status().term;
@@ -83,7 +82,7 @@ fn restarted_voters_keep_the_promise_of_their_former_selves() {
     for raft_id in [first, second] {
         let disk = cluster.at(raft_id).disk.clone();
         let shared = Arc::new(disk.clone());
-        // With the old store goes the lock of its directory.
+        // Dropping the old store releases the directory lock.
         let gone = std::mem::replace(
             cluster.at(raft_id),
             Cluster::new(1, &Options::default()).nodes.remove(0),
@@ -114,10 +113,9 @@ fn restarted_voters_keep_the_promise_of_their_former_selves() {
     assert!(ask(&mut cluster, 152), "it votes again");
 }
 
-/// The election timeout is being changed member by member: the leader still has a long one, and the others
-/// vote for somebody else long before it would end. What they promise counts.
+/// The election timeout is being changed one member at a time. The leader still has a long one, and the followers would vote for another candidate long before it expires, so the lease must follow their promises.
 #[test]
-fn lease_rests_on_what_the_others_promise() {
+fn lease_is_bounded_by_the_followers_promises() {
     let options = |election_timeout: Duration| {
         let consensus = consensus::Options {
             election_timeout_min: election_timeout,
@@ -135,9 +133,9 @@ fn lease_rests_on_what_the_others_promise() {
     assert_eq!(cluster.leader(), 1);
     cluster.read(1, 1);
     cluster.talk();
-    assert!(reads_alone(&mut cluster, 1, 2));
+    assert!(reads_locally(&mut cluster, 1, 2));
     after(&mut cluster, 74);
-    assert!(reads_alone(&mut cluster, 1, 3));
+    assert!(reads_locally(&mut cluster, 1, 3));
     after(&mut cluster, 1);
-    assert!(!reads_alone(&mut cluster, 1, 4), "the others may have elected somebody");
+    assert!(!reads_locally(&mut cluster, 1, 4), "the others may have elected a new leader");
 }

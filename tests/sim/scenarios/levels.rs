@@ -1,10 +1,10 @@
-//! Levels of acknowledgement against failures: what each answer promises, and what it does not.
+//! Tests of acknowledgement levels under failures: what each level guarantees, and what it does not.
 
 use super::*;
 use crate::ErrorCode;
 use crate::replica::{AckLevel, InSync};
 
-/// A lag limit that passes within a test, above the grace of a new leader.
+/// A lag limit that expires within a test, but exceeds a new leader's grace period.
 fn options() -> Options {
     Options { in_sync_lag_max: 2 * SECOND, ..Options::default() }
 }
@@ -34,8 +34,8 @@ impl Cluster {
         self.answer(raft_id, ticket).map(|reply| reply.unwrap_err().code())
     }
 
-    /// Runs the leader alone: what it sends is lost.
-    fn alone(&mut self, raft_id: u64) {
+    /// Runs one turn of the leader and drops its outgoing frames.
+    fn run_isolated(&mut self, raft_id: u64) {
         let now = self.now;
         self.at(raft_id).turn(now);
         self.at(raft_id).frames.clear();
@@ -47,7 +47,7 @@ impl Cluster {
     }
 }
 
-/// Each level is answered as soon as it is reached, and says so.
+/// Each write is acknowledged as soon as its level is reached, and reports that level.
 #[test]
 fn every_level_is_reached_and_named_when_nothing_fails() {
     let (mut cluster, leader) = elected(3);
@@ -55,7 +55,7 @@ fn every_level_is_reached_and_named_when_nothing_fails() {
     for (ticket, acks) in (1..).zip(levels) {
         cluster.propose_for(leader, acks, ticket);
     }
-    assert_eq!(cluster.at(leader).core.take_done()[0].ticket, 1, "none waits for nothing");
+    assert_eq!(cluster.at(leader).core.take_done()[0].ticket, 1, "`none` completes immediately");
     cluster.talk();
     cluster.pass(SECOND);
     let reached: Vec<_> = (2..=5).map(|ticket| cluster.level(leader, ticket).unwrap()).collect();
@@ -67,28 +67,27 @@ fn every_level_is_reached_and_named_when_nothing_fails() {
     assert_eq!(cluster.at(leader).core.status().waiting, Waiting::default());
 }
 
-/// The leader says what its own disk has, whether anybody else has it or not.
+/// The `leader` level depends only on the leader's disk.
 #[test]
-fn leader_level_is_answered_alone_and_quorum_is_not() {
+fn isolated_leader_acknowledges_leader_level_but_not_quorum() {
     let (mut cluster, leader) = elected(3);
     cluster.propose_for(leader, Acks::Leader, 1);
     cluster.propose_for(leader, Acks::Quorum, 2);
-    cluster.alone(leader);
+    cluster.run_isolated(leader);
     assert_eq!(cluster.level(leader, 1), Some(AckLevel::Leader));
     assert_eq!(cluster.answer(leader, 2), None);
     let index = cluster.answer(leader, 1).unwrap().unwrap().index;
     assert!(cluster.at(leader).store.log().last_index() > index, "both are on its disk");
 
-    // A write that failed is on no disk.
+    // A failed write is not on any disk.
     let (mut cluster, leader) = elected(3);
     cluster.at(leader).disk.fail(DiskOperation::Sync, 0, Fault::Broken);
     cluster.propose_for(leader, Acks::Leader, 1);
-    cluster.alone(leader);
+    cluster.run_isolated(leader);
     assert_eq!(cluster.code(leader, 1), Some(ErrorCode::IoError));
 }
 
-/// Two others may have a write on disk before the leader does. Whoever asked for the leader alone is told
-/// of the leader alone.
+/// Two followers may persist a write before the leader does. A caller that requested `leader` still gets that level.
 #[test]
 fn leader_level_is_answered_when_the_others_are_quicker() {
     let (mut cluster, leader) = elected(3);
@@ -103,8 +102,7 @@ fn leader_level_is_answered_when_the_others_are_quicker() {
     assert_eq!(cluster.level(leader, 1), Some(AckLevel::Quorum), "it is its own quorum");
 }
 
-/// What the leader accepted alone is gone with it; the next one never had it. This is what the level
-/// is worth, and why it is not called written.
+/// A write that only the leader accepted is lost with it, because the next leader never had it. This is why the level is reported as accepted rather than written.
 #[test]
 fn accepted_write_may_be_lost_and_acknowledged_one_is_not() {
     let (mut cluster, old) = elected(3);
@@ -112,7 +110,7 @@ fn accepted_write_may_be_lost_and_acknowledged_one_is_not() {
     cluster.talk();
     assert_eq!(cluster.level(old, 1), Some(AckLevel::Quorum));
     cluster.propose_for(old, Acks::Leader, 2);
-    cluster.alone(old);
+    cluster.run_isolated(old);
     let accepted = cluster.answer(old, 2).unwrap().unwrap();
     cluster.cut_off = Some(old);
     cluster.pass(2 * SECOND);
@@ -127,15 +125,15 @@ fn accepted_write_may_be_lost_and_acknowledged_one_is_not() {
     assert_eq!(log.term(kept.index), Some(kept.term));
 }
 
-/// A planned change of leader is no reason to lose what was accepted: the next leader has all first.
+/// A planned leader change loses no accepted writes, because the new leader catches up first.
 #[test]
-fn handing_over_drains_what_was_accepted_and_takes_nothing_meanwhile() {
+fn leadership_transfer_drains_accepted_writes_and_accepts_no_new_ones() {
     let (mut cluster, old) = elected(3);
     let next = old % 3 + 1;
     for ticket in 1..=50 {
         cluster.propose_for(old, Acks::Leader, ticket);
     }
-    cluster.alone(old);
+    cluster.run_isolated(old);
     let last = cluster.answer(old, 50).unwrap().unwrap();
     cluster.at(old).core.transfer(next);
     cluster.propose_for(old, Acks::Leader, 51);
@@ -144,13 +142,12 @@ fn handing_over_drains_what_was_accepted_and_takes_nothing_meanwhile() {
     assert_eq!(cluster.leader(), next);
     let log = cluster.at(next).store.log();
     assert_eq!(log.term(last.index), Some(last.term), "it was drained");
-    // What waited meanwhile was not proposed, and can be elsewhere.
+    // A write that waited during the transfer was not proposed, and can be retried elsewhere.
     let refused = cluster.answer(old, 51).unwrap().unwrap_err();
     assert_eq!((refused.effect(), refused.is_retryable()), (Effect::None, true), "{refused}");
 }
 
-/// With one of three down, all with a minimum of three waits as long as the third counts as in sync,
-/// and is refused from then on without effect. Less demanding levels go on.
+/// With one of three replicas down, `all:3` waits while that replica counts as in sync, and is then rejected without effect. Weaker levels keep working.
 #[test]
 fn all_of_three_is_refused_within_the_lag_limit_when_one_is_down() {
     let (mut cluster, leader) = elected(3);
@@ -165,7 +162,7 @@ fn all_of_three_is_refused_within_the_lag_limit_when_one_is_down() {
     assert_eq!(
         cluster.level(leader, 2),
         Some(AckLevel::All),
-        "nobody waits for who is not in sync"
+        "writes do not wait for an out-of-sync replica"
     );
     for (ticket, acks) in [(3, ALL_OF_THREE), (4, Acks::All { min_insync: 2 }), (5, Acks::Quorum)] {
         cluster.propose_for(leader, acks, ticket);
@@ -178,11 +175,11 @@ fn all_of_three_is_refused_within_the_lag_limit_when_one_is_down() {
     assert_eq!(cluster.level(leader, 5), Some(AckLevel::Quorum));
 }
 
-/// Under-replicated is a state with a length, and an event at both ends.
+/// Under-replication has a duration, and is reported when it starts and ends.
 #[test]
 fn under_replication_begins_lasts_and_ends() {
     let (mut cluster, leader) = elected(3);
-    let whole = cluster.at(leader).core.take_in_sync().expect("the first set is news");
+    let whole = cluster.at(leader).core.take_in_sync().expect("the first set is a change");
     assert_eq!((whole.members.len(), whole.is_under_replicated()), (3, false));
     let down = leader % 3 + 1;
     cluster.cut_off = Some(down);
@@ -191,7 +188,7 @@ fn under_replication_begins_lasts_and_ends() {
     assert_eq!(short.lagging, [name(down)]);
     let status = cluster.at(leader).core.status().acks;
     assert!(status.under_replicated_ms.is_some_and(|ms| (1_000..3_000).contains(&ms)));
-    assert_eq!(cluster.at(leader).core.take_in_sync(), None, "no news");
+    assert_eq!(cluster.at(leader).core.take_in_sync(), None, "no change");
     cluster.cut_off = None;
     cluster.pass(SECOND);
     let whole = cluster.at(leader).core.take_in_sync().expect("it is back");
@@ -199,10 +196,10 @@ fn under_replication_begins_lasts_and_ends() {
     let status = cluster.at(leader).core.status().acks;
     assert_eq!((status.shrinks, status.grows), (1, 1));
     assert_eq!(status.under_replicated_ms, None);
-    assert_eq!(cluster.in_sync(down), InSync::default(), "a follower knows nothing of that");
+    assert_eq!(cluster.in_sync(down), InSync::default(), "a follower does not track the set");
 }
 
-/// Without a quorum none and leader are answered, and nothing stronger is.
+/// Without a quorum, only `none` and `leader` writes are acknowledged.
 #[test]
 fn without_a_quorum_nothing_is_claimed_that_needs_one() {
     let (mut cluster, leader) = elected(3);
@@ -220,8 +217,7 @@ fn without_a_quorum_nothing_is_claimed_that_needs_one() {
     assert_eq!(cluster.at(leader).core.status().waiting, Waiting::default());
 }
 
-/// A write for all that is committed when its leader loses the office is done, but at what level only
-/// the next leader can tell.
+/// An `all` write that is committed when its leader is deposed has taken effect, but only the next leader could confirm its level.
 #[test]
 fn committed_write_for_all_is_not_on_all_when_the_leader_changes() {
     let (mut cluster, old) = elected(3);
@@ -236,9 +232,9 @@ fn committed_write_for_all_is_not_on_all_when_the_leader_changes() {
     assert_eq!(cluster.code(old, 1), Some(ErrorCode::NotOnAll));
 }
 
-/// A learner receives everything and is waited for by nobody.
+/// A learner receives all entries, but no write waits for it.
 #[test]
-fn learner_is_never_in_sync_and_holds_nothing_up() {
+fn learner_is_never_in_sync_and_blocks_nothing() {
     let (mut cluster, leader) = elected(3);
     let new = cluster.join(3);
     let add = MemberChange::AddLearner { node: name(new), raft_id: new };

@@ -1,10 +1,10 @@
-//! A busy leader that sends at once only to a quorum: what that saves, and what it may delay.
+//! Tests of thrifty replication, in which a busy leader sends immediately to only a quorum: what it saves, and what it may delay.
 
 use super::*;
 
 const DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// A cluster that has just written and read; its leader; the followers in the quorum; and the others.
+/// Returns a cluster that has just written and read, its leader, the followers in the quorum, and the other followers.
 fn busy(voters: u64) -> (Cluster, u64, Vec<u64>, Vec<u64>) {
     let (mut cluster, leader) = Cluster::elected(voters);
     cluster.nodes.iter_mut().for_each(|node| node.core.be_thrifty());
@@ -28,7 +28,7 @@ fn is_done(cluster: &mut Cluster, leader: u64, ticket: u32) -> bool {
     matches!(cluster.answer(leader, ticket), Some(Ok(_)))
 }
 
-/// Lets the longest delay pass, with a turn only when the leader asks for one.
+/// Advances time by the maximum delay, running a turn only when the leader's timeout is due.
 fn wait(cluster: &mut Cluster, leader: u64) {
     let end = cluster.now + DELAY_MAX;
     while let Some(due) = cluster.at(leader).core.poll_timeout().filter(|due| *due <= end) {
@@ -45,7 +45,7 @@ fn followers_outside_the_quorum_have_applied_everything_a_moment_later() {
         wait(&mut cluster, leader);
         let last = cluster.at(leader).core.status().last_index;
         assert!(cluster.nodes.iter().all(|node| node.core.status().last_index == last));
-        // As every follower, they hear of the last commit a millisecond after they have its entry.
+        // Like any follower, they learn of the last commit a millisecond after receiving its entry.
         cluster.now = cluster.now + Duration::from_millis(1);
         cluster.talk();
         assert!(cluster.nodes.iter().all(|node| node.core.applied() == last));
@@ -72,7 +72,7 @@ fn followers_that_die_delay_one_write_or_read() {
 }
 
 #[test]
-fn leader_with_a_slow_disk_sends_to_both_followers_at_once() {
+fn leader_with_a_slow_disk_sends_to_both_followers_immediately() {
     let (mut cluster, leader, ..) = busy(3);
     cluster.at(leader).write_time = SECOND;
     cluster.propose(leader, "first", 1);

@@ -1,4 +1,4 @@
-//! Replicas that do not sync every write, and machines that go down.
+//! Tests of replicas that do not sync every write, under host crashes.
 
 use super::*;
 use crate::replica::AckLevel;
@@ -16,7 +16,7 @@ impl Cluster {
         (cluster, leader)
     }
 
-    /// Cuts the power of a machine; what was not synced is lost. Returns what is left.
+    /// Cuts the power of a host, losing unsynced writes, and returns the reopened store.
     fn cut_power(&mut self, raft_id: u64) -> Store {
         let disk = self.at(raft_id).disk.clone();
         disk.crash(&mut fastrand::Rng::with_seed(raft_id), Keep::Nothing);
@@ -25,8 +25,8 @@ impl Cluster {
         store.unwrap().unwrap()
     }
 
-    /// Starts what is left of a machine as if nothing were in doubt.
-    fn start_as_itself(&mut self, store: Store) {
+    /// Restarts a replica under its old Raft id, ignoring possible data loss.
+    fn restart_with_old_id(&mut self, store: Store) {
         let raft_id = store.identity().raft_id;
         let disk = self.at(raft_id).disk.clone();
         *self.at(raft_id) = open(store, disk, Options::default(), self.now);
@@ -34,8 +34,8 @@ impl Cluster {
         self.down.retain(|down| *down != raft_id);
     }
 
-    /// Starts the machine of `former` anew, with another directory.
-    fn start_anew(&mut self, former: u64) -> u64 {
+    /// Restarts the node of `former` with a new directory.
+    fn start_with_new_directory(&mut self, former: u64) -> u64 {
         let raft_id = self.nodes.len() as u64 + 1;
         let disk = MemoryDisk::new();
         let (shared, dir) = (Arc::new(disk.clone()), Path::new(DIR));
@@ -67,8 +67,7 @@ fn stop_syncing(node: &mut Node) {
     node.core.set_synced(false);
 }
 
-/// A write that is committed on two of three, of which one loses it, and the leader is cut off. What
-/// is left of that one and the third, who never had it, are a quorum.
+/// A write is committed on two of three replicas. The follower then loses it, and the leader is partitioned. That follower and the third replica, which never had the write, form a quorum.
 fn committed_and_lost_on_one() -> (Cluster, u64, u64, Store) {
     let (mut cluster, leader) = Cluster::unsynced();
     let (loses, never_had) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -76,7 +75,7 @@ fn committed_and_lost_on_one() -> (Cluster, u64, u64, Store) {
     cluster.propose(leader, "committed", 1);
     cluster.talk();
     let applied = cluster.answer(leader, 1).unwrap().unwrap();
-    assert_eq!(applied.level, AckLevel::QuorumUnsynced, "the answer says what it is worth");
+    assert_eq!(applied.level, AckLevel::QuorumUnsynced, "the level reports unsynced copies");
     let store = cluster.cut_power(loses);
     assert!(store.log().last_index() < applied.index, "it was not synced");
     cluster.cut_off = Some(leader);
@@ -89,12 +88,12 @@ fn sync_if_due(store: &mut Store, now: Time) {
     }
 }
 
-/// What NATS does by default, and why there is a rule: one power cut takes back what was committed.
+/// The default behaviour of NATS, and the reason for the rejoin rule: one power cut loses a committed write.
 #[test]
 fn without_the_rule_one_power_cut_loses_what_was_committed() {
     let (mut cluster, old, loses, store) = committed_and_lost_on_one();
     assert_eq!(store.confidence(), Confidence::Doubtful);
-    cluster.start_as_itself(store);
+    cluster.restart_with_old_id(store);
     cluster.pass(3 * SECOND);
     let never_had = (1..=3).find(|id| ![old, loses].contains(id)).unwrap();
     let leads = |id: u64, cluster: &mut Cluster| cluster.at(id).core.status().role == Role::Leader;
@@ -103,17 +102,15 @@ fn without_the_rule_one_power_cut_loses_what_was_committed() {
     assert!(matches!(found, Some(Response::Absent { .. })), "{found:?}");
 }
 
-/// The same with the rule: whoever may have lost something does not vote with the rest, so nobody
-/// leads who lacks what was committed. It comes back under another raft id, gets everything, and
-/// votes again.
+/// The same scenario with the rejoin rule. A replica that may have lost writes does not vote, so no leader lacks committed entries. It rejoins under a new Raft id, catches up, and votes again.
 #[test]
 fn with_the_rule_what_was_committed_survives_and_the_replica_comes_back() {
     let (mut cluster, leader, former, store) = committed_and_lost_on_one();
-    assert_eq!(store.confidence(), Confidence::Doubtful, "so it stays out");
+    assert_eq!(store.confidence(), Confidence::Doubtful, "so it does not participate");
     drop(store);
     cluster.pass(3 * SECOND);
     let never_had = (1..=3).find(|id| ![leader, former].contains(id)).unwrap();
-    assert_ne!(cluster.at(never_had).core.status().role, Role::Leader, "alone it has no quorum");
+    assert_ne!(cluster.at(never_had).core.status().role, Role::Leader, "one voter is not a quorum");
 
     cluster.cut_off = None;
     cluster.pass(3 * SECOND);
@@ -121,10 +118,10 @@ fn with_the_rule_what_was_committed_survives_and_the_replica_comes_back() {
     let found = cluster.value_at(leader, 2);
     assert!(matches!(&found, Some(Response::Value { value, .. }) if value == "committed"));
 
-    let raft_id = cluster.start_anew(former);
+    let raft_id = cluster.start_with_new_directory(former);
     let replace = MemberChange::Replace { node: name(former), former, raft_id };
     assert!(cluster.changed(leader, replace.clone(), 3).is_ok());
-    assert!(cluster.changed(leader, replace, 4).is_ok(), "asked again, it is so already");
+    assert!(cluster.changed(leader, replace, 4).is_ok(), "the replacement is idempotent");
     let members = |cluster: &mut Cluster| {
         let members = cluster.at(leader).core.status().members.into_iter();
         members.map(|member| (member.raft_id, member.voter)).collect::<Vec<_>>()
@@ -137,11 +134,11 @@ fn with_the_rule_what_was_committed_survives_and_the_replica_comes_back() {
     assert_eq!(cluster.at(raft_id).core.machine(), &machine);
 }
 
-/// Nothing was in doubt, and something is lost all the same: the leader's next heartbeat tells.
+/// If a loss goes undetected at startup, the leader's next heartbeat reveals it.
 #[test]
-fn who_has_lost_what_it_confirmed_stops_when_it_hears_of_it() {
+fn replica_stops_when_it_learns_it_lost_acknowledged_entries() {
     let (mut cluster, _, loses, store) = committed_and_lost_on_one();
-    cluster.start_as_itself(store);
+    cluster.restart_with_old_id(store);
     cluster.cut_off = None;
     cluster.pass(SECOND);
     let core = &cluster.at(loses).core;
@@ -149,14 +146,14 @@ fn who_has_lost_what_it_confirmed_stops_when_it_hears_of_it() {
     assert!(core.is_condemned() && reason.contains("was confirmed here"), "{reason}");
 }
 
-/// A directory that is no member any more must not get in again by asking to replace itself.
+/// A removed directory must not regain membership by requesting its own replacement.
 #[test]
-fn directory_of_nobody_replaces_nobody() {
+fn non_member_directory_cannot_be_replaced() {
     let (mut cluster, leader) = Cluster::unsynced();
     let former = leader % 3 + 1;
     cluster.down.push(former);
     cluster.pass(SECOND);
-    let raft_id = cluster.start_anew(former);
+    let raft_id = cluster.start_with_new_directory(former);
     let replace = |former| MemberChange::Replace { node: name(2), former, raft_id };
     let unknown = cluster.changed(leader, replace(99), 1).unwrap_err();
     assert_eq!(unknown.code(), crate::ErrorCode::DirectoryUnknown);
@@ -166,7 +163,7 @@ fn directory_of_nobody_replaces_nobody() {
     assert_eq!(removed.code(), crate::ErrorCode::DirectoryUnknown);
 }
 
-/// Term and vote are synced in every mode: a vote that was forgotten could be given twice.
+/// Term and vote are synced in every mode, because a lost vote could be cast twice.
 #[test]
 fn term_and_vote_survive_a_power_cut_in_every_mode() {
     let (mut cluster, leader) = Cluster::unsynced();
@@ -180,9 +177,9 @@ fn term_and_vote_survive_a_power_cut_in_every_mode() {
     assert_eq!((after.term, after.vote), (before.term, before.vote));
 }
 
-/// With an interval the loss is bounded by it; a stop in order leaves nothing to lose or to doubt.
+/// The sync interval bounds the loss, and a clean shutdown loses nothing and needs no rejoin.
 #[test]
-fn interval_syncs_in_time_and_a_stop_in_order_leaves_no_doubt() {
+fn interval_syncs_in_time_and_a_clean_shutdown_loses_nothing() {
     let (mut cluster, leader) = Cluster::elected(1);
     let interval = Duration::from_millis(100);
     cluster.at(leader).store.begin(SyncMode::Interval(interval)).unwrap();
@@ -190,7 +187,7 @@ fn interval_syncs_in_time_and_a_stop_in_order_leaves_no_doubt() {
     cluster.talk();
     let (index, now) = (cluster.at(leader).core.applied(), cluster.now);
     let store = &mut cluster.at(leader).store;
-    assert_eq!(store.poll_timeout(), None, "nobody has looked");
+    assert_eq!(store.poll_timeout(), None, "no sync is scheduled yet");
     sync_if_due(store, now);
     assert_eq!(store.poll_timeout(), Some(now + interval));
     let syncs = |cluster: &mut Cluster| cluster.at(leader).disk.count(DiskOperation::Sync);
@@ -203,7 +200,7 @@ fn interval_syncs_in_time_and_a_stop_in_order_leaves_no_doubt() {
     let left = cluster.cut_power(leader);
     assert_eq!((left.log().last_index(), left.confidence()), (index, Confidence::Doubtful));
 
-    cluster.start_as_itself(left);
+    cluster.restart_with_old_id(left);
     cluster.pass(2 * SECOND);
     cluster.propose(leader, "two", 2);
     cluster.talk();
@@ -214,8 +211,7 @@ fn interval_syncs_in_time_and_a_stop_in_order_leaves_no_doubt() {
     assert_eq!((left.log().last_index(), left.confidence()), (index, Confidence::Whole));
 }
 
-/// The leader tells what its quorum is worth: one voter that does not sync is enough, and it is heard
-/// with every frame; who synced again counts again.
+/// The reported level reflects the quorum's durability. One voter that does not sync is enough to lower it. Every frame carries the sync mode, so a voter that resumes syncing counts again.
 #[test]
 fn one_voter_that_does_not_sync_makes_every_quorum_undurable() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -241,10 +237,9 @@ fn one_voter_that_does_not_sync_makes_every_quorum_undurable() {
     assert_eq!(level(&mut cluster, Acks::Leader, 6), AckLevel::LeaderUnsynced);
 }
 
-/// A power cut leaves any part of what was not synced, in any order. That is no damage: the log opens
-/// with a beginning of it, and everything that was synced is there.
+/// A power cut may keep any subset of the unsynced writes. That is not corruption: the WAL opens with a prefix of them, and all synced entries are present.
 #[test]
-fn torn_rest_of_unsynced_writes_is_cut_and_refuses_no_start() {
+fn torn_unsynced_tail_is_truncated_and_does_not_block_startup() {
     for seed in 0..60 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (mut cluster, only) = Cluster::elected(1);

@@ -1,4 +1,4 @@
-//! Placeholder for the local replica in builds without the feature `replica`: a type without values.
+//! Placeholder for the local replica in builds without the `replica` feature.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::error::ReplicaError;
 use super::operation::Operation;
 use crate::node::{HandlerError, Node};
 
-/// No value has this type, so client code is the same in both builds.
+/// An uninhabited type, so that client code is the same in both builds.
 #[derive(Clone, Debug)]
 pub(crate) enum Replica {}
 

@@ -1,14 +1,13 @@
-//! Acknowledgement levels: which one a client asks for with a write, and which one the write reached.
+//! Acknowledgement levels: the level a client requests for a write, and the level the write reached.
 //!
-//! A client puts the level in front of the submission:
+//! A client prefixes the submission with the level:
 //!
 //! ```text
-//! 0x10                none        0x12                quorum; so is a submission without this
+//! 0x10                none        0x12                quorum (also without a prefix)
 //! 0x11                leader      0x13 | minimum u8   all
 //! ```
 //!
-//! Submissions begin with other bytes. The level is not part of the submission, so the same command may be
-//! submitted again with another one.
+//! No submission starts with one of these bytes. The level is not part of the submission, so the same command may be resubmitted with a different level.
 //!
 //! The levels correspond to Kafka's `acks` and `min.insync.replicas`, with Raft's quorum in between. Pure;
 //! decoding never panics and copies nothing.
@@ -23,50 +22,45 @@ const LEADER: u8 = 0x11;
 const QUORUM: u8 = 0x12;
 const ALL: u8 = 0x13;
 
-/// The result of a command that was committed and applied, or of a query that was answered; or of a command
-/// that reached the lower [level](AckLevel) that its caller asked for.
+/// The result of a committed and applied command, of an answered query, or of a command that reached the lower [level](AckLevel) its caller requested.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Applied {
-    /// The log index of the command; for a query, the highest index that it saw.
+    /// The log index of the command; for a query, the applied index it was answered at.
     pub index: u64,
-    /// The term of the command; for a query, the present term.
+    /// The term of the command; for a query, the current term.
     pub term: u64,
-    /// How durable the command is; for a query, the state that it saw.
+    /// The durability of the command; for a query, that of the state it read.
     pub level: AckLevel,
-    /// The machine's response; empty for a command below the level of the quorum.
+    /// The state machine's response; empty for a command acknowledged below the quorum level.
     pub response: Bytes,
 }
 
 /// When a write is acknowledged.
 ///
-/// | | answered when | can be lost |
+/// | | acknowledged when | can be lost |
 /// |---|---|---|
-/// | `none` | never: the call returns when the command was handed to the transport | by anything |
-/// | `leader` | the leader has it on its own disk | by a change of leader, even a short one |
+/// | `none` | never: the call returns once the command is passed to the transport | by any failure |
+/// | `leader` | it is on the leader's disk | by a leader change, even a brief one |
 /// | `quorum` | it is committed and applied | only with the disks of a quorum |
-/// | `all` | every replica in sync has it as well | only with the disks of all of those |
+/// | `all` | it is also on every in-sync replica | only with the disks of all in-sync replicas |
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub enum Acks {
-    /// There is no answer and no retry. Whether the write was applied is not known; a write that did not
-    /// reach a leader is counted where it was dropped.
+    /// No response and no retry. The caller does not learn whether the write was applied; a write that does not reach a leader is counted on the node that drops it.
     None,
-    /// The leader has it on its own disk. Only one machine guarantees this: another leader may not have it,
-    /// and then the write is lost. There is no response of the machine yet.
+    /// The write is on the leader's disk only. It is lost if a new leader does not have it. The state machine's response is not available yet.
     Leader,
-    /// It is on the disks of a quorum, and applied.
+    /// The write is on the disks of a quorum, and applied.
     #[default]
     Quorum,
-    /// It is applied, and on the disks of all voters that are in sync: those that had everything within the
-    /// [lag limit](super::Options::in_sync_lag_max). A voter that falls out of sync is not waited for.
-    /// waited for.
+    /// The write is applied and on the disks of all in-sync voters: those that were fully caught up within the [lag limit](super::Options::in_sync_lag_max). The leader does not wait for a voter that drops out of the in-sync set.
     All {
-        /// How many replicas, including the leader, must be in sync; with fewer, the write is refused.
+        /// The minimum number of in-sync replicas, including the leader. With fewer, the write is rejected.
         min_insync: u8,
     },
 }
 
 impl Acks {
-    /// Puts the level in front of a submission.
+    /// Prefixes a submission with the level.
     pub(crate) fn around(self, submission: Bytes) -> Bytes {
         let (level, minimum) = match self {
             Self::Quorum => return submission,
@@ -81,7 +75,7 @@ impl Acks {
         bytes.freeze()
     }
 
-    /// Takes the level off a submission; none if the level is incomplete.
+    /// Splits the level prefix from a submission. Returns `None` if the prefix is truncated.
     pub(crate) fn split(mut bytes: Bytes) -> Option<(Self, Bytes)> {
         let acks = match bytes.first() {
             Some(&NONE) => Self::None,
@@ -109,9 +103,9 @@ impl fmt::Display for Acks {
     }
 }
 
-/// The text is not a level.
+/// The text is not a valid acknowledgement level.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("expected `none`, `leader`, `quorum`, `all`, or `all:N` with N replicas at least")]
+#[error("expected `none`, `leader`, `quorum`, `all`, or `all:N` for at least N replicas")]
 pub struct InvalidAcks;
 
 /// `all` without a number requires no minimum.
@@ -133,27 +127,26 @@ impl FromStr for Acks {
     }
 }
 
-/// How durable an acknowledged write is. The numbers are on the wire.
+/// The durability of an acknowledged write. The discriminants are part of the wire format.
 ///
-/// The levels with `Unsynced` count copies that were written but may not be synced: if that many machines
-/// lose power, the write may be lost. Replicas that do not sync every write announce it.
+/// The `Unsynced` levels count copies that were written but possibly not synced: the write may be lost if that many machines lose power. Replicas that do not sync every write announce this.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[repr(u8)]
 pub enum AckLevel {
-    /// It was accepted, and anything may still lose it.
+    /// Accepted, but any failure may still lose it.
     None = 0,
     /// On the disk of the leader.
     Leader = 1,
     /// On the disks of a quorum.
     Quorum = 2,
-    /// On the disks of all replicas in sync.
+    /// On the disks of all in-sync replicas.
     All = 3,
     /// Written by the leader.
     LeaderUnsynced = 0x81,
     /// Written by a quorum.
     QuorumUnsynced = 0x82,
-    /// Written by all replicas in sync.
+    /// Written by all in-sync replicas.
     AllUnsynced = 0x83,
 }
 
@@ -168,7 +161,7 @@ impl AckLevel {
         Self::AllUnsynced,
     ];
 
-    /// The level with this number on the wire.
+    /// Returns the level with this wire value.
     pub const fn from_number(number: u8) -> Option<Self> {
         let mut position = 0;
         while position < Self::LEVELS.len() {
@@ -180,13 +173,12 @@ impl AckLevel {
         None
     }
 
-    /// The number on the wire: its lowest two bits are the level, the highest bit says that some copies may
-    /// not be synced.
+    /// The wire value: the lowest two bits are the level, and the highest bit is set if some copies may be unsynced.
     pub const fn number(self) -> u8 {
         self as u8
     }
 
-    /// The name in output.
+    /// The name used in output.
     pub const fn name(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -199,12 +191,12 @@ impl AckLevel {
         }
     }
 
-    /// Whether every copy that counts was synced to its disk.
+    /// Whether every counted copy was synced to disk.
     pub const fn is_durable(self) -> bool {
         !matches!(self, Self::None) && self.number() & 0x80 == 0
     }
 
-    /// Whether the level is at least the one that `acks` asks for.
+    /// Whether the level is at least the one that `acks` requests.
     pub const fn reaches(self, acks: Acks) -> bool {
         let asked = match acks {
             Acks::None => 0,
@@ -215,7 +207,7 @@ impl AckLevel {
         self.number() & 0x7f >= asked
     }
 
-    /// This level if some replicas do not sync every write.
+    /// Returns the synced or unsynced variant of this level, according to `is_durable`.
     pub(super) const fn held(self, is_durable: bool) -> Self {
         match self {
             Self::None => Self::None,
@@ -235,26 +227,26 @@ impl fmt::Display for AckLevel {
     }
 }
 
-/// What is known of a command when its call returns.
+/// What is known about a command when the call returns.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Acknowledged {
-    /// It was handed to the transport; nothing else is known.
+    /// The command was passed to the transport; nothing else is known.
     Sent,
-    /// The leader has it. It will be committed soon, or lost with the leader.
+    /// The leader has the command. It will be committed soon, or lost with the leader.
     Accepted {
-        /// Its place in the leader's log; if it is committed, this is its log index.
+        /// Its position in the leader's log, which is its final log index if it is committed.
         index: u64,
         /// The term of that entry.
         term: u64,
         /// [`AckLevel::Leader`] or [`AckLevel::LeaderUnsynced`].
         level: AckLevel,
     },
-    /// It is committed and applied.
+    /// The command is committed and applied.
     Applied(Applied),
 }
 
 impl Acknowledged {
-    /// How durable it is.
+    /// The durability of the command.
     pub const fn level(&self) -> AckLevel {
         match self {
             Self::Sent => AckLevel::None,
@@ -263,7 +255,7 @@ impl Acknowledged {
         }
     }
 
-    /// The answer of a leader, by the level that it reached.
+    /// Classifies a leader's response by the level it reached.
     pub(super) fn of(applied: Applied) -> Self {
         let Applied { index, term, level, .. } = applied;
         match level {
@@ -290,9 +282,9 @@ mod tests {
         Acks::All { min_insync: 0x13 },
     ];
 
-    /// A client of an older version sends no level, and means the quorum.
+    /// Older clients send no level, which means quorum.
     #[test]
-    fn levels_come_off_as_they_were_put_on_and_none_means_quorum() {
+    fn level_prefix_round_trips_and_defaults_to_quorum() {
         let submission = Bytes::from_static(b"\x01submission");
         for acks in EVERY {
             let split = Acks::split(acks.around(submission.clone()));
@@ -315,9 +307,9 @@ mod tests {
         }
     }
 
-    /// What a reply claims is compared with what was asked for; a flag must not make it stronger.
+    /// The level of a reply is compared with the requested level; the unsynced flag must not make it stronger.
     #[test]
-    fn level_reaches_what_is_not_stronger_and_unsynced_is_not_durable() {
+    fn level_satisfies_weaker_acks_and_unsynced_is_not_durable() {
         for level in AckLevel::LEVELS {
             assert_eq!(AckLevel::from_number(level.number()), Some(level));
             assert!(level.reaches(Acks::None));
@@ -327,18 +319,18 @@ mod tests {
         let all = Acks::All { min_insync: 1 };
         assert!(AckLevel::AllUnsynced.reaches(all) && !AckLevel::QuorumUnsynced.reaches(all));
         assert!(!AckLevel::LeaderUnsynced.reaches(Acks::Quorum));
-        assert_eq!(AckLevel::from_number(0x80), None, "nothing cannot be unsynced");
+        assert_eq!(AckLevel::from_number(0x80), None, "`none` has no unsynced variant");
     }
 
     proptest! {
-        /// Whatever a client sends, there is a level and a rest, or a refusal.
+        /// Any input is either split into a level and a remainder, or rejected.
         #[test]
         fn any_bytes_are_split_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..9)) {
             let bytes = Bytes::from(bytes);
             if let Some((acks, rest)) = Acks::split(bytes.clone()) {
                 prop_assert!(rest.len() + 2 >= bytes.len());
                 prop_assert_eq!(Acks::split(acks.around(rest.clone())), match acks {
-                    // Without a level of its own the rest speaks for itself.
+                    // Quorum adds no prefix, so the remainder is split again.
                     Acks::Quorum => Acks::split(rest),
                     Acks::All { .. } | Acks::Leader | Acks::None => Some((acks, rest)),
                 });

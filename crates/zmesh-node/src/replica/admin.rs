@@ -1,7 +1,6 @@
 //! Shell: Lists and changes the members of a replicated service, from any node of the mesh.
 //!
-//! The node needs no replica of its own: it asks the leader, or another replica that forwards the request.
-//! Every change is idempotent, so it can be repeated when an answer is lost.
+//! The node needs no local replica: it sends requests to the leader, or to another replica that forwards them. Every change is idempotent, so it can be retried when a response is lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::ack::AckLevel;
-use super::client::{Attempts, Until};
+use super::client::{Attempts, TimeBudget};
 use super::error::{ClientError, ReplicaError};
 use super::labels;
 use super::operation::{self, Operation, Verb};
@@ -21,7 +20,7 @@ use crate::replica::ack::Applied;
 use crate::replica::submission::Submission;
 use crate::time::Clock;
 
-/// Lists and changes the members of one service, from outside.
+/// Lists and changes the members of one service, without a local replica.
 ///
 /// # Examples
 ///
@@ -49,8 +48,7 @@ impl Admin {
         Self { node: node.clone(), service: service.to_owned(), clock: Clock::start() }
     }
 
-    /// The replicated services that linked nodes run, sorted by name. A node that has just started may not
-    /// know all of its peers.
+    /// The replicated services that connected nodes run, sorted by name. A node that has just started may not have discovered all of its peers.
     pub fn services(node: &Node) -> Vec<String> {
         let mut services = BTreeSet::new();
         for peer in node.peers() {
@@ -62,24 +60,22 @@ impl Admin {
         services.into_iter().collect()
     }
 
-    /// The service.
+    /// The name of the service.
     pub fn service(&self) -> &str {
         &self.service
     }
 
-    /// Whether a linked node of this name has a directory for the service, as a member or waiting to be
-    /// added.
+    /// Whether a connected node with this name has a data directory for the service, either as a member or waiting to be added.
     pub fn runs(&self, node: &NodeId) -> bool {
         let label = labels::raft_id_label(&self.service);
         self.node.peers().iter().any(|peer| peer.node == *node && peer.labels.contains_key(&label))
     }
 
-    /// The members. The answer is the leader's, if one is known: only the leader knows how far the others
-    /// are.
+    /// Lists the members. The leader responds if there is one, because only the leader tracks follower progress.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; asking changes nothing.
+    /// [`ClientError`]; the request has no side effects.
     ///
     /// # Cancel safety
     ///
@@ -92,15 +88,15 @@ impl Admin {
         roster.ok_or(ClientError::InvalidAnswer { node })
     }
 
-    /// As [`Replica::add_learner`](super::Replica::add_learner), tried again until the timeout.
+    /// Like [`Replica::add_learner`](super::Replica::add_learner), but retries until the timeout.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; it is safe to repeat the call, whatever the error.
+    /// [`ClientError`]; the call is safe to retry after any error.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn add_learner(
         &self,
         member: &NodeId,
@@ -109,15 +105,15 @@ impl Admin {
         self.change(Verb::Add, member, timeout).await
     }
 
-    /// As [`Replica::promote`](super::Replica::promote), tried again until the timeout.
+    /// Like [`Replica::promote`](super::Replica::promote), but retries until the timeout.
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner).
+    /// Same as [`add_learner`](Self::add_learner).
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn promote(
         &self,
         member: &NodeId,
@@ -126,15 +122,15 @@ impl Admin {
         self.change(Verb::Promote, member, timeout).await
     }
 
-    /// As [`Replica::remove`](super::Replica::remove), tried again until the timeout.
+    /// Like [`Replica::remove`](super::Replica::remove), but retries until the timeout.
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner); `MEMBER_UNKNOWN` if there was no such member before.
+    /// See [`add_learner`](Self::add_learner). The code is `MEMBER_UNKNOWN` if the node was not a member before the call.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn remove(&self, member: &NodeId, timeout: Duration) -> Result<Applied, ClientError> {
         let deadline = self.clock.now() + timeout;
         let roster = self.members(timeout).await?;
@@ -143,9 +139,9 @@ impl Admin {
         }
         let left = deadline.saturating_since(self.clock.now());
         match self.change(Verb::Remove, member, left).await {
-            // An earlier attempt has removed it, and its answer was lost.
+            // An earlier attempt removed the member, and its response was lost.
             Err(error) if error.code() == ErrorCode::MemberUnknown => {
-                // The level was in the lost answer, so the lowest possible one is reported.
+                // The level was in the lost response, so report the lowest possible one.
                 let level = AckLevel::QuorumUnsynced;
                 let (index, term) = (roster.commit, roster.term);
                 Ok(Applied { index, term, level, response: Bytes::new() })
@@ -154,15 +150,15 @@ impl Admin {
         }
     }
 
-    /// As [`Replica::transfer`](super::Replica::transfer), tried again until the timeout.
+    /// Like [`Replica::transfer`](super::Replica::transfer), but retries until the timeout.
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner).
+    /// Same as [`add_learner`](Self::add_learner).
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn transfer(
         &self,
         member: &NodeId,
@@ -171,15 +167,15 @@ impl Admin {
         self.change(Verb::Transfer, member, timeout).await
     }
 
-    /// Sets a mark, at which the replicas compare their states; returns its log index.
+    /// Appends a mark, at which the replicas compare their state hashes, and returns its log index.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; a mark changes nothing.
+    /// [`ClientError`]; a mark does not change the state.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn mark(&self, timeout: Duration) -> Result<u64, ClientError> {
         let subject = Operation::Command.subject(&self.service);
         let mark = Submission::Mark.encode();
@@ -188,11 +184,11 @@ impl Admin {
         applied.map(|applied| applied.index).ok_or(ClientError::InvalidAnswer { node })
     }
 
-    /// The newest state hashes of one replica.
+    /// Fetches the latest state hashes of one replica.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; asking changes nothing.
+    /// [`ClientError`]; the request has no side effects.
     ///
     /// # Cancel safety
     ///
@@ -217,8 +213,7 @@ impl Admin {
     ) -> Result<Applied, ClientError> {
         let name = Bytes::copy_from_slice(member.as_str().as_bytes());
         let subject = Operation::Member(verb).subject(&self.service);
-        // A node that is to be added may still be on its way; one that is to be removed and is not there has
-        // gone.
+        // A node being added may still be connecting, so `MEMBER_UNKNOWN` is retried. For a removal it is final.
         let attempts = match verb {
             Verb::Remove => Attempts::of_members().answered_by(ErrorCode::MemberUnknown),
             Verb::Add | Verb::Promote | Verb::Replace | Verb::Transfer => Attempts::of_members(),
@@ -227,7 +222,7 @@ impl Admin {
         operation::decode(bytes).ok_or(ClientError::InvalidAnswer { node })
     }
 
-    /// Asks one replica after the other until one answers or time is up. The request may be executed twice.
+    /// Tries each replica in turn until one responds or the timeout expires. The request may be executed twice.
     async fn ask(
         &self,
         subject: &str,
@@ -235,7 +230,7 @@ impl Admin {
         timeout: Duration,
         mut attempts: Attempts,
     ) -> Result<(NodeId, Bytes), ClientError> {
-        let until = Until { clock: self.clock, deadline: self.clock.now() + timeout, timeout };
+        let until = TimeBudget { clock: self.clock, deadline: self.clock.now() + timeout, timeout };
         let mut turns = 0..;
         let attempt = |limit| {
             let node = turns.next().and_then(|turn| self.choose(turn));
@@ -249,7 +244,7 @@ impl Admin {
         until.repeat(&mut attempts, attempt).await
     }
 
-    /// The replica to ask: the leader first, then one member after the other.
+    /// Picks the replica for an attempt: the leader first, then the other members in turn.
     fn choose(&self, turn: usize) -> Option<NodeId> {
         let role = labels::role_label(&self.service);
         let cluster = labels::cluster_label(&self.service);

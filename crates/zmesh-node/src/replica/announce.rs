@@ -1,4 +1,4 @@
-//! What a replica announces about itself in the labels of its node.
+//! The node labels through which a replica announces its state.
 
 use super::labels::{
     MEMBERS_LABEL, cluster_label, former_label, raft_id_label, role_label, with_name,
@@ -10,16 +10,15 @@ use crate::member::LEVEL_MIN;
 use crate::node::Node;
 use crate::protocol::system::LABELS_MAX;
 
-/// Announces the raft id of a directory, and the cluster that it belongs to.
+/// Announces the Raft id of a data directory and the cluster it belongs to.
 pub(super) fn announce(node: &Node, name: &str, raft_id: u64, cluster: Option<String>) {
-    // Before the raft id, so that a node that sees the raft id also knows the level.
+    // Set before the Raft id, so that a node that sees the Raft id also sees the level.
     node.set_system_label(LEVEL_LABEL, Some(own_level().to_string()));
     node.set_system_label(&raft_id_label(name), Some(format!("{raft_id:016x}")));
     node.set_system_label(&cluster_label(name), cluster);
 }
 
-/// Announces which clusters this one has replaced, so that a node that sees both knows which one continues.
-/// If labels are scarce, those of leaders are more important.
+/// Announces the clusters that this one superseded, so that a node that sees both can tell which is current. Skipped when labels are scarce, because leader labels take priority.
 pub(super) fn announce_former(node: &Node, name: &str, bootstrap: &Bootstrap) {
     let former: Vec<String> = bootstrap.former().iter().map(ToString::to_string).collect();
     if !former.is_empty() && node.labels().len() < LABELS_MAX / 2 {
@@ -27,7 +26,7 @@ pub(super) fn announce_former(node: &Node, name: &str, bootstrap: &Bootstrap) {
     }
 }
 
-/// Removes everything that a replica has announced.
+/// Removes all labels that a replica has announced.
 pub(super) fn withdraw(node: &Node, name: &str) {
     for label in [role_label, raft_id_label, cluster_label, former_label] {
         node.set_system_label(&label(name), None);
@@ -37,8 +36,7 @@ pub(super) fn withdraw(node: &Node, name: &str) {
     announce_applied(node, name, None);
 }
 
-/// Announces that the directory belongs, or belonged, to a member; only such nodes are sent entries. If the
-/// leader does not know it as a member, it was removed, and can never come back.
+/// Announces that the directory belongs, or belonged, to a member; only such nodes receive entries. If the leader does not list it as a member, it was removed and can never return.
 pub(super) fn announce_member(node: &Node, name: &str) {
     node.change_system_label(MEMBERS_LABEL, |all| with_name(all, name, true));
 }
@@ -49,7 +47,7 @@ pub(super) fn announce_agreed(node: &Node, name: &str, level: u32) {
     node.change_system_label(AGREED_LABEL, |all| with_number(all, name, level));
 }
 
-/// Announces a log index that was applied.
+/// Announces an applied log index.
 pub(super) fn announce_applied(node: &Node, name: &str, index: Option<u64>) {
     node.change_system_label(APPLIED_LABEL, |all| with_number(all, name, index));
 }

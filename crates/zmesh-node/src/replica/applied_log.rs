@@ -1,43 +1,36 @@
-//! Read access to the applied commands that the log still has, for machines that refer to the log instead of
-//! keeping copies.
+//! Read access to the applied commands still in the log, for state machines that refer to the log instead of keeping copies.
 //!
-//! Pure but for the [`Log`], which may read a disk.
+//! Pure except for the [`Log`], which may read from disk.
 
 use bytes::Bytes;
 
 use crate::consensus::{Consensus, Log};
 use crate::wal::EntryKind;
 
-/// The applied commands that the log still has.
+/// The applied commands that are still in the log.
 ///
-/// Through [`Sessions`](super::Sessions) a machine sees its own commands, without their envelopes. They
-/// include commands that its session refused or had seen before, which
-/// [`Machine::skip`](super::Machine::skip) reports.
+/// Through [`Sessions`](super::Sessions), a state machine sees its own commands without their envelopes. These include commands that the session rejected or deduplicated, which [`Machine::skip`](super::Machine::skip) reports.
 pub trait AppliedLog {
-    /// Commands from index `from` on, in order, as many as fit into `bytes_max`, but at least one entry if
-    /// there is any. Entries without a command for this machine are left out, so the result may be empty
-    /// although there are more: see [`AppliedCommands::next`].
+    /// Returns commands in order, starting at index `from`, up to `bytes_max` bytes. At least one entry is read if any exists. Entries without a command for this state machine are omitted, so the result may be empty even though more follow: see [`AppliedCommands::next`].
     ///
-    /// A command may be a slice of a larger block that was read from disk. The block stays in memory as long
-    /// as one of its commands.
+    /// A command may be a slice of a larger block read from disk, and keeps that whole block in memory.
     ///
     /// # Errors
     ///
-    /// [`AppliedLogError`]: the commands cannot be read here.
+    /// [`AppliedLogError`]: the commands cannot be read on this replica.
     fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError>;
 }
 
-/// A part of the applied log.
+/// A range of the applied log.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct AppliedCommands {
-    /// Each with its index.
+    /// The commands, each with its log index.
     pub commands: Vec<(u64, Bytes)>,
-    /// Where to continue: after the last entry that was read, whether it is included or not. It is `from` if
-    /// nothing from there on has been applied.
+    /// The index to continue from: one past the last entry read, whether or not it was included. Equals `from` if no entry at or after `from` has been applied.
     pub next: u64,
 }
 
-/// The applied log of a machine that keeps its whole state itself, or has not applied anything.
+/// An empty applied log, for a state machine that stores its whole state or has not applied anything.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoAppliedLog;
 
@@ -47,31 +40,30 @@ impl AppliedLog for NoAppliedLog {
     }
 }
 
-/// Why nothing was read.
+/// The reason the applied log could not be read.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum AppliedLogError {
-    /// The log does not reach back so far: this replica started from a newer snapshot, or the machine had
-    /// released these entries.
+    /// The entries were compacted: this replica started from a newer snapshot, or the state machine had released them.
     #[error("the log begins with entry {first}")]
     Forgotten {
-        /// The first index that the log has.
+        /// The first index in the log.
         first: u64,
     },
-    /// The disk does not return what was written.
+    /// The disk did not return what was written.
     #[error("cannot read the log: {reason}")]
     Unreadable {
-        /// The error of the log.
+        /// The underlying log error.
         reason: String,
     },
 }
 
-/// The most entries that one call reads. Most of them may be left out, and other work waits meanwhile.
+/// Maximum number of entries read per call. Most of them may be omitted from the result, and the read blocks other work.
 const ENTRIES_MAX: u64 = 4_096;
 
-/// The log of a consensus, up to what was applied.
+/// A view of the Raft log up to the applied index.
 pub(super) struct LogReader<'a, L: Log> {
     pub(super) consensus: &'a Consensus<L>,
-    /// The last index.
+    /// The last readable index.
     pub(super) applied: u64,
 }
 

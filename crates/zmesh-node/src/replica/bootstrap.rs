@@ -1,11 +1,6 @@
-//! Shell: How a replica gets its data directory: it opens an existing one, or forms a new cluster together
-//! with the other initial members.
+//! Shell: Opens a replica's data directory, or bootstraps a new cluster with the other initial members.
 //!
-//! A raft id names a data directory and is never reused, so a member that lost its disk cannot vote under its
-//! old identity. The id is drawn at random, written to disk, and only then announced as a label. Once every
-//! initial member has announced one, each of them computes the same list of members. A replica that comes
-//! later asks one that has already started for this list. A replica with a new raft id that is not in that
-//! list must have lost its disk, and does not take part.
+//! A Raft id identifies a data directory and is never reused, so a member that lost its disk cannot vote under its old identity. The id is generated at random, written to disk, and only then announced as a label. Once every initial member has announced an id, each computes the same member list. A replica that starts later fetches this list from a running one. A replica whose new Raft id is not in the list must have lost its disk, and does not participate.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,17 +24,16 @@ use crate::replica::announce::{announce, announce_former, announce_member};
 use crate::replica::error::{StopCause, Stopped};
 use crate::wal::{Disk, OpenMode};
 
-/// How long a linked node may take to say how the cluster began, and the time between two looks for such a
-/// node.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// The file with the raft id of a directory, until there is a log that contains it.
+/// The timeout for fetching the initial members from a peer, and the interval between searches for such a peer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The file that holds a directory's Raft id until the WAL contains it.
 const RAFT_ID_FILE: &str = "raft-id";
 
-/// Why a replica cannot start or continue.
+/// The reason a replica cannot start or continue.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BootstrapError {
-    #[error("the initial members cannot be: {0}")]
+    #[error("invalid initial members: {0}")]
     Bootstrap(#[from] InvalidBootstrap),
     #[error("the replica was stopped")]
     Closed,
@@ -54,7 +48,7 @@ pub(super) enum BootstrapError {
     #[error("{node} is not among the initial members")]
     NotMember { node: NodeId },
     #[error(
-        "the cluster {cluster} has begun without this directory, which is empty: if its disk was \
+        "cluster {cluster} was formed without this directory, which is empty: if its disk was \
          lost, remove the member and add it again; if the path is wrong, correct it"
     )]
     Outsider { cluster: String },
@@ -114,23 +108,23 @@ async fn open_or_create(
 ) -> Result<Store, BootstrapError> {
     let dir = settings.data_dir.as_path();
     let io = |error| BootstrapError::Io { file: dir.to_owned(), error };
-    let begun = Rejoin::resume(disk.as_ref(), dir).map_err(io)?;
+    let pending = Rejoin::resume(disk.as_ref(), dir).map_err(io)?;
     let rejoin = match Store::open(Arc::clone(&disk), dir, settings.wal) {
         Ok(Some(store)) => {
             check_owner(&store, node)?;
-            let Some(rejoin) = in_doubt(&store, begun)? else {
+            let Some(rejoin) = required_rejoin(&store, pending)? else {
                 return adopt(disk.as_ref(), dir, node, name, store);
             };
-            // The others may not have begun yet, and need this replica's list of members.
+            // The others may not have formed the cluster yet, and need this replica's member list.
             let _ = shared.bootstrap.set(store.bootstrap().encode());
             let cluster = store.identity().cluster.to_string();
             node.set_system_label(&cluster_label(name), Some(cluster));
             if !rejoin.wait_for_leader(node, name, shared).await {
                 return Err(BootstrapError::Closed);
             }
-            Some(rejoin.set_aside(disk.as_ref(), dir).map_err(io)?)
+            Some(rejoin.quarantine(disk.as_ref(), dir).map_err(io)?)
         }
-        Ok(None) | Err(StoreError::Incomplete { .. }) => begun,
+        Ok(None) | Err(StoreError::Incomplete { .. }) => pending,
         Err(error) => return Err(error.into()),
     };
     if settings.join || rejoin.is_some() {
@@ -146,13 +140,13 @@ async fn open_or_create(
     }
     let raft_id = raft_id(node, disk.as_ref(), dir)?;
     announce(node, name, raft_id, None);
-    let bootstrap = meet(node, name, raft_id, settings, shared).await?;
+    let bootstrap = wait_for_initial_members(node, name, raft_id, settings, shared).await?;
     let id = node.id().clone();
     let store = Store::create(Arc::clone(&disk), dir, settings.wal, id, raft_id, &bootstrap)?;
     adopt(disk.as_ref(), dir, node, name, store)
 }
 
-/// Takes an existing directory into use, if it is this node's.
+/// Starts using an existing directory, if this node owns it.
 fn adopt(
     disk: &dyn Disk,
     dir: &Path,
@@ -162,8 +156,8 @@ fn adopt(
 ) -> Result<Store, BootstrapError> {
     check_owner(&store, node)?;
     let identity = store.identity();
-    // From here on only the log has the raft id, so the two can only be lost together.
-    forget_raft_id(disk, dir)?;
+    // From here on only the WAL holds the Raft id, so neither can be lost without the other.
+    remove_raft_id_file(disk, dir)?;
     if store.log().last_index() > Bootstrap::INDEX {
         announce_member(node, name);
     }
@@ -180,21 +174,23 @@ fn check_owner(store: &Store, node: &Node) -> Result<(), BootstrapError> {
     Err(BootstrapError::Owner { owner: owner.clone(), node: node.id().clone() })
 }
 
-/// What has to be done before a directory is used that was not closed in order.
-fn in_doubt(store: &Store, begun: Option<Rejoin>) -> Result<Option<Rejoin>, BootstrapError> {
+/// Returns the rejoin required before using a directory that was not shut down cleanly, if any.
+fn required_rejoin(
+    store: &Store,
+    pending: Option<Rejoin>,
+) -> Result<Option<Rejoin>, BootstrapError> {
     if store.confidence() == Confidence::Whole {
         return Ok(None);
     }
-    let rejoin = Rejoin::of(store, begun).map_err(BootstrapError::Log)?;
+    let rejoin = Rejoin::of(store, pending).map_err(BootstrapError::Log)?;
     if rejoin.is_none() {
-        // No other member can have what was lost, or be misled by the loss.
-        tracing::warn!("writes of the time before the system went down may be lost");
+        // No other member can have the lost writes or be misled by their loss.
+        tracing::warn!("writes from before the system crash may have been lost");
     }
     Ok(rejoin)
 }
 
-/// Replaces the old raft id of a replica that came back under a new one, if it did. Returns only if that is
-/// not possible.
+/// Replaces the old Raft id if the replica rejoined under a new one. Returns only if that fails.
 pub(super) async fn finish(
     (disk, dir): (Arc<dyn Disk>, PathBuf),
     node: Node,
@@ -212,8 +208,7 @@ pub(super) async fn finish(
     }
 }
 
-/// Waits until a linked node runs a replica, and asks it how the cluster began: a new directory begins with
-/// the same members, and then follows the log.
+/// Waits until a connected node runs a replica, and fetches the initial members from it. A new directory starts from the same members and then follows the log.
 async fn find_cluster(
     node: &Node,
     name: &str,
@@ -225,7 +220,7 @@ async fn find_cluster(
     *shared.progress.lock() = Phase::Forming(Vec::new());
     loop {
         let peers = node.peers();
-        // Members of a cluster that was replaced may still be there.
+        // Members of a superseded cluster may still be running.
         let is_superseded = |cluster: &str| {
             let mut former = peers.iter().filter_map(|peer| peer.labels.get(&former_label(name)));
             former.any(|clusters| clusters.split(' ').any(|former| former == cluster))
@@ -235,22 +230,22 @@ async fn find_cluster(
             if is_superseded(cluster) || rejoin.is_some_and(|rejoin| !rejoin.is_of(cluster)) {
                 continue;
             }
-            if let Some(found) = ask_how_it_began(node, name, &peer.node, cluster).await {
+            if let Some(found) = fetch_bootstrap(node, name, &peer.node, cluster).await {
                 return Ok(found);
             }
         }
         if node.is_stopped() {
             return Err(BootstrapError::Closed);
         }
-        // Labels change without an event, and an answer may have been lost.
-        if let Ok(Ok(None)) = tokio::time::timeout(LOOK_AGAIN, events.next()).await {
+        // Labels can change without an event, and a response may have been lost.
+        if let Ok(Ok(None)) = tokio::time::timeout(RETRY_INTERVAL, events.next()).await {
             return Err(BootstrapError::Closed);
         }
     }
 }
 
-/// The initial members of a cluster, according to a linked node whose replica belongs to it.
-async fn ask_how_it_began(
+/// Fetches the initial members of a cluster from a peer whose replica belongs to it.
+async fn fetch_bootstrap(
     node: &Node,
     name: &str,
     peer: &NodeId,
@@ -258,16 +253,16 @@ async fn ask_how_it_began(
 ) -> Option<Bootstrap> {
     let subject = bootstrap_subject(name);
     let request = node.system_request(peer, &subject, bytes::Bytes::new());
-    let bytes = request.timeout(ASK_TIMEOUT).await.ok()?;
+    let bytes = request.timeout(REQUEST_TIMEOUT).await.ok()?;
     let found = Bootstrap::decode(&bytes).ok().filter(|it| it.cluster_id().to_string() == cluster);
     if found.is_none() {
-        tracing::warn!(%peer, "told of no cluster");
+        tracing::warn!(%peer, "peer returned invalid initial members");
     }
     found
 }
 
-/// Waits until every initial member has announced its raft id, or one of them has begun with ours.
-async fn meet(
+/// Waits until every initial member has announced its Raft id, or one of them has formed a cluster that includes ours.
+async fn wait_for_initial_members(
     node: &Node,
     name: &str,
     raft_id: u64,
@@ -289,17 +284,17 @@ async fn meet(
         } else {
             None
         };
-        match how_others_began(node, name, raft_id, settings, ours.as_ref()).await {
-            Others::With(bootstrap) => return Ok(bootstrap),
-            Others::Without { cluster } if ours.is_some() => {
+        match check_peer_clusters(node, name, raft_id, settings, ours.as_ref()).await {
+            PeerCluster::IncludesUs(bootstrap) => return Ok(bootstrap),
+            PeerCluster::ExcludesUs { cluster } if ours.is_some() => {
                 return Err(BootstrapError::Outsider { cluster });
             }
-            Others::NotYet => {
+            PeerCluster::NotYet => {
                 if let Some(ours) = ours {
                     return Ok(ours);
                 }
             }
-            Others::Without { .. } | Others::Unanswered => {}
+            PeerCluster::ExcludesUs { .. } | PeerCluster::Unanswered => {}
         }
         if !matches!(&*shared.progress.lock(), Phase::Forming(before) if *before == missing) {
             tracing::debug!(?missing, "waiting for the initial members");
@@ -308,53 +303,52 @@ async fn meet(
         if node.is_stopped() {
             return Err(BootstrapError::Closed);
         }
-        // Labels change without an event, and an answer may have been lost.
-        if let Ok(Ok(None)) = tokio::time::timeout(LOOK_AGAIN, events.next()).await {
+        // Labels can change without an event, and a response may have been lost.
+        if let Ok(Ok(None)) = tokio::time::timeout(RETRY_INTERVAL, events.next()).await {
             return Err(BootstrapError::Closed);
         }
     }
 }
 
-/// Whether other initial members have begun a different cluster from the one that we would begin now.
-enum Others {
+/// Whether other initial members have formed a cluster different from the one we would form now.
+enum PeerCluster {
     NotYet,
-    /// Our raft id is among its members. Since then, another member that we would need to begin has lost its
-    /// directory or confirmed writes.
-    With(Bootstrap),
-    Without {
+    /// Our Raft id is among its members. Another initial member has since lost its directory or acknowledged writes.
+    IncludesUs(Bootstrap),
+    ExcludesUs {
         cluster: String,
     },
-    /// One of them has begun, but has not answered how.
+    /// A peer has formed a cluster but did not return its initial members.
     Unanswered,
 }
 
-async fn how_others_began(
+async fn check_peer_clusters(
     node: &Node,
     name: &str,
     raft_id: u64,
     settings: &ReplicaSettings,
     ours: Option<&Bootstrap>,
-) -> Others {
+) -> PeerCluster {
     let label = cluster_label(name);
     let ours = ours.map(|bootstrap| bootstrap.cluster_id().to_string());
-    let mut others = Others::NotYet;
+    let mut others = PeerCluster::NotYet;
     for peer in node.peers().into_iter().filter(|peer| settings.members.contains(&peer.node)) {
         let Some(cluster) = peer.labels.get(&label).filter(|it| Some(*it) != ours.as_ref()) else {
             continue;
         };
-        match ask_how_it_began(node, name, &peer.node, cluster).await {
+        match fetch_bootstrap(node, name, &peer.node, cluster).await {
             Some(found) if found.members().iter().any(|member| member.raft_id == raft_id) => {
-                return Others::With(found);
+                return PeerCluster::IncludesUs(found);
             }
-            Some(_) => others = Others::Without { cluster: cluster.clone() },
-            None if matches!(others, Others::NotYet) => others = Others::Unanswered,
+            Some(_) => others = PeerCluster::ExcludesUs { cluster: cluster.clone() },
+            None if matches!(others, PeerCluster::NotYet) => others = PeerCluster::Unanswered,
             None => {}
         }
     }
     others
 }
 
-/// Raft ids by node, as announced by every peer that has joined, and our own.
+/// The Raft ids announced by all connected peers, plus our own, by node.
 fn announced(node: &Node, name: &str, raft_id: u64) -> BTreeMap<NodeId, u64> {
     let label = raft_id_label(name);
     let parse = |text: &String| u64::from_str_radix(text, 16).ok().filter(|id| *id != 0);
@@ -367,7 +361,7 @@ fn announced(node: &Node, name: &str, raft_id: u64) -> BTreeMap<NodeId, u64> {
     seen
 }
 
-/// A raft id for a new directory. It is random, so that no id is ever reused.
+/// Generates a Raft id for a new directory. It is random, so that no id is ever reused.
 pub fn new_raft_id() -> u64 {
     loop {
         let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
@@ -377,7 +371,7 @@ pub fn new_raft_id() -> u64 {
     }
 }
 
-/// The raft id of this directory: read from its file, or drawn and written there before it is announced.
+/// Reads the directory's Raft id from its file, or generates and persists one before it is announced.
 fn raft_id(node: &Node, disk: &dyn Disk, dir: &Path) -> Result<u64, BootstrapError> {
     let file = dir.join(RAFT_ID_FILE);
     let io = |error| BootstrapError::Io { file: file.clone(), error };
@@ -386,17 +380,17 @@ fn raft_id(node: &Node, disk: &dyn Disk, dir: &Path) -> Result<u64, BootstrapErr
         return read_raft_id(disk, &file);
     }
     let raft_id = node.random_nonzero();
-    let draft = dir.join("raft-id.new");
-    let written = disk.open(&draft, OpenMode::CreateEmpty).map_err(io)?;
+    let temp = dir.join("raft-id.new");
+    let written = disk.open(&temp, OpenMode::CreateEmpty).map_err(io)?;
     written.write_at(format!("{raft_id:016x}").as_bytes(), 0).map_err(io)?;
     written.sync_data().map_err(io)?;
-    disk.rename(&draft, &file).map_err(io)?;
+    disk.rename(&temp, &file).map_err(io)?;
     disk.sync_dir(dir).map_err(io)?;
     Ok(raft_id)
 }
 
-/// Removes the file of [`raft_id`], if it is there.
-fn forget_raft_id(disk: &dyn Disk, dir: &Path) -> Result<(), BootstrapError> {
+/// Removes the file written by [`raft_id`], if it exists.
+fn remove_raft_id_file(disk: &dyn Disk, dir: &Path) -> Result<(), BootstrapError> {
     let file = dir.join(RAFT_ID_FILE);
     let io = |error| BootstrapError::Io { file: file.clone(), error };
     if disk.list(dir).map_err(io)?.contains(&file) {

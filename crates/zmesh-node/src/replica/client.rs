@@ -1,13 +1,8 @@
-//! Shell: A client of a replicated service: it finds the replicas, and makes writes safe to retry.
+//! Shell: A client of a replicated service. It discovers the replicas and makes writes safe to retry.
 //!
-//! Each write has an id, so the client can submit the same bytes again when an answer is lost, and the write is
-//! applied once. The first ones are named by random numbers, and cost one entry of the log each. Whoever writes
-//! more opens a [session](super::sessions), in which each write has a serial; clones of the client share it. When
-//! the session has expired, or the cluster was replaced by a new one, the client opens another, and repeats
-//! there only what was certainly not applied before.
+//! Each write has an id, so the client can resubmit the same bytes when a response is lost and the write is still applied only once. A client's first writes are named commands: their id is random, and each costs one log entry. For further writes the client opens a [session](super::sessions), in which each write has a sequence number; clones of the client share it. If the session expires or the cluster is replaced, the client opens a new session and resubmits only writes that were definitely not applied.
 //!
-//! Invariants: a command keeps its id unless every earlier submission certainly had no
-//! effect; and an id is only sent to the cluster that it belongs to.
+//! Invariants: a command keeps its id unless every earlier submission definitely had no effect, and an id is only sent to the cluster it belongs to.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,40 +23,33 @@ use crate::replica::operation::Operation;
 use crate::replica::submission::{CommandId, IdempotencyKey, Inquiry, Outcome, Submission};
 use crate::time::{Clock, Time};
 
-mod ask;
 mod attempts;
-mod home;
+mod binding;
 mod identity;
-mod numbers;
 mod parallel;
 mod read;
+mod request;
+mod sequence;
 mod write;
 
-use ask::Answer;
-pub(super) use ask::Until;
 pub(super) use attempts::Attempts;
-use home::{Home, LabelNames, Route};
+use binding::{ClusterBinding, LabelNames, Route};
 use identity::Name;
-use numbers::Numbers;
 use parallel::Parallel;
+use request::Answer;
+pub(super) use request::TimeBudget;
+use sequence::Sequencer;
 
-/// How many numbers a client remembers with the cluster that assigned them; the lowest are forgotten first.
+/// How many numbers a client maps to the cluster that assigned them. The lowest are evicted first.
 const NUMBERS_KNOWN_MAX: usize = 1_024;
 
 /// A handle to a replicated service of the mesh. Clones are cheap and share a session.
 ///
-/// Each write is one entry of the replicated log. The ninth opens the session, which is another one. So a program
-/// that comes, writes and goes needs no session, and one that goes on writing should keep its client.
+/// Each write is one entry in the replicated log. The ninth write opens the session, which costs one more entry. A short-lived program therefore needs no session, and a program that keeps writing should reuse its client.
 ///
-/// The node has to run a replica itself ([`local`](Self::local)) or be linked to at least one. Any replica
-/// forwards operations to the leader. What fails is tried again until the timeout (5 s unless
-/// [`timeout`](Self::with_timeout) is called), so a change of leader is not an error: a write is applied at
-/// most once, however often it was submitted. If the outcome of a write is not known in time,
-/// [`ClientError::Unknown`] has its id, with which [`inquire`](Self::inquire) can find it out later.
+/// The node must run a replica itself ([`local`](Self::local)) or be connected to at least one. Any replica forwards operations to the leader. Failed operations are retried until the timeout (5 s unless set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. A write is applied at most once, no matter how often it is submitted. If its outcome is not known in time, [`ClientError::Unknown`] carries its id, which [`inquire`](Self::inquire) can look up later.
 ///
-/// If the cluster is replaced by another one, the client continues there with its next operation. A program
-/// that remembers something that is valid in one cluster only, such as a position, should use a client that
-/// [stays](Self::pinned) with it, and gets [`ClientError::OtherCluster`] then.
+/// If the cluster is replaced, the client uses the new one for its next operation. A program that holds state valid in only one cluster, such as a position, should use a [pinned](Self::pinned) client, which returns [`ClientError::OtherCluster`] instead.
 ///
 /// # Examples
 ///
@@ -87,34 +75,34 @@ pub struct Client {
     local: Option<Replica>,
     timeout: Duration,
     at_most_once: bool,
-    /// What names the write, if the caller does.
+    /// The caller's idempotency key for the write, if any.
     key: Option<IdempotencyKey>,
-    /// The cluster that the client stays with, if it is pinned.
+    /// The cluster the client is pinned to, if any.
     cluster: Option<Uuid>,
     labels: Arc<LabelNames>,
     clock: Clock,
     shared: Arc<Shared>,
 }
 
-/// What replicas have announced about themselves.
-struct Known {
+/// Cluster state as announced by the replicas.
+struct ClusterInfo {
     cluster: Uuid,
-    /// The feature level that they have agreed on.
+    /// The agreed feature level.
     level: u32,
-    /// The one that they understand, and will agree on if all others do.
-    understood: u32,
-    /// A log index that was applied.
+    /// The feature level these replicas support. It becomes the agreed level once all members support it.
+    supported: u32,
+    /// An applied log index.
     applied: u64,
 }
 
 /// The state that clones share.
 #[derive(Debug, Default)]
 struct Shared {
-    home: Mutex<Home>,
-    /// The first writes, which have no session.
+    binding: Mutex<ClusterBinding>,
+    /// The first writes, which are named commands without a session.
     names: Mutex<Vec<Name>>,
-    session: Mutex<Option<Arc<Numbers>>>,
-    /// Which cluster assigned which number: sessions, and other numbers of the service such as revisions.
+    session: Mutex<Option<Arc<Sequencer>>>,
+    /// The cluster that assigned each number: session ids and service-specific numbers such as revisions.
     numbers: Mutex<BTreeMap<u64, Uuid>>,
     parallel: Mutex<Parallel>,
     /// Held while a session is being opened.
@@ -122,7 +110,7 @@ struct Shared {
 }
 
 impl Client {
-    /// A client that reaches the service `name` through `node`. Operations take at most 5 s.
+    /// Creates a client that reaches the service `name` through `node`, with a timeout of 5 s.
     pub fn new(node: &Node, name: &'static str) -> Self {
         Self {
             node: node.clone(),
@@ -138,42 +126,38 @@ impl Client {
         }
     }
 
-    /// A client for a node that runs a replica itself: operations are sent to that one first.
+    /// Creates a client for a node that runs a replica itself. Operations go to that replica first.
     #[cfg(feature = "replica")]
     pub fn local(node: &Node, name: &'static str, replica: &Replica) -> Self {
         Self::beginning_at(node, name, Some(replica.clone()))
     }
 
-    /// A client whose operations are sent to a replica of its own node first, if it has one.
+    /// Creates a client that sends operations to the local replica first, if there is one.
     pub(crate) fn beginning_at(node: &Node, name: &'static str, local: Option<Replica>) -> Self {
         Self { local, ..Self::new(node, name) }
     }
 
-    /// The longest that an operation may take, retries included [default: 5 s].
+    /// Sets the timeout of an operation, including retries [default: 5 s].
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// [`with_timeout`](Self::with_timeout), under its former name.
+    /// The former name of [`with_timeout`](Self::with_timeout).
     #[doc(hidden)]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with_timeout(timeout)
     }
 
-    /// Writes without a session: a write is only tried again if it certainly had no effect. If its answer is
-    /// lost, that is an error at once, and [`inquire`](Self::inquire) cannot find out the outcome.
+    /// Writes without a session: a write is retried only if it definitely had no effect. A lost response fails the write immediately, and [`inquire`](Self::inquire) cannot determine the outcome.
     pub fn at_most_once(mut self) -> Self {
         self.at_most_once = true;
         self
     }
 
-    /// A client for one write that is applied once, whichever program submits it and however often: whoever
-    /// uses the same key gets the outcome of the first time. It always waits for a quorum.
+    /// Returns a client for a single idempotent write. The write is applied once, regardless of which program submits it or how often, and every submission with the same key returns the original outcome. It always waits for a quorum.
     ///
-    /// The replicas remember the last 65,536 commands that were named by a key or were among the first of their
-    /// client, and 16 MiB of responses to them. A write that is repeated later than that is applied again. A key
-    /// means nothing to a cluster that was begun anew.
+    /// The replicas remember the last 65,536 commands that had a key or were among a client's first writes, and up to 16 MiB of their responses. A write retried after its key was evicted is applied again. Keys do not carry over to a recreated cluster.
     ///
     /// # Examples
     ///
@@ -181,7 +165,7 @@ impl Client {
     /// # async fn example(client: zmesh::replica::Client) -> Result<(), zmesh::replica::ClientError> {
     /// use zmesh::replica::session::IdempotencyKey;
     ///
-    /// // A job that may be started twice takes the money once.
+    /// // The account is debited once, even if the job is started twice.
     /// let (name, content) = (0x5fd1_94a8_c0de_0e77_3b1c_8d2f_6a90_4e15, 0x91b3_77fe_20c5_48aa);
     /// client.once(IdempotencyKey::new(name, content)).command("take 10".into()).await?;
     /// # Ok(()) }
@@ -190,31 +174,29 @@ impl Client {
         Self { key: Some(key), ..self.clone() }
     }
 
-    /// The cluster that operations go to; none before the first operation.
+    /// The cluster that operations are sent to; `None` before the first operation.
     pub fn cluster(&self) -> Option<Uuid> {
         let local = || self.local.as_ref().and_then(Replica::cluster);
-        self.cluster.or_else(local).or_else(|| self.shared.home.lock().cluster())
+        self.cluster.or_else(local).or_else(|| self.shared.binding.lock().cluster())
     }
 
-    /// A client that only uses replicas of this cluster, for something that belongs to it: a revision, a
-    /// lease, a lock. If there is another cluster, operations fail with [`ClientError::OtherCluster`], and
-    /// nothing is done.
+    /// Returns a client pinned to `cluster`, for use with cluster-specific values such as a revision, a lease or a lock. Against any other cluster, operations fail with [`ClientError::OtherCluster`] and have no effect.
     pub fn of_cluster(&self, cluster: Uuid) -> Self {
         let shared = match self.cluster() == Some(cluster) {
             true => Arc::clone(&self.shared),
             false => {
-                let home = Mutex::new(Home::in_cluster(cluster));
-                Arc::new(Shared { home, ..Shared::default() })
+                let binding = Mutex::new(ClusterBinding::in_cluster(cluster));
+                Arc::new(Shared { binding, ..Shared::default() })
             }
         };
         Self { cluster: Some(cluster), shared, ..self.clone() }
     }
 
-    /// A client that [stays](Self::of_cluster) with the present cluster. It shares the session of this one.
+    /// Returns a client [pinned](Self::of_cluster) to the current cluster. It shares this client's session.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: the present cluster could not be found out. Nothing was changed.
+    /// [`ClientError`]: the current cluster could not be determined. Nothing was changed.
     ///
     /// # Cancel safety
     ///
@@ -224,25 +206,25 @@ impl Client {
             return Ok(self.clone());
         }
         let deadline = self.clock.now() + self.timeout;
-        let Known { cluster, .. } = self.meet(deadline).await?;
+        let ClusterInfo { cluster, .. } = self.await_cluster(deadline).await?;
         Ok(Self { cluster: Some(cluster), ..self.clone() })
     }
 
-    /// What the replicas have announced; waits until one is linked whose cluster has begun.
-    async fn meet(&self, deadline: Time) -> Result<Known, ClientError> {
-        let mut attempts = Attempts::harmless();
+    /// Waits until a replica of a formed cluster is connected, and returns what the replicas have announced.
+    async fn await_cluster(&self, deadline: Time) -> Result<ClusterInfo, ClientError> {
+        let mut attempts = Attempts::read_only();
         loop {
             if let Some(known) = self.known() {
                 return Ok(known);
             }
-            // This changes nothing, and its error says why there is no cluster.
+            // This request has no side effects, and its error explains why there is no cluster.
             let inquiry = encode_id(CommandId::default());
             let asked = self.repeat(Operation::Inquire, inquiry, deadline, &mut attempts).await;
             let answer = asked.map_err(ClientError::without_effect)?;
             if answer.cluster.is_some() {
                 continue;
             }
-            // The cluster has begun since the question was sent, and will be announced in a moment.
+            // The cluster formed after the request was sent, and will be announced shortly.
             if !self.has_time(deadline) {
                 return Err(ClientError::late());
             }
@@ -250,28 +232,32 @@ impl Client {
         }
     }
 
-    fn known(&self) -> Option<Known> {
+    fn known(&self) -> Option<ClusterInfo> {
         if let Some(replica) = &self.local {
             let (level, applied) = (replica.agreed_level(), replica.announced_applied());
-            return Some(Known { cluster: replica.cluster()?, level, understood: level, applied });
+            return Some(ClusterInfo {
+                cluster: replica.cluster()?,
+                level,
+                supported: level,
+                applied,
+            });
         }
-        let route = self.look().ok()?;
-        let Route { level, understood, applied, .. } = *route;
-        Some(Known { cluster: route.cluster?, level, understood, applied })
+        let route = self.current_route().ok()?;
+        let Route { level, supported, applied, .. } = *route;
+        Some(ClusterInfo { cluster: route.cluster?, level, supported, applied })
     }
 
-    /// Whether the client stays with one cluster.
+    /// Whether the client is pinned to one cluster.
     pub(crate) fn is_pinned(&self) -> bool {
         self.cluster.is_some()
     }
 
-    /// The node through which it reaches the service.
+    /// The node through which the client reaches the service.
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// Has a command applied, and returns which replica answered, with the answer. Its index is that at which
-    /// the command was first applied; its term is that of the answer.
+    /// Submits a command and waits until it is applied. Returns the responding replica and the result, which has the index at which the command was first applied and the term of the response.
     ///
     /// # Errors
     ///
@@ -279,17 +265,14 @@ impl Client {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel the command, and forgets its id.
+    /// Dropping the future does not cancel the command, and loses its id.
     pub async fn command(&self, command: Bytes) -> Result<(NodeId, Applied), ClientError> {
         self.write(command, Acks::Quorum).await
     }
 
-    /// As [`command`](Self::command), but returns when `acks` is reached. The answer says how much is known,
-    /// which may be more than requested.
+    /// Like [`command`](Self::command), but returns once `acks` is reached. The result reports the level reached, which may be higher than requested.
     ///
-    /// Below the level of the quorum a command has no session: it is applied at most once, and not submitted
-    /// again if its outcome is unknown. With [`Acks::All`], a write is submitted again until the timeout
-    /// while too few replicas are in sync.
+    /// Below the quorum level a command has no session: it is applied at most once and is not resubmitted if its outcome is unknown. With [`Acks::All`], a write is retried until the timeout while too few replicas are in sync.
     ///
     /// # Errors
     ///
@@ -298,7 +281,7 @@ impl Client {
     ///
     /// # Cancel safety
     ///
-    /// As [`command`](Self::command).
+    /// Same as [`command`](Self::command).
     ///
     /// # Examples
     ///
@@ -318,7 +301,7 @@ impl Client {
         command: Bytes,
         acks: Acks,
     ) -> Result<(NodeId, Acknowledged), ClientError> {
-        // Whoever uses a key wants to know the outcome.
+        // A caller that uses an idempotency key needs the outcome.
         let is_too_weak = self.key.is_some() && matches!(acks, Acks::None | Acks::Leader);
         let acks = if is_too_weak { Acks::Quorum } else { acks };
         if acks == Acks::None {
@@ -328,8 +311,7 @@ impl Client {
         Ok((node, Acknowledged::of(applied)))
     }
 
-    /// Asks the leader, and has a quorum confirm that it still leads: the answer includes every write that was
-    /// acknowledged before the call.
+    /// Performs a linearizable read: a quorum confirms the leader, so the result reflects every write acknowledged before the call.
     ///
     /// # Errors
     ///
@@ -342,7 +324,7 @@ impl Client {
         self.query_as(Operation::Query, query).await
     }
 
-    /// Asks one replica, which answers from what it has applied, however old that is.
+    /// Queries one replica's applied state, which may be arbitrarily stale.
     ///
     /// # Errors
     ///
@@ -356,11 +338,10 @@ impl Client {
         replica: &NodeId,
         query: Bytes,
     ) -> Result<(NodeId, Applied), ClientError> {
-        self.ask_one(replica, &super::operation::stale_subject(self.name), query).await
+        self.request_replica(replica, &super::operation::stale_subject(self.name), query).await
     }
 
-    /// Sends any replica a query that waits for something to happen. Returns when it has happened there, or
-    /// when nearly all of the timeout has passed.
+    /// Sends a blocking query to any replica. Returns when its condition is met on that replica, or shortly before the timeout.
     ///
     /// # Errors
     ///
@@ -380,8 +361,7 @@ impl Client {
         self.query_as(Operation::Wait, query).await
     }
 
-    /// Sends one replica a query that waits for something to happen. Returns when it has happened there, or
-    /// when nearly all of the timeout has passed.
+    /// Sends a blocking query to the given replica. Returns when its condition is met on that replica, or shortly before the timeout.
     ///
     /// # Errors
     ///
@@ -395,38 +375,31 @@ impl Client {
         replica: &NodeId,
         query: Bytes,
     ) -> Result<(NodeId, Applied), ClientError> {
-        self.ask_one(replica, &Operation::Wait.subject(self.name), query).await
+        self.request_replica(replica, &Operation::Wait.subject(self.name), query).await
     }
 
-    /// Peers that run a replica of the cluster, sorted by id; none while it is not known which cluster that
-    /// is.
+    /// The peers that run a replica of the cluster, sorted by id. Empty while the cluster is undetermined.
     pub fn replicas(&self) -> Vec<NodeId> {
-        self.look().map(|route| route.replicas.clone()).unwrap_or_default()
+        self.current_route().map(|route| route.replicas.clone()).unwrap_or_default()
     }
 
-    /// The feature level that the replicas have agreed on, as far as this node knows; see
-    /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). It never falls, so all replicas understand what it allows.
-    /// Anything newer has to be requested in an older form.
+    /// The agreed feature level as last seen by this node; see [`FEATURE_LEVEL`](super::FEATURE_LEVEL). It never decreases, so all replicas support what it allows. Newer features must be requested in an older form.
     pub fn agreed_level(&self) -> u32 {
         match &self.local {
             Some(replica) => replica.agreed_level(),
-            None => self.look().map_or(LEVEL_MIN, |route| route.level),
+            None => self.current_route().map_or(LEVEL_MIN, |route| route.level),
         }
     }
 
-    /// Makes the replicas assign only numbers above `number` from now on: revisions, leases, tokens of locks,
-    /// ids of sessions. For a service that continues with the content of another one, whose clients may
-    /// remember numbers; see [`Submission::Above`].
+    /// Makes the replicas assign only numbers above `number` from now on: revisions, leases, fencing tokens and session ids. Use it when a service takes over the data of another whose clients may still hold such numbers; see [`Submission::Above`].
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: it may have been done, or may still be, which does no harm. The code is
-    /// `INVALID_PAYLOAD` if the replicas have [agreed](Self::agreed_level) on less than feature level 2; then
-    /// nothing was done.
+    /// [`ClientError`]: the operation may have taken effect or may still, which is harmless. The code is `INVALID_PAYLOAD` if the [agreed](Self::agreed_level) feature level is below 2; in that case nothing was changed.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it.
+    /// Dropping the future does not cancel the operation.
     pub async fn number_above(&self, number: u64) -> Result<(), ClientError> {
         let deadline = self.clock.now() + self.timeout;
         let bytes = Submission::Above { number }.encode();
@@ -440,15 +413,14 @@ impl Client {
         }
     }
 
-    /// Whether operations are sent to a replica of this node first.
+    /// Whether operations are sent to a local replica first.
     pub fn is_local(&self) -> bool {
         self.local.is_some()
     }
 
-    /// What became of a command whose outcome was [unknown](ClientError::Unknown).
+    /// Looks up a command whose outcome was [unknown](ClientError::Unknown).
     ///
-    /// Known as long as the session is open and this client remembers the command: it forgets the oldest ones
-    /// when a thousand later ones, or 256 KiB of their responses, need the room.
+    /// The outcome is available while the session is open and this client still tracks the command. The oldest commands are evicted after about a thousand later ones, or 256 KiB of their responses.
     ///
     /// # Errors
     ///
@@ -474,44 +446,41 @@ impl Client {
         Ok(inquiry)
     }
 
-    /// Ends the session, if one is open, so that the replicas need not keep it until it times out. The
-    /// outcomes of writes in flight, of this client and its clones, become unknown; the next write opens
-    /// another session.
+    /// Closes the session, if one is open, so that the replicas need not keep it until it expires. The outcomes of in-flight writes from this client and its clones become unknown. The next write opens a new session.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: the session will end by itself.
+    /// [`ClientError`]: the session will expire on its own.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn end(&self) -> Result<(), ClientError> {
         let Some(session) = self.shared.session.lock().take() else { return Ok(()) };
         let deadline = self.clock.now() + self.timeout;
         let bytes = Submission::End { session: session.session() }.encode();
         let mut attempts = Attempts::numbered().of(Some(session.cluster()));
         match self.repeat(Operation::Command, bytes, deadline, &mut attempts).await {
-            // The session has ended with its cluster.
+            // With `OtherCluster`, the session is gone along with its cluster.
             Ok(_) | Err(ClientError::OtherCluster { .. }) => Ok(()),
             Err(error) => Err(error.without_effect()),
         }
     }
 
-    /// Sends something that changes nothing.
+    /// Sends a read-only operation.
     async fn query_as(
         &self,
         operation: Operation,
         query: Bytes,
     ) -> Result<(NodeId, Applied), ClientError> {
         let deadline = self.clock.now() + self.timeout;
-        let mut attempts = Attempts::harmless().of(self.cluster);
+        let mut attempts = Attempts::read_only().of(self.cluster);
         let answer = self.repeat(operation, query, deadline, &mut attempts).await;
         let Answer { node, applied, .. } = answer.map_err(ClientError::without_effect)?;
         Ok((node, applied))
     }
 
-    /// Remembers which cluster assigned a number. Returns false if this client already has the same number
-    /// from another cluster: the two could not be told apart, so the caller should ask for another one.
+    /// Records which cluster assigned a number. Returns false if this client already holds the same number from another cluster; the number is then ambiguous, and the caller should request a new one.
     pub(crate) fn knows_apart(&self, number: u64, cluster: Uuid) -> bool {
         let mut numbers = self.shared.numbers.lock();
         let is_known_apart = *numbers.entry(number).or_insert(cluster) == cluster;
@@ -521,13 +490,12 @@ impl Client {
         is_known_apart
     }
 
-    /// Remembers which cluster assigned a number, in place of any earlier one.
+    /// Records which cluster assigned a number, replacing any earlier record.
     pub(crate) fn gave(&self, number: u64, cluster: Uuid) {
         self.shared.numbers.lock().insert(number, cluster);
     }
 
-    /// A client for the thing that a number stands for: it stays with the cluster that assigned the number,
-    /// if that is known.
+    /// Returns a client pinned to the cluster that assigned `number`, if that cluster is known.
     pub(crate) fn of_number(&self, number: u64) -> Self {
         let cluster = self.shared.numbers.lock().get(&number).copied();
         cluster.map_or_else(|| self.clone(), |cluster| self.of_cluster(cluster))

@@ -1,13 +1,8 @@
-//! The pure part of a replica: takes proposals and reads, gives out answers.
+//! The I/O-free core of a replica: accepts proposals and reads, and produces their results.
 //!
-//! One turn takes all inputs that have arrived, proposes all commands in one message, starts one read round
-//! for all reads, and gives out what to send, what to write and which operations are done. The order in which
-//! a driver handles these is in the [module above](super).
+//! One turn consumes all pending inputs, proposes all commands in one message, starts one read round for all reads, and outputs the frames to send, the writes to persist and the completed operations. The [parent module](super) describes the order in which a driver handles these.
 //!
-//! Pure: time enters as `now`, effects leave through the `take` functions. Invariants: every accepted ticket
-//! is answered exactly once; a write that waits for a quorum succeeds only when its entry is committed with
-//! the term under which it was proposed; a read is answered from a state that contains every write
-//! acknowledged before the read began.
+//! Pure: time enters as `now`, effects leave through the `take` functions. Invariants: every accepted ticket is answered exactly once; a quorum write succeeds only when its entry is committed with the term in which it was proposed; a read is served from a state that contains every write acknowledged before the read started.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -29,89 +24,87 @@ use crate::replica::submission::CommandId;
 use crate::time::Time;
 use crate::wal;
 use acks::Acknowledgements;
-use alarms::Alarms;
-use pace::Pace;
+use leadership::LeadershipTransfer;
+use slow_disk::SlowDiskDetector;
 use snapshots::Snapshots;
 use state_hashes::Marks;
-use succession::Succession;
+use timers::Timers;
 use transfer::Frame;
 
 mod acks;
 mod agreement;
-mod alarms;
 mod applying;
 mod damage;
 mod deadlines;
 mod inquiry;
+mod leadership;
 mod members;
-mod pace;
 mod proposals;
 mod reads;
 mod retention;
+mod slow_disk;
 mod snapshots;
 mod state_hashes;
-mod succession;
+mod timers;
 pub(super) mod transfer;
 
 pub use members::MemberChange;
 
-/// The most entries that are applied in one turn before other work has its turn; a few more if they are
-/// small.
+/// Maximum number of entries applied in one turn before yielding to other work. Small entries may exceed it slightly.
 const APPLIED_MAX: u64 = 16_384;
 
-/// The commands or queries that a machine is told of in advance: what they need fits into the processor's cache.
+/// Maximum number of commands or queries per prefetch, chosen so that their data fits in the CPU cache.
 const PREFETCHED_MAX: usize = 64;
 
-/// For how many election timeouts a new leader assumes that the others are in sync: long enough for them to
-/// answer, and short enough not to wait long for a dead one.
+/// The number of election timeouts for which a new leader assumes that followers are in sync: long enough for them to respond, short enough that a dead one causes little delay.
 const GRACE_ELECTIONS: u32 = 2;
 
-/// A replica without its disk, its network and its clock. `T` is the owner's ticket for an operation.
+/// A replica without disk, network or clock. `T` is the ticket by which the caller identifies an operation.
 pub struct Core<M, T, L: Log = SharedLog> {
     consensus: Consensus<L>,
     machine: M,
     options: Options,
     now: Time,
     applied: u64,
-    /// The applied index when the turn began.
+    /// The applied index at the start of the turn.
     applied_before: u64,
-    /// The term of that entry.
+    /// The term of the last applied entry.
     applied_term: u64,
     snapshots: Snapshots,
     marks: Marks,
     scrub: Scrub,
-    succession: Succession,
-    pace: Pace,
-    has_room: bool,
+    leadership_transfer: LeadershipTransfer,
+    slow_disk: SlowDiskDetector,
+    has_space: bool,
     /// Whether committed entries are left for the next turn.
     has_more: bool,
-    /// Accepted for the next proposal.
+    /// Commands accepted for the next proposal.
     queued: Vec<Operation<T>>,
-    /// Proposed, by index and term.
+    /// Proposed commands, by index and term.
     proposed: BTreeMap<(u64, u64), Operation<T>>,
     acks: Acknowledgements<T>,
     /// Bytes of the commands in `queued` and `proposed`.
     command_bytes: usize,
-    /// Accepted reads, for the next read round.
+    /// Reads accepted for the next read round.
     reads: Vec<Operation<T>>,
-    /// Waiting for a quorum, by read round.
+    /// Reads waiting for a quorum, by read round.
     rounds: BTreeMap<u64, Vec<Operation<T>>>,
-    /// Confirmed, waiting until this index is applied.
+    /// Confirmed reads, by the index that must be applied first.
     confirmed: BTreeMap<u64, Vec<Operation<T>>>,
-    /// Waiting for something to happen; any replica can answer them.
+    /// Blocking queries waiting for their condition. Any replica can serve them.
     pending: Vec<Operation<T>>,
     /// The applied index at which `pending` was last checked.
     pending_seen: u64,
-    /// Transfers of the leadership under way, by raft id.
-    handovers: Vec<(u64, Operation<T>)>,
-    /// The number of reads in all four of these.
+    /// Leadership transfers in progress, with the Raft id of the target.
+    transfer_requests: Vec<(u64, Operation<T>)>,
+    /// The total number of reads in `reads`, `rounds`, `confirmed` and `pending`.
     read_count: usize,
-    alarms: Alarms,
+    timers: Timers,
     effects: Effects,
-    /// No accepted operation has an earlier deadline.
+    /// A lower bound on the deadlines of all accepted operations.
     expiry: Option<Time>,
     persists: VecDeque<Persist>,
-    /// Committed entries; each batch with the write that has to be confirmed first, if any.
+    /// Batches of committed entries, each with the write that must be persisted first, if any.
     to_apply: VecDeque<(Option<u64>, Vec<wal::Entry>)>,
     done: Vec<Done<T>>,
     events: Vec<Event>,
@@ -120,25 +113,25 @@ pub struct Core<M, T, L: Log = SharedLog> {
     repair_due: Time,
     repair_matched: BTreeMap<u64, u64>,
     failure: Option<String>,
-    /// Whether its state or its files are known to be wrong.
+    /// Whether the state or the files are known to be corrupt.
     condemned: bool,
 }
 
-/// A command or query, with its owner's ticket.
+/// A command or query, with the caller's ticket.
 #[derive(Debug)]
 struct Operation<T> {
-    /// The id of the command, or for an inquiry, the id of the command that it asks about.
+    /// The id of the command or, for an inquiry, of the command being looked up.
     id: Option<CommandId>,
     bytes: Bytes,
     size: usize,
     deadline: Time,
     acks: Acks,
-    /// None if it was answered before it was decided.
+    /// `None` if the caller was answered before the operation was decided.
     ticket: Option<T>,
 }
 
 impl<T> Operation<T> {
-    /// One whose level is no question.
+    /// Creates an operation with the default acknowledgement level.
     fn new(bytes: Bytes, deadline: Time, ticket: T) -> Self {
         let size = bytes.len();
         let (id, acks, ticket) = (None, Acks::Quorum, Some(ticket));
@@ -146,10 +139,10 @@ impl<T> Operation<T> {
     }
 }
 
-/// An answer to one operation.
+/// A completed operation.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Done<T> {
-    /// The owner's ticket for the operation.
+    /// The caller's ticket for the operation.
     pub ticket: T,
     /// The outcome.
     pub result: Reply,
@@ -163,18 +156,18 @@ pub type Reply = Result<Applied, ReplicaError>;
 pub struct Event {
     /// The role of this replica.
     pub role: Role,
-    /// The present term.
+    /// The current term.
     pub term: u64,
-    /// The node that leads, if known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Starts from what the disk has. Committed entries are applied with the first turns.
+    /// Creates a core from the persisted state. Committed entries are applied during the first turns.
     ///
     /// # Errors
     ///
-    /// [`StartError`]: the options or the disk's content cannot be used.
+    /// [`StartError`]: the options or the persisted state are invalid.
     pub fn new(setup: Setup<M, L>) -> Result<Self, StartError> {
         let repair_due = setup.now + setup.options.repair_interval;
         let mark_due = setup.now + setup.options.hash_interval;
@@ -208,9 +201,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             snapshots: Snapshots::new(transfers, setup.snapshot, setup.older_snapshots),
             marks: Marks::new(start.index, mark_due),
             scrub: Scrub::default(),
-            succession: Succession::new(),
-            pace: Pace::new(pause_max),
-            has_room: true,
+            leadership_transfer: LeadershipTransfer::new(),
+            slow_disk: SlowDiskDetector::new(pause_max),
+            has_space: true,
             has_more: false,
             queued: Vec::new(),
             proposed: BTreeMap::new(),
@@ -221,9 +214,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             confirmed: BTreeMap::new(),
             pending: Vec::new(),
             pending_seen: start.index,
-            handovers: Vec::new(),
+            transfer_requests: Vec::new(),
             read_count: 0,
-            alarms: Alarms::default(),
+            timers: Timers::default(),
             effects: Effects::default(),
             expiry: None,
             persists: VecDeque::new(),
@@ -237,15 +230,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             failure: None,
             condemned: false,
         };
-        core.name_snapshot();
+        core.update_offered_snapshot();
         Ok(core)
     }
 
-    /// Takes a frame from the authenticated link of the replica `from`.
+    /// Handles a frame from the authenticated link of the replica `from`.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]: it was not acceptable; it was counted.
+    /// [`Refusal`]: the frame was rejected and counted.
     pub fn handle_frame(&mut self, from: u64, frame: &Bytes) -> Result<(), Refusal> {
         if self.failure.is_some() {
             return Ok(());
@@ -253,7 +246,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if !Frame::is_one(frame) {
             let taken = self.consensus.handle_frame(from, frame);
             if let Err(forgotten @ Refusal::Forgotten { .. }) = &taken {
-                // It was counted for quorums, so it must neither vote nor lag behind unnoticed.
+                // This replica was counted in quorums, so it must neither vote nor lag unnoticed.
                 self.condemn(forgotten.to_string());
             }
             return taken;
@@ -265,7 +258,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         result
     }
 
-    /// Says that messages to this replica were probably lost.
+    /// Reports that messages to the replica `raft_id` were probably lost.
     pub fn unreachable(&mut self, raft_id: u64) {
         self.consensus.unreachable(raft_id);
     }
@@ -275,44 +268,41 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.admit(raft_id);
     }
 
-    /// Hands the leadership to a voter. See [`Consensus::transfer`].
+    /// Transfers leadership to a voter. See [`Consensus::transfer`].
     pub fn transfer(&mut self, raft_id: u64) {
         self.consensus.transfer(raft_id);
     }
 
-    /// Proposes a change of the membership. It is done when [`Self::status`] shows it.
+    /// Proposes a membership change. It is complete once [`Self::status`] shows it.
     ///
     /// # Errors
     ///
-    /// [`ProposeError`]: it was not proposed.
+    /// [`ProposeError`]: the change was not proposed.
     pub fn change_membership(&mut self, changes: &[Change]) -> Result<(), ProposeError> {
-        // The empty change leaves a joint membership, which the consensus does by itself.
+        // An empty change would leave a joint configuration, which the consensus layer does automatically.
         if changes.is_empty() {
             return Ok(());
         }
         self.consensus.propose_changes(changes).map(|_| ())
     }
 
-    /// Says whether the disk has room for more entries. Without room, entries from a leader are dropped, and
-    /// proposals are refused unless the leadership goes to a member that has room. The little room that is
-    /// left is for what was already in progress: a write for which there is no room would block every later
-    /// vote.
-    pub fn set_room(&mut self, has_room: bool) {
-        if has_room != self.has_room {
-            match has_room {
-                true => tracing::info!("the disk has room again: writes are taken"),
-                false => tracing::warn!("no space left for the log: nothing more is written"),
+    /// Sets whether the disk has free space for more entries. Without it, entries from a leader are dropped, and proposals are rejected unless leadership moves to a member with free space. The remaining space is reserved for writes already in progress, because a write that does not fit would block every later vote.
+    pub fn set_room(&mut self, has_space: bool) {
+        if has_space != self.has_space {
+            match has_space {
+                true => tracing::info!("disk space is available again: accepting writes"),
+                false => tracing::warn!("no space left for the log: rejecting writes"),
             }
         }
-        let was_full = !std::mem::replace(&mut self.has_room, has_room);
-        self.snapshots.set_full(!has_room);
-        self.consensus.set_room(has_room);
-        if !has_room && !was_full {
-            self.look_for_room();
+        let was_full = !std::mem::replace(&mut self.has_space, has_space);
+        self.snapshots.set_full(!has_space);
+        self.consensus.set_room(has_space);
+        if !has_space && !was_full {
+            self.request_space_reports();
         }
     }
 
-    /// Does everything that is due because of the inputs so far, and the time.
+    /// Performs all work that is due given the inputs so far and the current time.
     pub fn turn(&mut self, now: Time) {
         if self.failure.is_some() {
             return;
@@ -320,24 +310,24 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.now = now;
         (self.applied_before, self.has_more) = (self.applied, false);
         if self.consensus.tick(now) {
-            // Answers to rounds from before a pause may be old, so the quorum is asked again.
+            // Responses to rounds started before a pause may be stale, so start a new round.
             for (_, reads) in std::mem::take(&mut self.rounds) {
                 self.reads.extend(reads);
             }
         }
         self.observe();
-        self.answer_handovers();
-        self.propose_alarms();
+        self.answer_transfer_requests();
+        self.propose_due_timers();
         self.propose_mark();
-        self.shun_leadership();
+        self.transfer_if_unfit();
         self.propose_queued();
-        self.move_snapshots();
+        self.advance_transfers();
         self.drain();
         self.follow_up();
         self.observe_followers();
     }
 
-    /// When [`Self::turn`] has something to do even without an input.
+    /// The time at which [`Self::turn`] must be called even without input.
     pub fn poll_timeout(&self) -> Option<Time> {
         if self.failure.is_some() {
             return None;
@@ -348,15 +338,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let due = crate::time::earliest(Some(self.consensus.poll_timeout()), self.expiry);
         let due = crate::time::earliest(due, self.snapshots.transfers.poll_timeout());
         let due = crate::time::earliest(due, self.mark_due());
-        crate::time::earliest(due, self.alarms.poll_timeout())
+        crate::time::earliest(due, self.timers.poll_timeout())
     }
 
-    /// Whether the last turn has left work undone. The driver should let others run, and come back.
+    /// Whether the last turn left work undone. The driver should yield and then run another turn.
     pub fn has_more(&self) -> bool {
         self.has_more
     }
 
-    /// Confirms a write, and all before it: they are on disk.
+    /// Reports that a write, and all earlier ones, are on disk.
     pub fn persisted(&mut self, number: u64) {
         if self.failure.is_some() {
             return;
@@ -384,12 +374,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.promised(number);
     }
 
-    /// See [`Consensus::set_synced`]. The level of every answer reports it.
+    /// See [`Consensus::set_synced`]. The setting is reflected in the level of every response.
     pub fn set_synced(&mut self, synced: bool) {
         self.consensus.set_synced(synced);
     }
 
-    /// Stops for good: a write or sync failed, so no waiting operation may be confirmed.
+    /// Stops the core permanently after a failed write or sync. No pending operation may be acknowledged.
     pub fn fail(&mut self, reason: String) {
         if self.failure.is_some() {
             return;
@@ -402,8 +392,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         waiting.extend(self.take_unconfirmed_reads());
         waiting.extend(std::mem::take(&mut self.confirmed).into_values().flatten());
         waiting.append(&mut self.pending);
-        waiting.extend(std::mem::take(&mut self.handovers).into_iter().map(|(_, it)| it));
-        self.alarms.follow();
+        waiting.extend(std::mem::take(&mut self.transfer_requests).into_iter().map(|(_, it)| it));
+        self.timers.follow();
         self.fail_acks(&reason);
         (self.command_bytes, self.read_count, self.expiry) = (0, 0, None);
         for operation in waiting {
@@ -411,23 +401,22 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// The next write to do, in order. See [`Persist`].
+    /// Takes the next write to persist, in order. See [`Persist`].
     pub fn take_persist(&mut self) -> Option<Persist> {
         self.persists.pop_front()
     }
 
-    /// Whether this replica will be busy for a while with writing or applying, although others wait for
-    /// messages that it has ready: followers for entries, the leader for a confirmation.
+    /// Whether this replica is about to spend time writing or applying while peers wait for its outgoing messages: followers for entries, or the leader for an acknowledgement.
     pub fn is_busy(&self) -> bool {
         !self.persists.is_empty() || (self.may_apply() && !self.is_leader())
     }
 
-    /// Whether this replica leads.
+    /// Whether this replica is the leader.
     pub fn is_leader(&self) -> bool {
         self.consensus.role() == Role::Leader
     }
 
-    /// Frames to send, each with the raft id of its receiver.
+    /// Takes the frames to send, each with the Raft id of its recipient.
     pub fn take_frames(&mut self) -> Vec<(u64, Bytes)> {
         let mut sums = self.marks.take_frames();
         if self.failure.is_some() {
@@ -439,12 +428,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         frames
     }
 
-    /// Answers, in the order in which they were made.
+    /// Takes the completed operations, in order of completion.
     pub fn take_done(&mut self) -> Vec<Done<T>> {
         std::mem::take(&mut self.done)
     }
 
-    /// Changes of role, term or leader, in order.
+    /// Takes the changes of role, term or leader, in order.
     pub fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
@@ -459,28 +448,27 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.applied
     }
 
-    /// The commit index that may be stored on this disk. A leader may have committed entries that are only in
-    /// its memory, while the disk still has older entries in their place.
+    /// The commit index that is safe to persist. A leader may have committed entries that it holds only in memory, while its disk still has older entries at those indexes.
     pub fn durable_commit(&self) -> u64 {
         self.consensus.commit().min(self.consensus.persisted_index())
     }
 
-    /// The machine, in the state after the last applied entry.
+    /// The state machine, as of the last applied entry.
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// The consensus below, to look at.
+    /// Read-only access to the consensus layer.
     pub fn consensus(&self) -> &Consensus<L> {
         &self.consensus
     }
 
-    /// The applied commands that the log still has.
+    /// The applied commands that are still in the log.
     fn past(&self) -> LogReader<'_, L> {
         LogReader { consensus: &self.consensus, applied: self.applied }
     }
 
-    /// Why the replica has stopped, if it has.
+    /// The reason the replica stopped, if it has.
     pub fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
@@ -509,7 +497,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 reads: self.read_count,
             },
             refusals: self.consensus.refusals(),
-            has_room: self.has_room,
+            has_room: self.has_space,
             failure: self.failure.clone(),
         }
     }
@@ -532,8 +520,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.membership().node(self.consensus.leader()?).cloned()
     }
 
-    /// Reports a change of role, term or leader. If the leadership is over, its reads fail. Its proposals
-    /// keep waiting: the log will show whether they were committed.
+    /// Reports a change of role, term or leader. When leadership is lost, unconfirmed reads fail. Proposals keep waiting, because the log will show whether they were committed.
     fn observe(&mut self) {
         let (role, term) = (self.consensus.role(), self.consensus.term());
         let event = Event { role, term, leader: self.leader() };
@@ -550,19 +537,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.repair_matched.clear();
         }
         if event.role != Role::Leader {
-            self.alarms.follow();
+            self.timers.follow();
         } else if !led || event.term != self.seen.term {
-            // Committed entries that are not applied yet change its alarms when they are applied.
-            self.alarms.lead(self.now, self.machine.alarms());
-            if !self.has_room {
-                self.look_for_room();
+            // Committed but unapplied entries update the timers when they are applied.
+            self.timers.lead(self.now, self.machine.alarms());
+            if !self.has_space {
+                self.request_space_reports();
             }
         }
         self.seen = event.clone();
         self.events.push(event);
     }
 
-    /// Answers, unless it was answered before.
+    /// Completes an operation, unless it was already answered.
     fn answer(&mut self, ticket: impl Into<Option<T>>, result: Reply) {
         self.done.extend(ticket.into().map(|ticket| Done { ticket, result }));
     }

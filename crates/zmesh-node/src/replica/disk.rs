@@ -1,6 +1,6 @@
-//! What a replica has on disk: the log with its metadata, the snapshots, and small files of notes.
+//! A replica's persistent state: the WAL with its metadata, the snapshots, and small marker files.
 //!
-//! [`Store`](store::Store) writes; the other modules each read, check, repair or remember one thing.
+//! [`Store`](store::Store) does the writing; each of the other modules reads, verifies, repairs or records one thing.
 
 mod condemned;
 mod error;

@@ -1,4 +1,4 @@
-//! Shell: Drives one replica: one turn for everything that has arrived, one write, one sync.
+//! Shell: Drives one replica, batching all pending inputs into one turn, one write and one sync.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -12,10 +12,10 @@ use tokio::sync::oneshot;
 use super::bootstrap;
 use super::core::{Core, Event};
 use super::disk::promise;
-use super::disk::scrub::{Pace, Scrubber, Step};
+use super::disk::scrub::{RateLimiter, Scrubber, Step};
 use super::disk::snapshot::JobDone;
 use super::disk::store::Store;
-use super::disk::writer::{Begun, Syncing, Waiting, Written, aside};
+use super::disk::writer::{Begun, Syncing, Waiting, Written, spawn_background};
 use super::machine::Machine;
 use super::operation;
 use super::options::{Options, SyncMode};
@@ -36,13 +36,13 @@ use crate::time::{Time, earliest};
 
 mod inputs;
 
-/// Bytes of a consensus message besides its command, with a margin.
+/// The overhead of a consensus message beyond its command, in bytes, with a margin.
 const FRAME_BYTES: usize = 8 * 1024;
 
-/// How often a leader looks whether all members announce a newer feature level.
+/// How often a leader checks whether all members announce a newer feature level.
 const LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a replica answers status requests while it waits for its disk, and how old the status may be.
+/// How often a replica serves status requests while blocked on disk, and the maximum age of that status.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -56,19 +56,19 @@ pub(super) async fn run<M: Machine>(
     shared: &Arc<Shared>,
 ) -> Result<(), Stopped> {
     store.restore(&mut machine).map_err(|error| {
-        // A disk that does not answer is not damaged.
+        // An I/O error does not imply corruption, so classify the cause.
         let error = bootstrap::BootstrapError::Store(error);
         Stopped::new(error.cause(), &error)
     })?;
     fit(&mut options, node.system_bytes_max());
-    let pace = Pace::new(&options, shared.clock.now());
+    let scrub_limiter = RateLimiter::new(&options, shared.clock.now());
     let blocks = store.files().blocks();
     let waiting = Waiting::new(shared.clock, blocks, options.write_aside_from);
     let tick_interval = options.consensus.tick_interval;
     let promise = options.consensus.election_timeout_min / 2;
     let (disk, dir) = store.place();
     let former = promise::begin(disk, dir, promise)
-        .inspect_err(|error| tracing::warn!(%error, "no read lease will rest on this replica"))
+        .inspect_err(|error| tracing::warn!(%error, "read leases cannot rely on this replica"))
         .ok();
     let setup = Setup {
         raft_id: store.identity().raft_id,
@@ -80,19 +80,18 @@ pub(super) async fn run<M: Machine>(
         log: store.log(),
         machine,
         options,
-        // Every incarnation is random, so election timeouts are too.
+        // The incarnation is random, so the election timeouts are too.
         rng: fastrand::Rng::with_seed(node.incarnation().0),
-        // All replicas of a node step at the same moments, so that their messages for the same peer can leave
-        // together.
+        // Align the ticks of all replicas on a node, so that their messages to the same peer can be batched.
         now: step_before(shared.clock.now(), tick_interval),
     };
     let mut core = Core::new(setup).map_err(|error| Stopped::new(cause(&error), &error))?;
     core.set_synced(store.mode() == SyncMode::Always);
     core.recall_promise(former);
     core.be_thrifty();
-    let known = (core.status(), Time::ZERO);
+    let cached_status = (core.status(), Time::ZERO);
     let subject = operation::frames_subject(name);
-    // Each replica has only one driver, so nothing was set before.
+    // A replica has only one driver, so these cells are still empty.
     let _ = shared.bootstrap.set(store.bootstrap().encode());
     let _ = shared.raft_id.set(core.raft_id());
     let _ = shared.timings.syncs.set(store.syncs());
@@ -107,15 +106,15 @@ pub(super) async fn run<M: Machine>(
         inputs: Vec::new(),
         unwritten: None,
         waiting,
-        known,
+        cached_status,
         syncing: None,
         written: None,
         job: None,
-        pace,
-        pass: Pass::Quiet,
+        scrub_limiter,
+        pass: Pass::Idle,
         membership_changes: 0,
         promise,
-        former_over: shared.clock.now() + former.unwrap_or_default(),
+        old_promise_expiry: shared.clock.now() + former.unwrap_or_default(),
         resigning: Vec::new(),
         names: HashMap::new(),
         agreed: 0,
@@ -128,23 +127,25 @@ pub(super) async fn run<M: Machine>(
     ended
 }
 
-/// Waits for the disk. If that takes long, the replica still answers questions, with its last status: the
-/// thread that writes holds the log, without which there is no newer one.
-async fn answering<D>(status: &Status, shared: &Shared, done: impl Future<Output = D>) -> D {
+/// Waits for disk I/O. If it is slow, status requests are served from the cached status, because the writing thread holds the log, which a fresh status needs.
+async fn serve_status_during<D>(
+    status: &Status,
+    shared: &Shared,
+    done: impl Future<Output = D>,
+) -> D {
     let mut done = pin!(done);
     loop {
         if let Ok(done) = tokio::time::timeout(SILENCE_MAX, &mut done).await {
             return done;
         }
-        for reply in shared.take_questions() {
+        for reply in shared.take_status_requests() {
             // The caller may have stopped waiting.
             drop(reply.send(Box::new(status.clone())));
         }
     }
 }
 
-/// Limits commands and messages to the payload size of the node. An entry that fits into no message would
-/// never be committed, nor would any entry after it.
+/// Caps commands and messages at the node's payload size. An entry too large for any message would never be committed, nor would any later entry.
 fn fit(options: &mut Options, payload_bytes_max: usize) {
     let bytes = payload_bytes_max.saturating_sub(FRAME_BYTES).max(1);
     options.command_bytes_max = options.command_bytes_max.min(bytes);
@@ -152,14 +153,14 @@ fn fit(options: &mut Options, payload_bytes_max: usize) {
     *message_bytes_max = (*message_bytes_max).min(u64::try_from(bytes).unwrap_or(u64::MAX));
 }
 
-/// The last whole interval before `now`.
+/// Rounds `now` down to a multiple of `interval`.
 fn step_before(now: Time, interval: Duration) -> Time {
     let into_step = now.since_start().as_nanos() % interval.as_nanos().max(1);
     let into_step = Duration::from_nanos(u64::try_from(into_step).unwrap_or(u64::MAX));
     Time::from_start(now.since_start().saturating_sub(into_step))
 }
 
-/// The cause to report when the consensus does not start.
+/// The stop cause to report when the consensus layer fails to start.
 fn cause(error: &StartError) -> StopCause {
     match error {
         StartError::Inconsistent { .. } => StopCause::Corrupt,
@@ -168,13 +169,13 @@ fn cause(error: &StartError) -> StopCause {
     }
 }
 
-/// The state of a pass over the files.
+/// The state of a scrub pass.
 enum Pass {
     /// A pass is in progress, between two steps.
     Between(Box<Scrubber>),
     /// No pass is in progress.
-    Quiet,
-    /// A step runs in another thread, which keeps the directory locked until it ends.
+    Idle,
+    /// A step is running on another thread, which keeps the directory locked until it finishes.
     Reading(tokio::task::JoinHandle<(Box<Scrubber>, Step)>),
 }
 
@@ -186,37 +187,36 @@ struct Driver<M> {
     store: Store,
     shared: Arc<Shared>,
     inputs: Vec<Input>,
-    /// The writes for which a full disk had no room.
+    /// Writes that failed because the disk was full.
     unwritten: Option<Persist>,
     waiting: Waiting,
-    /// The last status, and when it is updated next.
-    known: (Status, Time),
-    /// A write that a slow disk is still syncing, or one that has ended since the last turn.
+    /// The cached status and the time of its next refresh.
+    cached_status: (Status, Time),
+    /// A write that a slow disk is still syncing, and one that has completed since the last turn.
     syncing: Option<Syncing>,
     written: Option<Written>,
-    /// Work on snapshots in another thread, which keeps the directory locked until it ends.
+    /// Snapshot work on another thread, which keeps the directory locked until it finishes.
     job: Option<tokio::task::JoinHandle<JobDone>>,
-    /// When and how fast the files are read again, and the state of that.
-    pace: Pace,
+    /// The schedule and rate limit of scrubbing, and the state of the current pass.
+    scrub_limiter: RateLimiter,
     pass: Pass,
     /// The number of membership changes when the members were last read.
     membership_changes: u64,
-    /// For how long this replica votes for nobody else after it has answered a leader, and until when it
-    /// keeps promises from before its start.
+    /// How long this replica withholds its vote from other candidates after responding to a leader, and the time at which promises from before the restart expire.
     promise: Duration,
-    former_over: Time,
-    /// Callers that wait until this replica can stop.
+    old_promise_expiry: Time,
+    /// Callers waiting until this replica can stop.
     resigning: Vec<oneshot::Sender<()>>,
-    /// Members by raft id and by name; read again when one is missing.
+    /// Node names by Raft id; reloaded on a miss.
     names: HashMap<u64, NodeId>,
-    /// The feature level that was announced as agreed on.
+    /// The agreed feature level that was last announced.
     agreed: u32,
     /// When a leader next checks which levels the others announce.
     levels_due: Time,
 }
 
 impl<M> Drop for Driver<M> {
-    /// From here on another process may vote with the directory.
+    /// After this, another process may vote with the directory.
     fn drop(&mut self) {
         self.shared.term.store(0, Ordering::SeqCst);
     }
@@ -229,7 +229,7 @@ impl<M: Machine> Driver<M> {
         while !self.shared.is_closed() && !self.node.is_stopped() {
             let due = earliest(self.core.poll_timeout(), self.store.poll_timeout());
             let due = earliest(due, self.scrub_due());
-            // Setting the timer costs a system call, which is more than an idle turn now and then.
+            // Resetting the timer takes a system call, which costs more than an occasional idle turn.
             if let Some(due) = due.map(|due| self.shared.clock.instant(due))
                 && (timer.is_elapsed() || due < timer.deadline())
             {
@@ -244,7 +244,7 @@ impl<M: Machine> Driver<M> {
             let scrub = async {
                 match &mut self.pass {
                     Pass::Reading(job) => job.await,
-                    Pass::Between(_) | Pass::Quiet => std::future::pending().await,
+                    Pass::Between(_) | Pass::Idle => std::future::pending().await,
                 }
             };
             let write = async {
@@ -253,19 +253,18 @@ impl<M: Machine> Driver<M> {
                     None => std::future::pending().await,
                 }
             };
-            // Finished work comes first: it is rare, and keeps the directory locked. The order is always the
-            // same, so that a simulation can be repeated.
+            // Completed work has priority: it is rare and keeps the directory locked. The order is fixed so that simulations are reproducible.
             tokio::select! {
                 biased;
                 read = scrub => {
-                    self.pass = Pass::Quiet;
+                    self.pass = Pass::Idle;
                     let (scrubber, step) =
                         read.map_err(|error| Stopped::new(StopCause::Failed, &error))?;
                     self.scrubbed(scrubber, &step);
                 }
                 done = job => {
                     self.job = None;
-                    // An image that panics would do so at every attempt.
+                    // An image that panics would panic on every retry.
                     let done = done.map_err(|error| Stopped::new(StopCause::Failed, &error))?;
                     self.core.job_done(done);
                 }
@@ -283,48 +282,48 @@ impl<M: Machine> Driver<M> {
             }
         }
         self.end_write().await;
-        if self.shared.clock.now() > self.former_over {
+        if self.shared.clock.now() > self.old_promise_expiry {
             let (disk, dir) = self.store.place();
             if let Err(error) = promise::end(disk, dir, self.promise) {
-                tracing::debug!(%error, "the next start keeps an old promise once more");
+                tracing::debug!(%error, "failed to update the promise file; the next start honours the old promise again");
             }
         }
         let commit = self.core.durable_commit();
         self.store.close(commit).map_err(|error| Stopped::new(StopCause::Failed, &error))
     }
 
-    /// Notes in the directory why the replica stops, for the next start.
+    /// Records the reason for the stop in the directory, for the next start.
     fn failed(&self, failure: &str) -> Stopped {
-        let (cause, told) = match self.core.is_condemned() {
+        let (cause, recorded) = match self.core.is_condemned() {
             true => (StopCause::Corrupt, self.store.condemn(failure).map_err(|it| it.to_string())),
             false => (StopCause::Failed, self.store.doubt().map_err(|it| it.to_string())),
         };
-        if let Err(error) = told {
-            tracing::error!(%error, ?cause, "the directory takes no word of what happened");
+        if let Err(error) = recorded {
+            tracing::error!(%error, ?cause, "failed to record the failure in the data directory");
         }
         Stopped::new(cause, &failure)
     }
 
     async fn turn(&mut self) {
         self.take_inputs();
-        self.look_at_levels();
+        self.check_levels();
         let now = self.shared.clock.now();
         self.core.turn(now);
-        if self.known.1 <= now {
-            self.known = (self.status(), now + STATUS_INTERVAL);
+        if self.cached_status.1 <= now {
+            self.cached_status = (self.status(), now + STATUS_INTERVAL);
             self.core.prefer_as_leader(&labels::preferred_leaders(&self.node));
         }
-        let mut work = Work::beside(self.syncing.is_some());
-        // After a long sync there is much to apply at once. Nobody waits for that, so others come first.
+        let mut work = Work::new(self.syncing.is_some());
+        // A long sync leaves a backlog to apply. No caller waits for it, so yield to other threads.
         work.pause = self.waiting.is_slow().then_some(std::thread::yield_now);
         if let Some(written) = self.written.take() {
             self.written(&mut work, written);
-            // With a slow disk, the next write would otherwise always come before the work on files.
+            // On a slow disk, writes would otherwise starve the file work.
             work.files_first();
         }
         loop {
-            if self.give_out() && self.core.is_busy() {
-                // The node sends while this task rests.
+            if self.flush_outputs() && self.core.is_busy() {
+                // Yield so that the node can send the frames.
                 tokio::task::yield_now().await;
             }
             match work.next(&mut self.core, &mut self.store, &mut self.unwritten) {
@@ -335,7 +334,12 @@ impl<M: Machine> Driver<M> {
                     match self.waiting.write(self.store.writer(), persist).await {
                         Begun::Done(written) => self.written(&mut work, written),
                         Begun::Syncing(mut syncing) => {
-                            answering(&self.known.0, &self.shared, syncing.readable()).await;
+                            serve_status_during(
+                                &self.cached_status.0,
+                                &self.shared,
+                                syncing.readable(),
+                            )
+                            .await;
                             self.syncing = Some(syncing);
                             work.writing();
                         }
@@ -344,7 +348,7 @@ impl<M: Machine> Driver<M> {
                 Next::OnDisk(task) => {
                     let writer = self.store.writer();
                     let done = self.waiting.until_done(move || task.run(&writer));
-                    let done = answering(&self.known.0, &self.shared, done).await;
+                    let done = serve_status_during(&self.cached_status.0, &self.shared, done).await;
                     work.done(&mut self.core, &self.store, &mut self.unwritten, done);
                 }
             }
@@ -352,14 +356,16 @@ impl<M: Machine> Driver<M> {
         if self.syncing.is_none() && self.store.sync_due(self.shared.clock.now()) {
             let writer = self.store.writer();
             let synced = self.waiting.until_done(move || writer.sync());
-            if let Err(error) = answering(&self.known.0, &self.shared, synced).await {
+            if let Err(error) =
+                serve_status_during(&self.cached_status.0, &self.shared, synced).await
+            {
                 self.core.fail(error.to_string());
             }
         }
-        if self.syncing.is_none() && self.store.begin_again(self.shared.clock.now()) {
+        if self.syncing.is_none() && self.store.retry_sync_mode(self.shared.clock.now()) {
             self.core.set_synced(self.store.mode() == SyncMode::Always);
         }
-        self.give_out();
+        self.flush_outputs();
         self.begin_job();
         if self.core.may_leave() {
             for resigned in self.resigning.drain(..) {
@@ -375,8 +381,8 @@ impl<M: Machine> Driver<M> {
         work.done(&mut self.core, &self.store, &mut self.unwritten, done);
     }
 
-    /// Sends frames, announces changes and answers operations. Returns whether there was anything for others.
-    fn give_out(&mut self) -> bool {
+    /// Sends frames, announces changes and completes operations. Returns whether any frame or reply was sent.
+    fn flush_outputs(&mut self) -> bool {
         let changes = self.core.consensus().membership_changes();
         if changes != self.membership_changes {
             self.membership_changes = changes;
@@ -388,7 +394,7 @@ impl<M: Machine> Driver<M> {
         if self.core.machine().is_long_ago(self.shared.applied.load(Ordering::Relaxed)) {
             self.announce_applied();
         }
-        // Before a vote leaves: parallel reads rely on it.
+        // Publish the term before a vote is sent: parallel reads rely on this.
         self.shared.term.store(self.core.consensus().term(), Ordering::SeqCst);
         let frames = self.core.take_frames();
         let mut is_awaited = !frames.is_empty();
@@ -414,16 +420,15 @@ impl<M: Machine> Driver<M> {
         if matches!(sent, Some(Ok(()))) {
             return;
         }
-        // A member that joined since the names were read is reached with the next message.
+        // A member that joined after the names were loaded is reached by the next message.
         if sent.is_none() {
             self.read_members();
         }
         self.core.unreachable(to);
     }
 
-    /// Makes the members agree on a newer feature level as soon as all of them announce it. A new leader
-    /// checks at once.
-    fn look_at_levels(&mut self) {
+    /// Raises the agreed feature level as soon as all members announce a newer one. A new leader checks immediately.
+    fn check_levels(&mut self) {
         let now = self.shared.clock.now();
         if !self.core.may_raise_level() {
             self.levels_due = now;
@@ -440,14 +445,14 @@ impl<M: Machine> Driver<M> {
         announce::announce_agreed(&self.node, self.name, self.agreed);
     }
 
-    /// Tells clients how far the log has come, so that what they begin now is not taken for something old.
+    /// Announces the applied index to clients, so that their new named commands are not mistaken for evicted ones.
     fn announce_applied(&self) {
         let applied = self.core.applied();
         self.shared.applied.store(applied, Ordering::Relaxed);
         announce::announce_applied(&self.node, self.name, Some(applied));
     }
 
-    /// Starts work that should not hold up a turn.
+    /// Starts background work that must not block a turn.
     fn begin_job(&mut self) {
         if self.job.is_some() {
             return;
@@ -455,36 +460,36 @@ impl<M: Machine> Driver<M> {
         if let Some(job) = self.core.take_job() {
             let (files, log) = (self.store.files().clone(), self.store.log());
             let job = if files.blocks() { job.with_image(throttled) } else { job };
-            self.job = Some(aside(files.blocks(), move || {
+            self.job = Some(spawn_background(files.blocks(), move || {
                 let done = job.run(&files);
-                // Until here the log holds the lock of the directory.
+                // The log holds the directory lock until this point.
                 drop(log);
                 done
             }));
         }
     }
 
-    /// When the next step of reading the files again begins.
+    /// When the next scrub step is due.
     fn scrub_due(&self) -> Option<Time> {
         match self.pass {
             Pass::Reading(_) => None,
-            Pass::Between(_) | Pass::Quiet => self.pace.due(),
+            Pass::Between(_) | Pass::Idle => self.scrub_limiter.due(),
         }
     }
 
-    /// Begins the next step, if it is time.
+    /// Starts the next scrub step, if it is due.
     fn scrub(&mut self) {
         if self.scrub_due().is_none_or(|due| due > self.shared.clock.now()) {
             return;
         }
-        let mut scrubber = match std::mem::replace(&mut self.pass, Pass::Quiet) {
+        let mut scrubber = match std::mem::replace(&mut self.pass, Pass::Idle) {
             Pass::Between(scrubber) => scrubber,
-            Pass::Quiet | Pass::Reading(_) => Box::new(self.store.scrubber()),
+            Pass::Idle | Pass::Reading(_) => Box::new(self.store.scrubber()),
         };
-        let (bytes, log) = (self.pace.step_bytes(), self.store.log());
-        self.pass = Pass::Reading(aside(self.store.files().blocks(), move || {
+        let (bytes, log) = (self.scrub_limiter.step_bytes(), self.store.log());
+        self.pass = Pass::Reading(spawn_background(self.store.files().blocks(), move || {
             let step = scrubber.step(bytes);
-            // Until here the log holds the lock of the directory.
+            // The log holds the directory lock until this point.
             drop(log);
             (scrubber, step)
         }));
@@ -494,19 +499,19 @@ impl<M: Machine> Driver<M> {
         self.core.scrubbed(step);
         let now = self.shared.clock.now();
         match step {
-            Step::Ended => self.pace.ended(now),
+            Step::Ended => self.scrub_limiter.ended(now),
             Step::Damaged { .. } | Step::Failed { .. } => {
-                self.pace.stepped(now, self.pace.step_bytes() as u64);
+                self.scrub_limiter.stepped(now, self.scrub_limiter.step_bytes() as u64);
                 self.pass = Pass::Between(scrubber);
             }
             Step::Read(bytes) => {
-                self.pace.stepped(now, *bytes);
+                self.scrub_limiter.stepped(now, *bytes);
                 self.pass = Pass::Between(scrubber);
             }
         }
     }
 
-    /// Waits for the write that is under way.
+    /// Waits for the in-flight write.
     async fn end_write(&mut self) {
         if let Some(mut syncing) = self.syncing.take() {
             match self.waiting.finish(&mut syncing).await {
@@ -516,9 +521,9 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// Waits until no thread uses the directory any more.
+    /// Waits until no thread is using the directory.
     async fn end_job(&mut self) {
-        if let Pass::Reading(job) = std::mem::replace(&mut self.pass, Pass::Quiet) {
+        if let Pass::Reading(job) = std::mem::replace(&mut self.pass, Pass::Idle) {
             drop(job.await);
         }
         if let Some(job) = self.job.take() {
@@ -533,7 +538,7 @@ impl<M: Machine> Driver<M> {
             announce::announce_member(&self.node, self.name);
         }
         let names = members.into_iter().map(|m| (m.raft_id, m.node)).collect();
-        // Admitted replicas stay admitted until their joining, or their removal, has been applied.
+        // Admitted replicas stay admitted until their addition or removal has been applied.
         for (raft_id, node) in std::mem::replace(&mut self.names, names) {
             if self.core.consensus().is_admitted(raft_id) {
                 self.names.entry(raft_id).or_insert(node);
@@ -551,7 +556,7 @@ impl<M: Machine> Driver<M> {
         let (members, lagging) = (&in_sync.members, &in_sync.lagging);
         match in_sync.is_under_replicated() {
             true => tracing::warn!(?members, ?lagging, "under-replicated"),
-            // Another replica leads.
+            // Another replica is the leader.
             false if members.is_empty() => {}
             false => tracing::info!(?members, "all voters are in sync"),
         }

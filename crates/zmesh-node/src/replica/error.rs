@@ -1,4 +1,4 @@
-//! Errors of a replica, and what is known about the operation afterwards.
+//! Replica errors, and what each implies about the outcome of the operation.
 
 use std::fmt;
 
@@ -10,14 +10,14 @@ use crate::node::{HandlerError, RequestError};
 use crate::replica::submission::CommandId;
 use crate::replica::submission::SessionError;
 
-/// Why an operation failed. [`Self::effect`] says whether it may have happened nevertheless.
+/// The reason an operation failed. [`Self::effect`] reports whether it may still have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicaError {
-    /// Another change of the members is in progress. Nothing was proposed.
-    #[error("a change of the members is under way")]
+    /// Another membership change is in progress. Nothing was proposed.
+    #[error("a membership change is in progress")]
     ChangePending,
-    /// The command has no bytes, which no machine understands. It was not proposed.
+    /// The command is empty, which no state machine accepts. It was not proposed.
     #[error("command is empty")]
     CommandEmpty,
     /// The command is larger than the limit. It was not proposed.
@@ -28,48 +28,46 @@ pub enum ReplicaError {
         /// The limit.
         bytes_max: usize,
     },
-    /// The member does not have the directory that is to be replaced. Nothing was changed.
+    /// No member has the data directory that is to be replaced. Nothing was changed.
     #[error("no member has that directory of {node}")]
     DirectoryUnknown {
         /// The name of the member.
         node: NodeId,
     },
-    /// Fewer replicas are in sync than the write asks for. It was not proposed.
-    #[error("{in_sync} replicas are in sync, and the write asks for {min_insync}")]
+    /// Fewer replicas are in sync than the write requires. It was not proposed.
+    #[error("{in_sync} replicas are in sync, but the write requires {min_insync}")]
     InsufficientIsr {
-        /// Replicas in sync, the leader among them.
+        /// The number of in-sync replicas, including the leader.
         in_sync: usize,
-        /// How many the write asks for.
+        /// The number that the write requires.
         min_insync: u8,
     },
-    /// A read, write or sync of the disk failed, and the replica has stopped for good. Waiting operations may
-    /// have taken effect.
+    /// A disk read, write or sync failed, and the replica has stopped permanently. Pending operations may have taken effect.
     #[error("replica has stopped: {reason}")]
     Io {
-        /// The error of the disk.
+        /// The disk error.
         reason: String,
     },
-    /// There is a member of this name with another directory, or of this directory with another name. It has
-    /// to be removed first. Nothing was changed.
-    #[error("{node} is a member already, with another directory")]
+    /// A member already exists with this name and a different directory, or with this directory and a different name. It must be removed first. Nothing was changed.
+    #[error("{node} is already a member, with a different data directory")]
     MemberExists {
         /// The existing member.
         node: NodeId,
     },
-    /// The member lacks too many entries to vote or to lead, or does not answer. Nothing was changed.
+    /// The member is too far behind to vote or lead, or is unresponsive. Nothing was changed.
     #[error(
-        "{node} lacks {lag} entries, or does not answer; to vote or to lead it may lack {lag_max}"
+        "{node} is {lag} entries behind or unresponsive; the limit to vote or lead is {lag_max}"
     )]
     MemberLags {
         /// The member.
         node: NodeId,
-        /// Entries it lacks, as far as is known.
+        /// The last known number of entries it is behind.
         lag: u64,
-        /// Entries it may lack.
+        /// The maximum allowed lag, in entries.
         lag_max: u64,
     },
-    /// The bytes are not the name of a node. Nothing was changed.
-    #[error("that is not the name of a node")]
+    /// The payload is not a valid node name. Nothing was changed.
+    #[error("invalid node name")]
     MemberName,
     /// The node runs a build that does not support the feature level of the cluster. Nothing was changed.
     #[error(
@@ -84,9 +82,8 @@ pub enum ReplicaError {
         /// The level that the members have agreed on.
         agreed: u32,
     },
-    /// There is no such member. For a new member: no peer of this name has a directory for this cluster.
-    /// Nothing was changed.
-    #[error("{node} is no member, or is not linked to the leader")]
+    /// There is no such member or, when adding one, no peer with this name has a directory for this cluster. Nothing was changed.
+    #[error("{node} is not a member, or is not linked to the leader")]
     MemberUnknown {
         /// The name that was given.
         node: NodeId,
@@ -95,26 +92,23 @@ pub enum ReplicaError {
     /// read was not answered.
     #[error("no quorum")]
     NoQuorum,
-    /// The cluster has not begun: the replica waits for other initial members, or for a cluster that it can
-    /// join. Nothing was proposed.
-    #[error("the cluster has not begun{}", waiting_for(missing))]
+    /// The cluster has not formed: the replica is waiting for other initial members or for a cluster to join. Nothing was proposed.
+    #[error("the cluster has not formed{}", waiting_for(missing))]
     NotFormed {
         /// Initial members that have not been seen.
         missing: Vec<NodeId>,
     },
-    /// The disk has no room for more entries. Nothing was proposed; reads go on.
+    /// The disk has no space for more entries. Nothing was proposed; reads still work.
     #[error("no space left for the log")]
     NoSpace,
-    /// Another replica leads. The operation was not proposed here, or another leader has replaced its entry,
-    /// which can never take effect.
+    /// Another replica is the leader. The operation was not proposed here, or a new leader overwrote its entry, so it can never take effect.
     #[error("not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The write is committed, and so on the disks of a quorum, but did not reach its level: a replica in
-    /// sync did not confirm it in time, fewer than requested are in sync, or another replica leads now.
-    #[error("committed at index {index}, but not on all replicas in sync")]
+    /// The write is committed, and therefore on the disks of a quorum, but did not reach its level: an in-sync replica did not acknowledge it in time, too few replicas are in sync, or the leader changed.
+    #[error("committed at index {index}, but not on all in-sync replicas")]
     NotOnAll {
         /// Its log index.
         index: u64,
@@ -122,20 +116,20 @@ pub enum ReplicaError {
         term: u64,
     },
     /// A learner cannot lead. Nothing was changed.
-    #[error("{node} does not vote")]
+    #[error("{node} is not a voter")]
     NotVoter {
         /// The name that was given.
         node: NodeId,
     },
-    /// Too many proposals wait for the quorum. Nothing was proposed.
-    #[error("too many proposals wait for the quorum")]
+    /// Too many proposals are waiting for a quorum. Nothing was proposed.
+    #[error("too many proposals are waiting for a quorum")]
     ProposalsFull,
-    /// Without this member, too few voters would answer for a quorum. Nothing was changed.
+    /// Without this member, too few responsive voters would remain for a quorum. Nothing was changed.
     #[error("without {node} only {answering} of {voters} voters would answer")]
     QuorumAtRisk {
         /// The member that was to be removed.
         node: NodeId,
-        /// How many of the remaining voters answer.
+        /// The number of remaining voters that are responsive.
         answering: usize,
         /// How many voters would remain.
         voters: usize,
@@ -143,16 +137,15 @@ pub enum ReplicaError {
     /// The proposal was not committed within its deadline. It may be committed later.
     #[error("no quorum acknowledged in time")]
     QuorumFailed,
-    /// Another cluster has replaced the one of this replica, and the replica has stopped. Nothing was
-    /// proposed.
-    #[error("the cluster {by} took the place of {was}, which this replica belongs to")]
+    /// This replica's cluster was superseded by another, and the replica has stopped. Nothing was proposed.
+    #[error("cluster {by} superseded {was}, which this replica belongs to")]
     Superseded {
         /// The cluster of this replica.
         was: Uuid,
-        /// The cluster that has replaced it.
+        /// The cluster that superseded it.
         by: Uuid,
     },
-    /// The replica has stopped, before it looked at the operation. Nothing was proposed.
+    /// The replica stopped before processing the operation. Nothing was proposed.
     #[error("the replica has stopped")]
     Stopped,
 }
@@ -202,35 +195,33 @@ fn waiting_for(missing: &[NodeId]) -> String {
         [] => String::new(),
         missing => {
             let names: Vec<_> = missing.iter().map(NodeId::as_str).collect();
-            format!(": it waits for {}", names.join(", "))
+            format!(": waiting for {}", names.join(", "))
         }
     }
 }
 
-/// Why an operation of a [`Client`](super::Client), or a change of members by a [`Replica`](super::Replica),
-/// failed. [`Self::effect`] says whether it may have been done.
+/// The reason a [`Client`](super::Client) operation, or a membership change through a [`Replica`](super::Replica), failed. [`Self::effect`] reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The peer returned something that is not an answer of a replica. A command may have been applied.
-    #[error("{node} answered something that is no answer")]
+    /// The peer returned a malformed response. A command may have been applied.
+    #[error("invalid response from {node}")]
     InvalidAnswer {
         /// The peer.
         node: NodeId,
     },
-    /// Within the timeout, no peer that runs a replica was linked. Nothing was sent.
+    /// No peer running a replica connected within the timeout. Nothing was sent.
     #[error("no peer runs a replica: is the address right, and the node up?")]
     NoReplica,
-    /// The operation belongs to one cluster, and the replicas are of another one: the cluster was replaced,
-    /// or the address is wrong. Nothing was done.
-    #[error("this belongs to the cluster {was}, and the replicas are of {is}: nothing was done")]
+    /// The operation is bound to a different cluster than the connected replicas: the cluster was replaced, or the address is wrong. The operation had no effect.
+    #[error("expected cluster {was}, but the replicas belong to {is}: nothing was done")]
     OtherCluster {
-        /// The cluster that it belongs to.
+        /// The cluster that the operation is bound to.
         was: Uuid,
-        /// The present cluster.
+        /// The current cluster.
         is: Uuid,
     },
-    /// The service refused the operation, or could not do it. Nothing was applied.
+    /// The service rejected the operation or could not perform it. Nothing was applied.
     #[error("{code}: {message}")]
     Refused {
         /// The reason.
@@ -238,24 +229,22 @@ pub enum ClientError {
         /// The replica's message.
         message: String,
     },
-    /// Replicas of two clusters are linked, and neither has replaced the other. A client that began with one
-    /// of them stays with it; this one would have to guess. Nothing was done.
+    /// Replicas of two clusters are connected, and neither supersedes the other. A client already bound to one of them keeps using it; this client is unbound and cannot choose. The operation had no effect.
     #[error("there are replicas of two clusters, {one} and {other}: nothing was done")]
     TwoClusters {
-        /// One of them.
+        /// The first cluster.
         one: Uuid,
-        /// The other.
+        /// The second cluster.
         other: Uuid,
     },
-    /// The answer was lost or late. A command may have been applied, or may still be.
+    /// The response was lost or late. A command may have been applied, or may still be.
     #[error("the outcome is unknown: {message}")]
     Unknown {
-        /// The first error.
+        /// The code of the first error.
         code: ErrorCode,
         /// Its message.
         message: String,
-        /// With this id, [`Client::inquire`](super::Client::inquire) finds out the outcome later; none for a
-        /// command without a session.
+        /// The id with which [`Client::inquire`](super::Client::inquire) can look up the outcome later; `None` for a command without a session.
         command: Option<CommandId>,
     },
 }
@@ -282,7 +271,7 @@ impl ClientError {
         }
     }
 
-    /// Whether the same operation may succeed later. Look at [`effect`](Self::effect) first.
+    /// Whether the same operation may succeed later. Check [`effect`](Self::effect) first.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::InvalidAnswer { .. } | Self::OtherCluster { .. } | Self::TwoClusters { .. } => {
@@ -293,7 +282,7 @@ impl ClientError {
         }
     }
 
-    /// The error in a replica's answer.
+    /// Converts an error response from a replica.
     pub(super) fn answered(code: ErrorCode, message: String) -> Self {
         match code.effect() {
             Effect::None => Self::Refused { code, message },
@@ -308,22 +297,21 @@ impl ClientError {
     /// The last submission was refused, but an earlier one may have been applied.
     pub(super) fn unknown_by_session(error: SessionError, id: CommandId) -> Self {
         let message = match error == SessionError::Expired && id.is_name() {
-            true => "so many writes came after it that the replicas have forgotten it".to_owned(),
+            true => "the replicas have evicted its result because of later writes".to_owned(),
             false => error.to_string(),
         };
         Self::Unknown { code: error.code(), message, command: Some(id) }
     }
 
-    /// An earlier submission may have been applied in a cluster that is not there any more.
+    /// An earlier submission may have been applied in a cluster that no longer exists.
     pub(super) fn unknown_in(was: Uuid, is: Uuid) -> Self {
         let message = format!(
-            "it may have been done in the cluster {was}; nothing was done in {is}, which is there now"
+            "it may have been applied in cluster {was}; nothing was done in the current cluster {is}"
         );
         Self::Unknown { code: ErrorCode::OtherCluster, message, command: None }
     }
 
-    /// Whether something that belongs to the cluster `was`, if to any, may be sent to a replica of the
-    /// cluster `is`, if that has begun.
+    /// Checks that an operation bound to the cluster `was` (`None` if unbound) may be sent to a replica of the cluster `is` (`None` if not yet formed).
     pub(super) fn check(was: Option<Uuid>, is: Option<Uuid>) -> Result<(), Self> {
         match (was, is) {
             (Some(was), Some(is)) if was != is => Err(Self::OtherCluster { was, is }),
@@ -332,7 +320,7 @@ impl ClientError {
         }
     }
 
-    /// The time was up before anything was sent.
+    /// The deadline passed before anything was sent.
     pub(super) fn late() -> Self {
         let error = ReplicaError::NoQuorum;
         Self::Refused { code: error.code(), message: error.to_string() }
@@ -346,7 +334,7 @@ impl ClientError {
         self
     }
 
-    /// An operation that changes nothing has no unknown outcome.
+    /// Turns an unknown outcome into a rejection, for operations without side effects.
     pub(super) fn without_effect(self) -> Self {
         let Self::Unknown { message, .. } = self else { return self };
         Self::Refused { code: ErrorCode::NoQuorum, message }
@@ -372,27 +360,26 @@ impl From<ReplicaError> for ClientError {
     }
 }
 
-/// Why a replica has stopped.
+/// The reason a replica stopped.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub struct Stopped {
-    /// The kind of reason.
+    /// The category of the reason.
     pub cause: StopCause,
-    /// The reason in words.
+    /// A human-readable description.
     pub reason: String,
 }
 
-/// The kind of reason for which a replica has stopped, which says what to do about it.
+/// The category of a replica's stop reason, which determines the remedy.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StopCause {
-    /// Nothing is wrong: it was asked to stop, or its node has stopped.
+    /// A normal shutdown: the replica or its node was stopped.
     Asked,
     /// The settings do not match the data directory, or another process uses it. Nothing was changed on disk.
     Configuration,
     /// Files are damaged or missing. Nothing was changed on disk.
     Corrupt,
-    /// A disk or the consensus failed. What was acknowledged is on the disks of a quorum; a restart will show
-    /// what is on this one.
+    /// The disk or the consensus layer failed. Acknowledged writes are on the disks of a quorum; a restart will show what this disk holds.
     Failed,
 }
 
@@ -402,7 +389,7 @@ impl Stopped {
     }
 }
 
-/// Handlers may use `?` on it.
+/// Lets handlers propagate the error with `?`.
 impl From<ClientError> for HandlerError {
     fn from(error: ClientError) -> Self {
         Self::caused(&error)

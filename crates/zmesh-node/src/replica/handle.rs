@@ -30,8 +30,7 @@ use crate::wal::{Disk, RealDisk};
 
 /// A handle to a running replica. Clones are cheap and refer to the same replica.
 ///
-/// Dropping the last handle stops the replica; so does stopping its node. What it has acknowledged is on disk
-/// in either case.
+/// Dropping the last handle stops the replica, as does stopping its node. In both cases, acknowledged writes are on disk.
 #[derive(Clone)]
 pub struct Replica {
     pub(super) handle: Arc<Handle>,
@@ -54,16 +53,13 @@ impl Replica {
     /// Starts a replica of `machine` on `node`, as the service `name`: its commands arrive under
     /// `_name.command` and its queries under `_name.query`.
     ///
-    /// Returns at once. If the directory is empty, the cluster begins as soon as every initial member was
-    /// seen; [`ready`](Self::ready) waits for that and for a leader.
+    /// Returns immediately. If the directory is empty, the cluster forms as soon as every initial member has been seen; [`ready`](Self::ready) waits for that and for a leader.
     ///
-    /// Writes and syncs run in threads of their own: a disk that hangs stops the replica, but nothing else on
-    /// the node.
+    /// Writes and syncs run on dedicated threads, so a hung disk stalls the replica but nothing else on the node.
     ///
     /// # Panics
     ///
-    /// Outside a tokio runtime, and if a replica of this name was already started on this node;
-    /// [`try_start_on`](Self::try_start_on) returns an error for that.
+    /// Panics outside a tokio runtime, or if a replica with this name was already started on this node. [`try_start_on`](Self::try_start_on) returns an error for the latter.
     pub fn start<M>(node: &Node, name: &'static str, settings: ReplicaSettings, machine: M) -> Self
     where
         M: Machine + Send + 'static,
@@ -71,11 +67,11 @@ impl Replica {
         Self::start_on(Arc::new(RealDisk), node, name, settings, machine)
     }
 
-    /// As [`start`](Self::start), on a disk of the caller's choice.
+    /// Like [`start`](Self::start), but on the given disk.
     ///
     /// # Panics
     ///
-    /// As [`start`](Self::start).
+    /// Same as [`start`](Self::start).
     pub fn start_on<M>(
         disk: Arc<dyn Disk>,
         node: &Node,
@@ -87,10 +83,10 @@ impl Replica {
         M: Machine + Send + 'static,
     {
         Self::try_start_on(disk, node, name, settings, machine)
-            .expect("a node starts one replica of a name")
+            .expect("a replica with this name is already running on the node")
     }
 
-    /// As [`start`](Self::start), on a disk of the caller's choice, and without a panic if the name is taken.
+    /// Like [`start`](Self::start), but on the given disk, and returns an error if the name is taken.
     ///
     /// # Errors
     ///
@@ -116,7 +112,7 @@ impl Replica {
         service::register(node, name, &shared)?;
         let (running, of_node) = (Arc::clone(&shared), node.clone());
         tokio::spawn(async move {
-            // Waiting callers must notice a panic, too.
+            // Waiting callers must also be notified of a panic.
             let _guard = PanicGuard(Arc::clone(&running));
             let files = (Arc::clone(&disk), settings.data_dir.clone());
             let started = tokio::select! {
@@ -127,7 +123,7 @@ impl Replica {
             let ended = match started {
                 Ok(store) => {
                     let cluster = store.identity().cluster;
-                    // One replica has one store, so nothing is there before.
+                    // A replica has only one store, so the cell is still empty.
                     let _ = running.cluster.set(cluster);
                     let node = of_node.clone();
                     let machine = Sessions::new(machine);
@@ -152,7 +148,7 @@ impl Replica {
                     tracing::warn!(cause = ?stopped.cause, reason = %stopped.reason, "the replica has stopped");
                 }
             }
-            // No client should come here any more, least of all for the leader.
+            // Stop attracting clients, especially those searching for the leader.
             announce::withdraw(&of_node, name);
             running.stop(stopped);
         });
@@ -160,27 +156,26 @@ impl Replica {
         Ok(Self { handle: Arc::new(Handle { shared, node, name }) })
     }
 
-    /// The leader, now and whenever it changes.
+    /// Watches the current leader.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.handle.shared.leadership.subscribe()
     }
 
-    /// The cluster that this replica belongs to, once it has begun. It does not change while the node runs.
+    /// The cluster that this replica belongs to, once formed. It does not change while the node runs.
     pub fn cluster(&self) -> Option<Uuid> {
         self.handle.shared.cluster.get().copied()
     }
 
-    /// The voters that are in sync, now and whenever that changes; empty while this replica does not lead.
+    /// Watches the set of in-sync voters, which is empty while this replica is not the leader.
     pub fn in_sync(&self) -> watch::Receiver<InSync> {
         self.handle.shared.in_sync.subscribe()
     }
 
-    /// Waits until the cluster has begun and this replica knows a leader.
+    /// Waits until the cluster has formed and this replica has a leader.
     ///
     /// # Errors
     ///
-    /// After `timeout` [`ReplicaError::NotFormed`] if the cluster has not begun, else
-    /// [`ReplicaError::NoQuorum`]; [`ReplicaError::Io`] if the replica has stopped.
+    /// After `timeout`, [`ReplicaError::NotFormed`] if the cluster has not formed, otherwise [`ReplicaError::NoQuorum`]. [`ReplicaError::Io`] if the replica has stopped.
     ///
     /// # Cancel safety
     ///
@@ -193,7 +188,7 @@ impl Replica {
                 match (leader, self.is_stopped()) {
                     (Some(leader), false) => return Some(leader),
                     (_, true) => return None,
-                    // The handle keeps the sender, so this waits until something has changed.
+                    // The handle owns the sender, so this only returns on a change.
                     (None, false) => drop(leadership.changed().await),
                 }
             }
@@ -214,13 +209,11 @@ impl Replica {
         }
     }
 
-    /// Proposes a command on this replica, which has to lead, and waits until it is applied. It has no
-    /// session: if it is proposed again, it is applied again. See [`Client`](super::Client).
+    /// Proposes a command on this replica, which must be the leader, and waits until it is applied. The command has no session, so proposing it again applies it again. See [`Client`](super::Client).
     ///
     /// # Errors
     ///
-    /// [`ReplicaError`]; its [`effect`](ReplicaError::effect) says whether the command may yet
-    /// take effect.
+    /// [`ReplicaError`]; its [`effect`](ReplicaError::effect) reports whether the command may still take effect.
     ///
     /// # Cancel safety
     ///
@@ -229,21 +222,20 @@ impl Replica {
         match self.propose_with(command, Acks::Quorum, timeout).await? {
             Acknowledged::Applied(applied) => Ok(applied),
             Acknowledged::Accepted { .. } | Acknowledged::Sent => {
-                unreachable!("the core answers with the level that was asked for")
+                unreachable!("the core responds with the requested level")
             }
         }
     }
 
-    /// As [`propose`](Self::propose), but returns when `acks` is reached. For [`Acks::None`], that is when
-    /// the command was accepted for the next proposal.
+    /// Like [`propose`](Self::propose), but returns once `acks` is reached. For [`Acks::None`], that is when the command is accepted for the next proposal.
     ///
     /// # Errors
     ///
-    /// As [`propose`](Self::propose).
+    /// Same as [`propose`](Self::propose).
     ///
     /// # Cancel safety
     ///
-    /// As [`propose`](Self::propose).
+    /// Same as [`propose`](Self::propose).
     pub async fn propose_with(
         &self,
         command: Bytes,
@@ -269,8 +261,7 @@ impl Replica {
         }
     }
 
-    /// Answers a query from a state with every write that was acknowledged before the call. This replica has
-    /// to lead.
+    /// Performs a linearizable read, which reflects every write acknowledged before the call. This replica must be the leader.
     ///
     /// # Errors
     ///
@@ -285,8 +276,7 @@ impl Replica {
         self.handle.shared.operate(input).await
     }
 
-    /// Answers a query from what this replica has applied, however old that is. The index in the answer says
-    /// up to where.
+    /// Queries this replica's applied state, which may be arbitrarily stale. The result carries the applied index.
     ///
     /// # Errors
     ///
@@ -300,8 +290,7 @@ impl Replica {
         self.handle.shared.operate(input).await
     }
 
-    /// Answers a query as soon as what it waits for has been applied here, or after `timeout` from the state
-    /// at that time. This replica need not lead.
+    /// Runs a blocking query. Returns as soon as its condition is met on this replica, or after `timeout` with the state at that time. This replica need not be the leader.
     ///
     /// # Errors
     ///
@@ -325,7 +314,7 @@ impl Replica {
         self.handle.shared.status().await
     }
 
-    /// How long commits, syncs of its disk and elections took.
+    /// The latency histograms of commits, disk syncs and elections.
     #[doc(hidden)]
     pub fn durations(&self) -> [Durations; 3] {
         let timings = &self.handle.shared.timings;
@@ -333,7 +322,7 @@ impl Replica {
         [timings.commits.so_far(), syncs, timings.elections.so_far()]
     }
 
-    /// Waits until the replica has stopped, and returns why.
+    /// Waits until the replica has stopped, and returns the reason.
     ///
     /// # Cancel safety
     ///
@@ -344,12 +333,12 @@ impl Replica {
             if let Phase::Stopped(stopped) = &*self.handle.shared.progress.lock() {
                 return stopped.clone();
             }
-            // The handle keeps the sender, so this waits until something has changed.
+            // The handle owns the sender, so this only returns on a change.
             drop(leadership.changed().await);
         }
     }
 
-    /// Performs an operation here, or at the leader if another replica leads.
+    /// Performs an operation locally, or forwards it if another replica is the leader.
     pub(crate) async fn operate(
         &self,
         node: &Node,
@@ -361,7 +350,7 @@ impl Replica {
         service::operate(node, name, &self.handle.shared, operation, bytes, timeout).await
     }
 
-    /// Hands a command over, here or to the leader, without waiting for its outcome.
+    /// Submits a command, locally or to the leader, without waiting for its outcome.
     pub(crate) async fn send(
         &self,
         node: &Node,
@@ -371,13 +360,12 @@ impl Replica {
         service::send(node, name, &self.handle.shared, bytes).await
     }
 
-    /// The feature level that the members have agreed on, as far as this replica has applied; see
-    /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). Zero before the cluster has begun.
+    /// The agreed feature level as of this replica's applied index; see [`FEATURE_LEVEL`](super::FEATURE_LEVEL). Zero before the cluster has formed.
     pub fn agreed_level(&self) -> u32 {
         self.handle.shared.agreed.load(Ordering::Relaxed)
     }
 
-    /// A log index that was applied not long ago, as far as clients need to know.
+    /// The applied index last announced to clients, which is recent enough for their named commands.
     pub(crate) fn announced_applied(&self) -> u64 {
         self.handle.shared.applied.load(Ordering::Relaxed)
     }
@@ -388,9 +376,7 @@ impl Replica {
         WeakReplica(Arc::downgrade(&self.handle))
     }
 
-    /// Prepares this replica for stopping: if it leads, it hands the leadership to the most up-to-date voter
-    /// that answers. This starts with the call. The future is done when another replica leads and every
-    /// operation is answered, or after `timeout`.
+    /// Prepares this replica for shutdown. If it is the leader, it transfers leadership to the most up-to-date responsive voter. The transfer starts immediately, without polling the future. The future completes once another replica is the leader and every operation is answered, or after `timeout`.
     ///
     /// # Cancel safety
     ///
@@ -398,11 +384,11 @@ impl Replica {
     pub fn resign(&self, timeout: Duration) -> impl Future<Output = ()> + use<> {
         let (reply, resigned) = oneshot::channel();
         self.handle.shared.push(Input::Resign { reply });
-        // An error means that the replica has stopped, or has not begun.
+        // An error means that the replica has stopped or has not started.
         async move { drop(tokio::time::timeout(timeout, resigned).await) }
     }
 
-    /// Stops the replica. What it has acknowledged is on disk.
+    /// Stops the replica. Acknowledged writes are on disk.
     pub fn stop(&self) {
         self.handle.shared.close();
     }
@@ -431,14 +417,13 @@ impl Drop for PanicGuard {
     }
 }
 
-/// Waits until another cluster announces that it replaced this one. This replica takes part in nothing then,
-/// and says what can be done.
+/// Waits until another cluster announces that it superseded this one. The replica then stops, and the reason describes how to recover.
 async fn superseded(shared: &Shared, node: &Node, name: &str, cluster: Uuid) -> Stopped {
     let by = successor(node, name, cluster).await;
-    // Only one task waits for this, so nothing was set before.
+    // Only one task waits for this, so the cell is still empty.
     let _ = shared.successor.set(by);
     let reason = format!(
-        "{}: what only this directory has is lost to it; to take part there, start with an empty \
+        "{}: data held only in this directory is not in the new cluster; to join it, start with an empty \
          directory and --join, then add the member: zmesh member add {}",
         shared.why_stopped(),
         node.id(),

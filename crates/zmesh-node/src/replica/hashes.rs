@@ -1,12 +1,8 @@
 //! Compares the states of the replicas of a service.
 //!
-//! At a mark, which is an entry of the log, every replica takes an image of its state, hashes it in the
-//! background and sends the hash to the others. If the majority has another state than a replica, then its
-//! machine is not deterministic, or its memory or disk has changed. It can no longer know which of its
-//! answers are right.
+//! At a mark, which is a log entry, every replica takes an image of its state, hashes it in the background and sends the hash to the others. If a replica's state differs from the majority's, its state machine is nondeterministic or its memory or disk is corrupt, and its responses cannot be trusted.
 //!
-//! Another build may encode the same state differently, so hashes of another [format](super::Machine::format)
-//! are not compared.
+//! A different build may encode the same state differently, so hashes of different [formats](super::Machine::format) are not compared.
 //!
 //! Pure. Memory: a few numbers for each member.
 
@@ -18,7 +14,7 @@ use super::machine::Image;
 use super::roster::Divergence;
 use crate::wal::Point;
 
-/// The most marks that are remembered for each member; members that lag are compared as they catch up.
+/// Maximum number of marks kept per member. Lagging members are compared as they catch up.
 const MARKS_MAX: usize = 16;
 
 /// The hash of the state after one entry: FNV-1a over the bytes of its snapshot.
@@ -32,44 +28,50 @@ pub struct StateHash {
     pub bytes: u64,
 }
 
-/// A hash, and the format of the state.
+/// A state hash with the snapshot format it was computed in.
 type Sum = (u32, StateHash);
 
 /// The known hashes of all members.
 #[derive(Debug, Default)]
 pub(super) struct Hashes {
     own: VecDeque<Sum>,
-    /// By raft id.
-    heard: BTreeMap<u64, VecDeque<Sum>>,
-    /// Comparisons in which the states were equal.
+    /// The hashes received from other members, by Raft id.
+    peers: BTreeMap<u64, VecDeque<Sum>>,
+    /// The number of comparisons in which the states were equal.
     pub(super) equal: u64,
-    /// The newest comparison in which they were not.
+    /// The latest comparison in which the states differed.
     pub(super) divergence: Option<Divergence>,
 }
 
 /// The result of a comparison.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Judgement {
-    /// There is no difference, or not enough is known.
-    Fine,
-    /// Other members differ, but this replica is not the one that is alone.
-    Others(Divergence),
-    /// The majority of the members has a different state from this replica.
-    Alone(Divergence),
+pub(super) enum Comparison {
+    /// No difference was found, or there are too few hashes to compare.
+    NoDivergence,
+    /// Some members differ from this replica, but no majority agrees against it.
+    OthersDiffer(Divergence),
+    /// A majority of the members agrees on a state different from this replica's.
+    Outvoted(Divergence),
 }
 
 impl Hashes {
-    /// Takes the hash of this replica, and compares.
-    pub(super) fn found(&mut self, found: Sum, members: &[u64], me: u64) -> Judgement {
+    /// Records this replica's hash and compares.
+    pub(super) fn record_own(&mut self, found: Sum, members: &[u64], me: u64) -> Comparison {
         remember(&mut self.own, found);
-        self.judge(found.1.point, members, me)
+        self.compare(found.1.point, members, me)
     }
 
-    /// Takes the hash of another member, and compares.
-    pub(super) fn heard(&mut self, from: u64, told: Sum, members: &[u64], me: u64) -> Judgement {
-        self.heard.retain(|raft_id, _| members.contains(raft_id) || *raft_id == from);
-        remember(self.heard.entry(from).or_default(), told);
-        self.judge(told.1.point, members, me)
+    /// Records another member's hash and compares.
+    pub(super) fn record_peer(
+        &mut self,
+        from: u64,
+        theirs: Sum,
+        members: &[u64],
+        me: u64,
+    ) -> Comparison {
+        self.peers.retain(|raft_id, _| members.contains(raft_id) || *raft_id == from);
+        remember(self.peers.entry(from).or_default(), theirs);
+        self.compare(theirs.1.point, members, me)
     }
 
     /// The newest hashes of this replica, oldest first.
@@ -77,25 +79,25 @@ impl Hashes {
         self.own.iter().map(|(_, hash)| hash)
     }
 
-    fn judge(&mut self, point: Point, members: &[u64], me: u64) -> Judgement {
+    fn compare(&mut self, point: Point, members: &[u64], me: u64) -> Comparison {
         let at = |hashes: &VecDeque<Sum>| {
             let found = hashes.iter().find(|(_, it)| it.point == point);
             found.map(|(format, it)| (*format, (it.hash, it.bytes)))
         };
-        let Some((format, own)) = at(&self.own) else { return Judgement::Fine };
+        let Some((format, own)) = at(&self.own) else { return Comparison::NoDivergence };
         let others = members.iter().filter(|member| **member != me);
-        let told = others.filter_map(|member| Some((*member, at(self.heard.get(member)?)?)));
-        let told = told.filter(|(_, (theirs, _))| *theirs == format);
-        let told = told.map(|(member, (_, hash))| (member, hash));
-        let told: Vec<(u64, (u64, u64))> = told.collect();
+        let theirs = others.filter_map(|member| Some((*member, at(self.peers.get(member)?)?)));
+        let theirs = theirs.filter(|(_, (their_format, _))| *their_format == format);
+        let theirs = theirs.map(|(member, (_, hash))| (member, hash));
+        let theirs: Vec<(u64, (u64, u64))> = theirs.collect();
         let differing: Vec<u64> =
-            told.iter().filter(|(_, hash)| *hash != own).map(|(member, _)| *member).collect();
+            theirs.iter().filter(|(_, hash)| *hash != own).map(|(member, _)| *member).collect();
         if differing.is_empty() {
-            self.equal += u64::from(!told.is_empty());
-            return Judgement::Fine;
+            self.equal += u64::from(!theirs.is_empty());
+            return Comparison::NoDivergence;
         }
         let mut counts: BTreeMap<(u64, u64), usize> = BTreeMap::new();
-        for (_, hash) in &told {
+        for (_, hash) in &theirs {
             *counts.entry(*hash).or_default() += 1;
         }
         let others = differing.iter().map(|raft_id| format!("{raft_id:016x}")).collect();
@@ -104,13 +106,13 @@ impl Hashes {
         let outvoted =
             counts.iter().any(|(hash, count)| *hash != own && *count > members.len() / 2);
         match outvoted {
-            true => Judgement::Alone(divergence),
-            false => Judgement::Others(divergence),
+            true => Comparison::Outvoted(divergence),
+            false => Comparison::OthersDiffer(divergence),
         }
     }
 }
 
-/// Keeps the newest marks.
+/// Inserts a hash, keeping only the newest marks.
 fn remember(hashes: &mut VecDeque<Sum>, new: Sum) {
     let index = new.1.point.index;
     hashes.retain(|(_, hash)| hash.point.index != index);
@@ -121,18 +123,18 @@ fn remember(hashes: &mut VecDeque<Sum>, new: Sum) {
     }
 }
 
-/// Hashes what an image writes, unless it is cancelled.
+/// Hashes the output of an image, unless cancelled.
 ///
 /// # Errors
 ///
-/// The error of the image.
+/// Any error returned by the image.
 pub(super) fn sum(point: Point, image: Image, cancelled: &AtomicBool) -> io::Result<StateHash> {
     let mut sum = Fnv { hash: 0xcbf2_9ce4_8422_2325, bytes: 0, cancelled };
     image(&mut sum)?;
     Ok(StateHash { point, hash: sum.hash, bytes: sum.bytes })
 }
 
-/// FNV-1a: easy to implement in any language, and good enough against accidents.
+/// FNV-1a: easy to implement in any language, and sufficient to detect accidental divergence.
 struct Fnv<'a> {
     hash: u64,
     bytes: u64,
@@ -171,7 +173,7 @@ mod tests {
         Divergence { index, others }
     }
 
-    /// Known values, so that other programs can compare; however the image cuts its writes.
+    /// Uses published test vectors so that other programs can compare. The hash is independent of write boundaries.
     #[test]
     fn sum_is_fnv_over_all_bytes() {
         let write = |parts: &'static [&'static [u8]]| -> Image {
@@ -186,69 +188,79 @@ mod tests {
         assert_eq!((nothing.hash, nothing.bytes), (0xcbf2_9ce4_8422_2325, 0));
     }
 
-    /// One against two stops; one of two knows only that they differ.
+    /// A replica outvoted two to one stops; a one-to-one difference does not show which is wrong.
     #[test]
-    fn only_who_differs_from_a_majority_is_alone() {
+    fn replica_is_outvoted_only_by_a_majority() {
         let mut hashes = Hashes::default();
-        assert_eq!(hashes.found(state(9, 7), &MEMBERS, 1), Judgement::Fine);
-        let first = hashes.heard(2, state(9, 8), &MEMBERS, 1);
-        assert_eq!(first, Judgement::Others(divergence(9, &[2])), "it may be the other");
-        let second = hashes.heard(3, state(9, 8), &MEMBERS, 1);
-        assert_eq!(second, Judgement::Alone(divergence(9, &[2, 3])));
+        assert_eq!(hashes.record_own(state(9, 7), &MEMBERS, 1), Comparison::NoDivergence);
+        let first = hashes.record_peer(2, state(9, 8), &MEMBERS, 1);
+        assert_eq!(
+            first,
+            Comparison::OthersDiffer(divergence(9, &[2])),
+            "the other member may be wrong"
+        );
+        let second = hashes.record_peer(3, state(9, 8), &MEMBERS, 1);
+        assert_eq!(second, Comparison::Outvoted(divergence(9, &[2, 3])));
 
         let mut hashes = Hashes::default();
-        hashes.heard(2, state(9, 7), &MEMBERS, 1);
-        hashes.heard(3, state(9, 8), &MEMBERS, 1);
-        let found = hashes.found(state(9, 7), &MEMBERS, 1);
-        assert_eq!(found, Judgement::Others(divergence(9, &[3])));
+        hashes.record_peer(2, state(9, 7), &MEMBERS, 1);
+        hashes.record_peer(3, state(9, 8), &MEMBERS, 1);
+        let found = hashes.record_own(state(9, 7), &MEMBERS, 1);
+        assert_eq!(found, Comparison::OthersDiffer(divergence(9, &[3])));
         assert_eq!(hashes.divergence, Some(divergence(9, &[3])));
 
         let pair = [1, 2];
         let mut hashes = Hashes::default();
-        hashes.heard(2, state(9, 8), &pair, 1);
-        let found = hashes.found(state(9, 7), &pair, 1);
-        assert_eq!(found, Judgement::Others(divergence(9, &[2])), "nobody knows who is right");
+        hashes.record_peer(2, state(9, 8), &pair, 1);
+        let found = hashes.record_own(state(9, 7), &pair, 1);
+        assert_eq!(found, Comparison::OthersDiffer(divergence(9, &[2])), "there is no majority");
     }
 
-    /// Equal states are counted; other entries, other terms and strangers are not compared.
+    /// Equal states are counted; hashes of other entries, other terms and non-members are not compared.
     #[test]
     fn only_states_after_the_same_entry_are_compared() {
         let mut hashes = Hashes::default();
-        hashes.found(state(9, 7), &MEMBERS, 1);
-        assert_eq!(hashes.heard(2, state(8, 1), &MEMBERS, 1), Judgement::Fine);
+        hashes.record_own(state(9, 7), &MEMBERS, 1);
+        assert_eq!(hashes.record_peer(2, state(8, 1), &MEMBERS, 1), Comparison::NoDivergence);
         let other_term = StateHash { point: Point { index: 9, term: 2 }, ..state(9, 1).1 };
-        assert_eq!(hashes.heard(2, (0, other_term), &MEMBERS, 1), Judgement::Fine);
-        assert_eq!(hashes.heard(9, state(9, 1), &MEMBERS, 1), Judgement::Fine, "no member");
+        assert_eq!(hashes.record_peer(2, (0, other_term), &MEMBERS, 1), Comparison::NoDivergence);
+        assert_eq!(
+            hashes.record_peer(9, state(9, 1), &MEMBERS, 1),
+            Comparison::NoDivergence,
+            "not a member"
+        );
         assert_eq!((hashes.equal, &hashes.divergence), (0, &None));
-        assert_eq!(hashes.heard(3, state(9, 7), &MEMBERS, 1), Judgement::Fine);
+        assert_eq!(hashes.record_peer(3, state(9, 7), &MEMBERS, 1), Comparison::NoDivergence);
         assert_eq!(hashes.equal, 1);
     }
 
-    /// During an upgrade the same state may be other bytes: whoever is new, or old, has done nothing
-    /// wrong.
+    /// During an upgrade the same state may have different encodings, which is not a divergence.
     #[test]
     fn states_of_another_format_are_not_compared() {
         let mut hashes = Hashes::default();
-        hashes.found((1, state(9, 7).1), &MEMBERS, 1);
+        hashes.record_own((1, state(9, 7).1), &MEMBERS, 1);
         for other in [2, 3] {
-            assert_eq!(hashes.heard(other, state(9, 8), &MEMBERS, 1), Judgement::Fine);
+            assert_eq!(
+                hashes.record_peer(other, state(9, 8), &MEMBERS, 1),
+                Comparison::NoDivergence
+            );
         }
         assert_eq!((hashes.equal, &hashes.divergence), (0, &None));
-        let same = hashes.heard(3, (1, state(9, 8).1), &MEMBERS, 1);
-        assert_eq!(same, Judgement::Others(divergence(9, &[3])));
+        let same = hashes.record_peer(3, (1, state(9, 8).1), &MEMBERS, 1);
+        assert_eq!(same, Comparison::OthersDiffer(divergence(9, &[3])));
     }
 
-    /// However much a member tells, little is kept of it, and it pushes out nothing of another.
+    /// A member that sends many hashes uses bounded memory and does not evict another member's.
     #[test]
     fn memory_is_bounded_for_each_member() {
         let mut hashes = Hashes::default();
-        hashes.heard(2, state(5, 7), &MEMBERS, 1);
+        hashes.record_peer(2, state(5, 7), &MEMBERS, 1);
         for index in 0..1_000 {
-            hashes.heard(3, state(1_000_000 + index, 7), &MEMBERS, 1);
+            hashes.record_peer(3, state(1_000_000 + index, 7), &MEMBERS, 1);
         }
-        assert_eq!(hashes.heard[&3].len(), MARKS_MAX);
-        assert_eq!(hashes.heard[&2].len(), 1);
-        hashes.heard(2, state(6, 7), &[1, 2], 1);
-        assert!(!hashes.heard.contains_key(&3), "who is no member any more is forgotten");
+        assert_eq!(hashes.peers[&3].len(), MARKS_MAX);
+        assert_eq!(hashes.peers[&2].len(), 1);
+        hashes.record_peer(2, state(6, 7), &[1, 2], 1);
+        assert!(!hashes.peers.contains_key(&3), "hashes of removed members are dropped");
     }
 }

@@ -1,4 +1,4 @@
-//! The labels in which replicas announce themselves, and how those of other nodes are read.
+//! The labels through which replicas announce themselves, and functions that read them from peers.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,7 @@ use crate::node::Node;
 use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use crate::protocol::system::Labels;
 
-/// The label with the services for which a node has, or had, a member's directory. There is one for all of
-/// them, since the number of labels is limited.
+/// The label listing the services for which a node has, or had, a member's directory. All services share it, because the number of labels is limited.
 pub(super) const MEMBERS_LABEL: &str = "_members";
 
 /// The label in which the leader announces its role.
@@ -17,8 +16,7 @@ pub(super) fn role_label(name: &str) -> String {
     format!("_{name}.role")
 }
 
-/// The linked nodes in the zone for leaders, if this node is not in it. Those that name another zone for leaders
-/// are left out: they would hand the leadership back.
+/// The connected nodes in the preferred leader zone, if this node is outside it. Nodes that prefer a different zone are excluded, because they would transfer leadership back.
 pub(super) fn preferred_leaders(node: &Node) -> Vec<NodeId> {
     let (own, mut preferred) = (node.labels(), Vec::new());
     let wanted = own.get(LEADER_ZONE_LABEL);
@@ -40,14 +38,14 @@ pub(super) fn was_member(node: &Node, name: &str, who: &NodeId) -> bool {
     names.is_some_and(|names| names.split(' ').any(|one| one == name))
 }
 
-/// A list of names, separated by spaces, with or without this one.
+/// Adds `name` to a space-separated list, or removes it.
 pub(super) fn with_name(all: &str, name: &str, is_there: bool) -> Option<String> {
     let others = all.split(' ').filter(|other| !other.is_empty() && *other != name);
     let names: Vec<&str> = others.chain(is_there.then_some(name)).collect();
     (!names.is_empty()).then(|| names.join(" "))
 }
 
-/// The label in which a member announces its raft id.
+/// The label in which a member announces its Raft id.
 pub(super) fn raft_id_label(name: &str) -> String {
     format!("_{name}.raft")
 }
@@ -57,13 +55,12 @@ pub(super) fn cluster_label(name: &str) -> String {
     format!("_{name}.cluster")
 }
 
-/// The label in which a replica announces the clusters that its own has replaced, the last one first,
-/// separated by spaces.
+/// The label in which a replica announces the clusters that its cluster superseded, newest first, separated by spaces.
 pub(super) fn former_label(name: &str) -> String {
     format!("_{name}.former")
 }
 
-/// The feature levels that linked replicas of a cluster announce, by raft id.
+/// The feature levels that linked replicas of a cluster announce, by Raft id.
 pub(super) fn announced_levels(node: &Node, name: &str, cluster: &str) -> BTreeMap<u64, u32> {
     let peers = node.peers().into_iter();
     peers
@@ -74,8 +71,7 @@ pub(super) fn announced_levels(node: &Node, name: &str, cluster: &str) -> BTreeM
         .collect()
 }
 
-/// The raft id that a linked node has announced, if its directory belongs to the cluster, and the
-/// newest feature level that it understands.
+/// The Raft id and newest supported feature level that a connected node announces, if its directory belongs to the cluster.
 pub(super) fn announced_by(
     node: &Node,
     name: &str,
@@ -86,7 +82,7 @@ pub(super) fn announced_by(
     Some((raft_id_of(&peer.labels, name, cluster)?, understood(&peer.labels)))
 }
 
-/// The raft id of a directory that belongs to the cluster.
+/// The Raft id of a directory that belongs to the cluster.
 fn raft_id_of(labels: &Labels, name: &str, cluster: &str) -> Option<u64> {
     let ours = labels.get(&cluster_label(name)).is_some_and(|label| label == cluster);
     let raft_id = labels.get(&raft_id_label(name)).filter(|_| ours)?;

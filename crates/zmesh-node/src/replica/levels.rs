@@ -1,24 +1,23 @@
-//! Numbers that a node announces about its services: the feature level that it understands, those that its
-//! replicas have agreed on with the other members, and how far they have come.
+//! Numeric labels that a node announces: its supported feature level, and the agreed feature level and applied index of each service.
 //!
 //! ```text
-//! _level    2                the newest that the build understands; none: the first
-//! _agreed   kv:2 log0:2      what the members of a service have agreed on; none: the first
-//! _applied  kv:70000         an entry that is applied; none: nobody needs to know
+//! _level    2                newest level the build supports; if absent, level 1
+//! _agreed   kv:2 log0:2      agreed level of each service; if absent, level 1
+//! _applied  kv:70000         an applied index; absent until clients need it
 //! ```
 //!
-//! There is one label for all services of a node, since the number of labels is limited.
+//! All services of a node share each label, because the number of labels is limited.
 //!
 //! Pure.
 
 use crate::member::LEVEL_MIN;
 use crate::protocol::system::{LABEL_BYTES_MAX, Labels};
 
-/// The label in which a node announces the newest feature level that it understands.
+/// The label in which a node announces the newest feature level it supports.
 pub(super) const LEVEL_LABEL: &str = "_level";
-/// The label in which a node announces what the members of its services have agreed on.
+/// The label in which a node announces the agreed feature level of each service.
 pub(super) const AGREED_LABEL: &str = "_agreed";
-/// The label in which a node announces how far the replicas of its services have come at least.
+/// The label in which a node announces a lower bound on the applied index of each service.
 pub(super) const APPLIED_LABEL: &str = "_applied";
 
 /// The newest feature level that a node supports.
@@ -31,27 +30,26 @@ pub(crate) fn agreed(labels: &Labels, service: &str) -> u32 {
     number(labels, AGREED_LABEL, service).and_then(|it| it.try_into().ok()).unwrap_or(LEVEL_MIN)
 }
 
-/// A log index that was applied, according to a replica of a service. Replicas announce a later one when they
-/// forget names of commands, so a client that has just heard of it began not long ago.
+/// The applied index that a replica of a service announces. Replicas refresh it as they evict named commands, so it is recent enough for a client's new commands.
 pub(super) fn applied(labels: &Labels, service: &str) -> u64 {
     number(labels, APPLIED_LABEL, service).unwrap_or(0)
 }
 
-/// The number of a service in a label that has one for each.
+/// Reads one service's number from a per-service label.
 fn number(labels: &Labels, label: &str, service: &str) -> Option<u64> {
-    let told = labels.get(label)?.split(' ').filter_map(|one| one.split_once(':'));
-    let (_, number) = told.into_iter().find(|(name, _)| *name == service)?;
+    let pairs = labels.get(label)?.split(' ').filter_map(|one| one.split_once(':'));
+    let (_, number) = pairs.into_iter().find(|(name, _)| *name == service)?;
     number.parse().ok()
 }
 
-/// The value of such a label with another number for one of the services.
+/// Returns the value of a per-service label with one service's number replaced or removed.
 pub(super) fn with_number(all: &str, service: &str, number: Option<u64>) -> Option<String> {
     let is_other = |one: &&str| one.split_once(':').is_some_and(|(name, _)| name != service);
     let own = number.map(|number| format!("{service}:{number}"));
     let others = all.split(' ').filter(is_other).map(str::to_owned);
     let mut all: Vec<String> = others.chain(own).collect();
     all.sort();
-    // A service that is left out counts as one of which nothing is known, which always works.
+    // An omitted service falls back to the default, which is always safe.
     while all.iter().map(|one| one.len() + 1).sum::<usize>() > LABEL_BYTES_MAX {
         all.pop();
     }
@@ -62,7 +60,7 @@ pub(super) fn with_number(all: &str, service: &str, number: Option<u64>) -> Opti
 mod tests {
     use super::*;
 
-    /// Services share the label, and none may lose what another has said.
+    /// Services share the label, so an update must preserve the other services' values.
     #[test]
     fn each_service_has_its_own_level_in_one_label() {
         let both = with_number("", "log0", Some(2));
@@ -74,9 +72,9 @@ mod tests {
         assert_eq!(with_number("kv:2", "kv", None), None);
     }
 
-    /// The first release announces nothing, and others may announce anything.
+    /// The first release announces no level, and peers may announce garbage.
     #[test]
-    fn whoever_says_nothing_understands_the_first_level() {
+    fn missing_or_invalid_label_means_the_first_level() {
         let of = |level: &str| understood(&Labels::from([(LEVEL_LABEL.to_owned(), level.into())]));
         assert_eq!(understood(&Labels::new()), 1);
         assert_eq!(["", "x", "-1", "7"].map(of), [1, 1, 1, 7]);

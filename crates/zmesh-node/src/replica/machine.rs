@@ -15,47 +15,37 @@ use crate::member::{LEVEL_MAX, LEVEL_MIN};
 
 /// A state that only changes by committed commands.
 ///
-/// Nothing in it may depend on time, on randomness, on the order of a hash map or on which replica it runs
-/// on. An invalid command gets an error response; it must not panic, since it would do so again at every
-/// start.
+/// The state must not depend on time, randomness, hash map iteration order or the replica it runs on. An invalid command must produce an error response, not a panic, which would recur on every restart.
 pub trait Machine {
     /// Applies a command, once per index and in order, and returns the response, which the replica that
     /// proposed the command passes to its caller.
     ///
-    /// Anything that depends on time is decided by a command as well: see [`Effects::set_alarm`].
+    /// Time-dependent behaviour must also be driven by commands: see [`Effects::set_alarm`].
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes;
 
-    /// Tells the machine about a command at `index` that is not applied, because it was applied before, or
-    /// its session refused it. Machines that read the log again need to know this; see [`AppliedLog`].
+    /// Notifies the state machine that the command at `index` is not applied, because it is a duplicate or its session rejected it. State machines that reread the log need this; see [`AppliedLog`].
     fn skip(&mut self, _index: u64, _command: &Bytes) {}
 
-    /// Answers a query about the present state. `past` has the commands that led to it, as far as the log
-    /// still has them.
+    /// Answers a query against the current state. `past` provides the applied commands that are still in the log.
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes;
 
-    /// Answers a query that waits for something to happen; none as long as it has not. This is called again
-    /// whenever commands were applied. When the time is up, [`Self::query`] answers instead.
+    /// Polls a blocking query, returning `None` until its condition is met. It is polled again whenever commands are applied. On timeout, [`Self::query`] answers instead.
     fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
         Some(self.query(query, past))
     }
 
-    /// Tells the machine which commands come next, so that it may load what they need into the processor's
-    /// cache, for all of them at once. The bytes need not be valid commands.
+    /// Passes the upcoming commands so that the state machine can prefetch their data into the CPU cache in one batch. The bytes need not be valid commands.
     fn prefetch_commands(&self, _commands: &mut dyn Iterator<Item = Bytes>) {}
 
-    /// As [`prefetch_commands`](Self::prefetch_commands), for queries.
+    /// Like [`prefetch_commands`](Self::prefetch_commands), for queries.
     fn prefetch_queries(&self, _queries: &mut dyn Iterator<Item = Bytes>) {}
 
-    /// The lowest log index that the state still refers to; none for machines that keep their whole state
-    /// themselves. The log keeps entries from there on, whatever snapshots there are. It never falls while
-    /// commands are applied.
+    /// The log's low-water mark: the lowest index that the state still refers to, or `None` if the state is self-contained. The log retains entries from this index on, regardless of snapshots. It never decreases as commands are applied.
     fn log_floor(&self) -> Option<u64> {
         None
     }
 
-    /// Whether a query that [waits](Self::poll_query) and had no answer after index `since` may have one now.
-    /// This is called for each such query whenever commands were applied, so it must be cheap; if it returns
-    /// true, the query is polled.
+    /// Whether a [blocking query](Self::poll_query) that had no result at index `since` may have one now. If true, the query is polled. This is called for every blocking query whenever commands are applied, so it must be cheap.
     fn may_answer(&self, _query: &Bytes, _since: u64) -> bool {
         true
     }
@@ -65,31 +55,27 @@ pub trait Machine {
         None
     }
 
-    /// Answers what became of a command. `is_under_way`: the leader has proposed it, or is about to, and it
-    /// is not decided. This is for machines whose commands have ids; see [`Sessions`](super::Sessions).
+    /// Reports the outcome of a command. `is_in_flight` is true if the leader has queued or proposed the command and it is still undecided. Only for state machines whose commands have ids; see [`Sessions`](super::Sessions).
     fn inquire(&self, _id: CommandId, _is_under_way: bool) -> Bytes {
         Bytes::new()
     }
 
-    /// All alarms that are set, for a replica that has become the leader.
+    /// All active timers. Called when the replica becomes the leader.
     fn alarms(&self) -> Vec<Alarm> {
         Vec::new()
     }
 
-    /// A command that changes nothing and [marks](Effects::mark) its place, if the machine has one. The
-    /// leader proposes it from time to time.
+    /// A no-op command that [marks](Effects::mark) its position in the log, if the state machine has one. The leader proposes it periodically.
     fn mark(&self) -> Option<Bytes> {
         None
     }
 
-    /// A command after which all [numbers](Effects::number) are far above those of the command at `index` and
-    /// all before it; none if the machine assigns no numbers.
+    /// A command that raises all later [numbers](Effects::number) far above those assigned up to `index`. `None` if the state machine assigns no numbers.
     fn leap(&self, _index: u64) -> Option<Bytes> {
         None
     }
 
-    /// Whether a client that heard of no later log index than this one should hear of another soon, since the
-    /// machine forgets what it needs to recognize its commands.
+    /// Whether `index` is so old that clients need a newer applied index soon, because the state machine is about to evict the data that deduplicates their commands.
     fn is_long_ago(&self, _index: u64) -> bool {
         false
     }
@@ -100,34 +86,30 @@ pub trait Machine {
         0
     }
 
-    /// The whole state as it is now. This is called between two commands, so it must be cheap: the [`Image`]
-    /// does the slow work, in the background while commands go on.
+    /// Captures the current state. This is called between two commands, so it must be cheap: the [`Image`] does the slow work in the background while commands continue to be applied.
     fn snapshot(&self) -> Image;
 
-    /// Replaces the state by one that an [`Image`] wrote. This runs on the replica's own thread, which does
-    /// nothing else meanwhile.
+    /// Replaces the state with one written by an [`Image`]. This runs on the replica's thread and blocks it.
     ///
     /// # Errors
     ///
-    /// [`InvalidSnapshot`]: the bytes are damaged or cannot be read. The state is as it was.
+    /// [`InvalidSnapshot`]: the bytes are corrupt or unreadable. The state is unchanged.
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot>;
 }
 
 /// Writes a state as it was when the image was taken. Equal states write equal bytes.
 pub type Image = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
-/// Something that has to happen after some time.
+/// A replicated timer: a command to propose after a delay.
 ///
-/// Clocks differ, so the leader's timer only proposes the command when the time is up, again and again until
-/// the alarm is cleared. What happens is decided when the command is applied. It must name what it is meant
-/// for, since that may have changed meanwhile.
+/// Clocks differ between replicas, so the leader only proposes the command when the timer expires, and repeats the proposal until the timer is cleared. The effect is decided when the command is applied. The command must identify its target exactly, because the target may have changed in the meantime.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Alarm {
-    /// Distinguishes the alarms of a machine.
+    /// Identifies the timer within its state machine.
     pub id: u64,
-    /// The time until then. A new leader starts to count from zero: an alarm may be late, but is never early.
+    /// The delay. A new leader restarts it from zero, so a timer may fire late but never early.
     pub after: Duration,
-    /// The command to propose then.
+    /// The command to propose when the timer fires.
     pub command: Bytes,
 }
 
@@ -139,8 +121,8 @@ pub struct Alarm {
 /// | level | |
 /// |---|---|
 /// | 1 | the first release |
-/// | 2 | numbers [above](crate::replica::submission::Submission::Above) another; commands for one topic of a name only |
-/// | 3 | commands with a [name](crate::replica::CommandId); [mirrors](crate::mirror); records with [headers](crate::log::WithHeaders) |
+/// | 2 | numbers [above](crate::replica::submission::Submission::Above) another; commands bound to one incarnation of a topic |
+/// | 3 | [named](crate::replica::CommandId) commands; [mirrors](crate::mirror); records with [headers](crate::log::WithHeaders) |
 pub const FEATURE_LEVEL: u32 = LEVEL_MAX;
 
 thread_local! {
@@ -159,34 +141,32 @@ pub(super) fn own_level() -> u32 {
     OWN_LEVEL.get()
 }
 
-/// The context in which a command is applied, and what it requests from the replica besides the response.
+/// The context in which a command is applied, and the side effects it requests from the replica.
 #[derive(Debug)]
 pub struct Effects {
     pub(super) alarms: Vec<(u64, Option<Alarm>)>,
     pub(super) marked: bool,
     pub(super) level: u32,
-    /// By how much numbers exceed log indexes.
+    /// The offset of assigned numbers from log indexes.
     pub(super) lift: u64,
 }
 
 impl Default for Effects {
-    /// For a cluster of the first feature level.
+    /// Creates effects for a cluster at the first feature level.
     fn default() -> Self {
         Self::at_level(LEVEL_MIN)
     }
 }
 
 impl Effects {
-    /// Effects in a cluster that has agreed on `level`, for callers that apply commands themselves.
+    /// Creates effects for a cluster that has agreed on `level`, for callers that apply commands themselves.
     pub fn at_level(level: u32) -> Self {
         Self { alarms: Vec::new(), marked: false, level, lift: 0 }
     }
 
     /// The feature level that the cluster has agreed on; see [`FEATURE_LEVEL`].
     ///
-    /// A command, a field or a rule of a later level must be treated as unknown, with the same answer and the
-    /// same state as in builds that do not know it: other members may be such builds, and all must reach the
-    /// same state.
+    /// A command, field or rule from a later level must be treated as unknown, producing the same response and state as a build that does not support it. Other members may run such builds, and all must reach the same state.
     pub fn level(&self) -> u32 {
         self.level.min(own_level())
     }
@@ -198,7 +178,7 @@ impl Effects {
         index.saturating_add(self.lift)
     }
 
-    /// Sets an alarm. An alarm with the same id is replaced, and its time starts again.
+    /// Sets a timer. An existing timer with the same id is replaced and restarted.
     pub fn set_alarm(&mut self, alarm: Alarm) {
         self.alarms.push((alarm.id, Some(alarm)));
     }
@@ -208,28 +188,27 @@ impl Effects {
         self.marked = true;
     }
 
-    /// Removes an alarm, if it is set.
+    /// Cancels a timer, if it is set.
     pub fn clear_alarm(&mut self, id: u64) {
         self.alarms.push((id, None));
     }
 
-    /// Takes the changes of alarms in order: each alarm that was set, or its id with none if it was cleared.
-    /// For programs that apply commands to a machine themselves.
+    /// Takes the timer changes in order: each id with the timer that was set, or `None` if it was cleared. For programs that apply commands to a state machine themselves.
     pub fn take_alarms(&mut self) -> Vec<(u64, Option<Alarm>)> {
         std::mem::take(&mut self.alarms)
     }
 }
 
-/// The bytes are not a valid snapshot of this kind of machine.
+/// The bytes are not a valid snapshot for this state machine.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("snapshot is damaged: {reason}")]
 pub struct InvalidSnapshot {
-    /// What is wrong.
+    /// A description of the problem.
     pub reason: String,
 }
 
 impl InvalidSnapshot {
-    /// An error with this reason.
+    /// Creates an error with the given reason.
     pub fn new(reason: impl Into<String>) -> Self {
         Self { reason: reason.into() }
     }
@@ -238,17 +217,17 @@ impl InvalidSnapshot {
 impl From<io::Error> for InvalidSnapshot {
     fn from(error: io::Error) -> Self {
         match error.kind() == io::ErrorKind::UnexpectedEof {
-            true => Self::new("cut short"),
+            true => Self::new("truncated"),
             false => Self::new(error.to_string()),
         }
     }
 }
 
-/// The bytes that an image writes, for states that fit into memory twice.
+/// Serializes an image into memory. Only for states small enough to fit in memory twice.
 ///
 /// # Panics
 ///
-/// If the image fails, although writing to memory does not.
+/// Panics if the image returns an error; writing to memory itself cannot fail.
 pub fn image_bytes(image: Image) -> Vec<u8> {
     let mut bytes = Vec::new();
     image(&mut bytes).expect("writing to memory does not fail");

@@ -1,6 +1,6 @@
-//! Changes of the membership, as a user asks a replica for them.
+//! The membership change API of a [`Replica`].
 //!
-//! Pure: a request to the leader, and its answer.
+//! Pure: each change is one request to the leader and its response.
 
 use std::time::Duration;
 
@@ -13,20 +13,13 @@ use crate::replica::ack::Applied;
 use crate::replica::operation::{Operation, Verb};
 
 impl Replica {
-    /// Adds a node as a member. It has to run a [joining](super::ReplicaSettings::joining) replica and be
-    /// linked to the leader. The new member receives all entries but does not vote until it is
-    /// [promoted](Self::promote); [`Status::followers`](super::Status::followers) of the leader shows how far
-    /// it is.
+    /// Adds a node as a learner. The node must run a [joining](super::ReplicaSettings::joining) replica and be connected to the leader. It receives all entries but does not vote until it is [promoted](Self::promote). The leader's [`Status::followers`](super::Status::followers) shows its progress.
     ///
-    /// This works on any replica of the cluster, as do the other changes of members: it forwards them to the
-    /// leader. Each returns when the change has been applied there; only one change is made at a time. A
-    /// change that is already in effect counts as done.
+    /// Like all membership changes, this can be called on any replica, which forwards it to the leader. It returns once the leader has applied the change. Only one change runs at a time, and a change that is already in effect succeeds.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; its [effect](ClientError::effect) says whether it may have been done. The code is
-    /// `MEMBER_UNKNOWN` if no linked node of this name waits to be added, `MEMBER_EXISTS` if a member of this
-    /// name has another directory, which has to be removed first.
+    /// [`ClientError`]; its [effect](ClientError::effect) reports whether the change may have been applied. The code is `MEMBER_UNKNOWN` if no connected node with this name is waiting to be added, or `MEMBER_EXISTS` if a member with this name has a different directory and must be removed first.
     ///
     /// # Cancel safety
     ///
@@ -55,46 +48,41 @@ impl Replica {
         self.change_member(Verb::Add, node, timeout).await
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: `MEMBER_LAGS` if it lacks more than
-    /// [`Options::promote_lag_max`](super::Options::promote_lag_max) entries or does not answer, so that the
-    /// quorum would have to wait for it.
+    /// [`ClientError`]: `MEMBER_LAGS` if the learner is unresponsive or more than [`Options::promote_lag_max`](super::Options::promote_lag_max) entries behind, since the quorum would have to wait for it.
     ///
     /// # Cancel safety
     ///
-    /// As [`add_learner`](Self::add_learner).
+    /// Same as [`add_learner`](Self::add_learner).
     pub async fn promote(&self, node: &NodeId, timeout: Duration) -> Result<Applied, ClientError> {
         self.change_member(Verb::Promote, node, timeout).await
     }
 
-    /// Removes a member for good; its directory can never come back. A leader hands over the leadership
-    /// first.
+    /// Removes a member permanently; its directory can never rejoin. A leader transfers leadership first.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: `QUORUM_AT_RISK` if too few of the other voters answer.
+    /// [`ClientError`]: `QUORUM_AT_RISK` if too few of the other voters are responsive.
     ///
     /// # Cancel safety
     ///
-    /// As [`add_learner`](Self::add_learner).
+    /// Same as [`add_learner`](Self::add_learner).
     pub async fn remove(&self, node: &NodeId, timeout: Duration) -> Result<Applied, ClientError> {
         self.change_member(Verb::Remove, node, timeout).await
     }
 
-    /// Hands the leadership to a voter. It gets all entries first; commands wait meanwhile.
+    /// Transfers leadership to a voter. The voter is brought up to date first, and commands wait meanwhile.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: `NOT_VOTER` for a learner; `MEMBER_LAGS` if the voter does not answer, lacks too many
-    /// entries, or did not take over within an election timeout; `NO_QUORUM` if the transfer did not happen
-    /// in time.
+    /// [`ClientError`]: `NOT_VOTER` for a learner; `MEMBER_LAGS` if the voter is unresponsive, is too far behind, or did not take over within an election timeout; `NO_QUORUM` if the transfer did not complete in time.
     ///
     /// # Cancel safety
     ///
-    /// As [`add_learner`](Self::add_learner).
+    /// Same as [`add_learner`](Self::add_learner).
     pub async fn transfer(&self, node: &NodeId, timeout: Duration) -> Result<Applied, ClientError> {
         self.change_member(Verb::Transfer, node, timeout).await
     }

@@ -1,4 +1,4 @@
-//! Operations on a replica over the wire: the subjects of the requests, and the encoding of the answers.
+//! The wire protocol of replica operations: request subjects and response encoding.
 //!
 //! Pure.
 
@@ -14,27 +14,27 @@ pub(super) fn frames_subject(name: &str) -> String {
 /// The kinds of operations.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Operation {
-    /// Has a command applied.
+    /// Submits a command.
     Command,
-    /// Asks what became of a command.
+    /// Looks up the outcome of a command.
     Inquire,
-    /// Changes the members.
+    /// Changes the membership.
     Member(Verb),
-    /// Asks the leader, and names the followers that the client asks for their terms.
+    /// Queries the leader, listing the followers whose terms the client checks itself.
     ParallelQuery,
-    /// Asks the leader.
+    /// Queries the leader.
     Query,
-    /// Sends any replica a query that waits for something to happen.
+    /// Sends a blocking query to any replica.
     Wait,
 }
 
-/// A change of members; the payload is the member's name.
+/// A membership change. The payload is the member's name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Verb {
     Add,
     Promote,
     Remove,
-    /// The payload is the old raft id of the member, then its name.
+    /// The payload is the old Raft id of the member, then its name.
     Replace,
     Transfer,
 }
@@ -55,7 +55,7 @@ impl Verb {
 }
 
 impl Operation {
-    /// The role that a peer needs for it.
+    /// The role that a peer needs to perform the operation.
     pub(super) const fn needs(self) -> Role {
         match self {
             Self::Member(_) => Role::Admin,
@@ -78,7 +78,7 @@ impl Operation {
     }
 }
 
-/// The subject under which a replica answers a query from what it has applied.
+/// The subject for stale queries, which a replica serves from its applied state.
 pub(crate) fn stale_subject(name: &str) -> String {
     format!("{}.stale", Operation::Query.subject(name))
 }
@@ -98,7 +98,7 @@ pub(super) fn hash_subject(name: &str) -> String {
     format!("_{name}.hash")
 }
 
-/// The subject under which a replica tells its term.
+/// The subject under which a replica returns its term.
 pub(super) fn term_subject(name: &str) -> String {
     ["_", name, ".term"].concat()
 }
@@ -108,7 +108,7 @@ pub(super) fn encode_term(raft_id: u64, term: u64) -> [u8; 16] {
     (u128::from(term) << 64 | u128::from(raft_id)).to_le_bytes()
 }
 
-/// `count u8 | raft id u64 of each follower | query`; none if they are too many.
+/// `count u8 | raft id u64 of each follower | query`. Returns `None` if there are too many followers.
 pub(super) fn with_followers(
     raft_ids: impl ExactSizeIterator<Item = u64>,
     query: &[u8],
@@ -120,7 +120,7 @@ pub(super) fn with_followers(
     Some(bytes.freeze())
 }
 
-/// The followers and the query of a parallel read; none if it is cut short.
+/// Splits a parallel read into its followers and query. Returns `None` if it is truncated.
 #[cfg(feature = "replica")]
 pub(super) fn split_followers(mut bytes: Bytes) -> Option<(Vec<u64>, Bytes)> {
     let count = bytes.try_get_u8().ok()?;
@@ -138,7 +138,7 @@ pub(super) fn encode(applied: &Applied) -> Bytes {
     bytes.freeze()
 }
 
-/// Decodes an answer; none if it is not valid.
+/// Decodes a response. Returns `None` if it is invalid.
 pub(crate) fn decode(mut bytes: Bytes) -> Option<Applied> {
     if bytes.len() < 17 {
         return None;
@@ -161,16 +161,16 @@ mod tests {
         assert_eq!(encode_term(1, 2)[..], [1_u64.to_le_bytes(), 2_u64.to_le_bytes()].concat());
     }
 
-    /// Whatever a peer answers, it is an answer or it is not; nothing panics.
+    /// Decoding a peer's response never panics.
     #[test]
     fn answers_round_trip_and_short_ones_are_refused() {
         let (level, response) = (AckLevel::AllUnsynced, Bytes::from_static(b"x"));
         let applied = Applied { index: 7, term: 2, level, response };
         let bytes = encode(&applied);
         assert_eq!(decode(bytes.clone()), Some(applied));
-        let mut unheard = bytes.to_vec();
-        unheard[16] = 0x80;
-        assert_eq!(decode(unheard.into()), None, "no such level");
+        let mut unknown_level = bytes.to_vec();
+        unknown_level[16] = 0x80;
+        assert_eq!(decode(unknown_level.into()), None, "no such level");
         for length in 0..17 {
             assert_eq!(decode(bytes.slice(..length)), None, "{length} bytes");
         }

@@ -1,4 +1,4 @@
-//! The settings of a replica: times, limits and the data directory.
+//! Replica settings: timeouts, limits and the data directory.
 //!
 //! Pure.
 
@@ -9,63 +9,40 @@ use crate::consensus;
 use crate::id::NodeId;
 use crate::wal;
 
-/// Times and limits of a replica.
+/// Timeouts and limits of a replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Those of the consensus.
+    /// Options of the consensus layer.
     pub consensus: consensus::Options,
-    /// The most proposals that may wait for the quorum [default: 16,384]. Larger: more memory while there is
-    /// no quorum. Smaller: bursts are refused.
+    /// Maximum number of proposals waiting for a quorum [default: 16,384]. Larger values use more memory while there is no quorum; smaller values reject bursts.
     pub proposals_max: usize,
-    /// The most bytes of commands that may wait for the quorum [default: 32 MiB]. Larger and smaller: as
-    /// above. Must not exceed the limit of the consensus.
+    /// Maximum total size of the commands waiting for a quorum, in bytes [default: 32 MiB]. The trade-off is the same as for `proposals_max`. Must not exceed the limit of the consensus layer.
     pub proposal_bytes_max: usize,
-    /// The most reads that may wait for the quorum [default: 65,536].
+    /// Maximum number of reads waiting for a quorum [default: 65,536].
     pub reads_max: usize,
-    /// A voter is in sync if it had everything at some moment within this time [default: 10 s]; see
-    /// [`Acks::All`](super::Acks::All). Larger: writes for `all` wait longer for a slow or dead replica.
-    /// Smaller: a short pause takes a replica out of the set.
+    /// A voter is in sync if it was fully caught up at some point within this period [default: 10 s]; see [`Acks::All`](super::Acks::All). With larger values, `all` writes wait longer for a slow or dead replica; with smaller values, a short pause drops a replica from the in-sync set.
     pub in_sync_lag_max: Duration,
-    /// The most entries that a learner may lack when it becomes a voter [default: 1,000]. Larger: the quorum
-    /// may have to wait for it. Smaller: under load it may never be close enough.
+    /// Maximum lag, in entries, at which a learner may be promoted [default: 1,000]. With larger values the quorum may have to wait for it; with smaller values it may never get close enough under load.
     pub promote_lag_max: u64,
-    /// The largest command in bytes [default: 8 MiB and 8 KiB].
+    /// Maximum command size in bytes [default: 8 MiB + 8 KiB].
     pub command_bytes_max: usize,
-    /// A snapshot is taken when there are this many entries after the last one [default: 500,000]. Larger: a
-    /// start has to apply more entries again, and memory and disk hold more of them. Smaller: more snapshots,
-    /// but never before the log has grown by the size of the last one.
+    /// The number of entries since the last snapshot that triggers a new one [default: 500,000]. Larger values mean more entries to replay at startup and to keep in memory and on disk. Smaller values mean more snapshots, but none is taken before the log has grown by the size of the last one.
     pub snapshot_entries: u64,
-    /// A snapshot is taken when there are this many bytes of log after the last one [default: 64 MiB]. Larger
-    /// and smaller: as above. Up to twice as much log is kept, or twice the size of the last snapshot if that
-    /// is more, so that a damaged snapshot loses nothing.
+    /// The log growth in bytes since the last snapshot that triggers a new one [default: 64 MiB]. The trade-off is the same as for `snapshot_entries`. Up to twice this much log is retained, or twice the size of the last snapshot if that is larger, so that a corrupt snapshot loses no data.
     pub snapshot_bytes: u64,
-    /// The size of the parts in which a snapshot is sent to a replica that lacks old entries [default: 256
-    /// KiB]. At most four are in flight. Larger, up to 1 MiB: other messages wait longer behind each part.
-    /// Smaller: more messages.
+    /// The chunk size for sending a snapshot to a replica that needs compacted entries [default: 256 KiB, maximum: 1 MiB]. At most four chunks are in flight. Larger chunks delay other messages longer; smaller chunks need more messages.
     pub snapshot_part_bytes: usize,
-    /// Time between two marks, at which the replicas compare their states [default: 10 min; zero for never].
-    /// Each costs one entry, and each replica hashes its state in the background; without new commands there
-    /// is no mark. Larger: a replica with a wrong state is found later. Smaller: more work.
+    /// The interval between marks, at which the replicas compare their state hashes [default: 10 min; zero disables it]. Each mark costs one entry and a background hash of the state on every replica. No mark is proposed without new commands. Longer intervals detect divergence later; shorter ones cost more work.
     pub hash_interval: Duration,
-    /// Bytes per second that are read again from the files, to find damage while there are other copies
-    /// [default: 5 MiB; 0 for none]. Larger: more load on the disk. Smaller: damage is found later.
+    /// The rate, in bytes per second, at which files are reread to detect corruption while other copies still exist [default: 5 MiB; 0 disables it]. Higher rates add disk load; lower rates detect corruption later.
     pub scrub_bytes_per_second: u64,
-    /// Time between the end of one pass over all files and the next [default: 1 day]. Larger: damage is found
-    /// later. Smaller: more load on the disk.
+    /// The interval between the end of one scrub pass and the start of the next [default: 1 day]. Longer intervals detect corruption later; shorter ones add disk load.
     pub scrub_interval: Duration,
-    /// Whether a leader may answer reads by itself for a quarter of the shortest election timeout after a
-    /// quorum has answered it [default: false]. This relies on clocks: none may run twice as fast as another,
-    /// or stand still while the others go on, as in a virtual machine that is paused. If other replicas have
-    /// a shorter election timeout, the leader asks more often; with builds that do not report their promises,
-    /// it asks for every read. Without leases every read asks a quorum, and no clock is trusted.
+    /// Whether a leader may serve reads locally for a quarter of the minimum election timeout after a quorum has responded to it [default: false]. This relies on clocks: none may run twice as fast as another, or stop while the others keep running, as in a paused virtual machine. If other replicas have a shorter election timeout, the leader contacts a quorum more often; with builds that do not report their promises, it does so for every read. Without leases, every read is confirmed by a quorum and no clock is trusted.
     pub read_leases: bool,
-    /// The average duration of a write from which on the replica sleeps while its disk writes [default: 1 ms;
-    /// zero for always]. Below it, the replica first polls for 0.2 ms, and a node that polls goes on with
-    /// that during a write. Larger: a slow disk costs more
-    /// processor time. Smaller: a single write takes up to 0.1 ms longer.
+    /// The average write latency at or above which the replica sleeps during disk writes [default: 1 ms; zero means always]. Below it, the replica first busy-polls for 0.2 ms, and a busy-polling node keeps polling during the write. With larger values a slow disk costs more CPU time; with smaller values a single write takes up to 0.1 ms longer.
     pub write_aside_from: Duration,
-    /// How often a leader measures how far the others lag [default: 2 s]. This is for the status only;
-    /// followers catch up without it.
+    /// How often a leader measures follower lag [default: 2 s]. This only affects the status; followers catch up regardless.
     pub repair_interval: Duration,
 }
 
@@ -95,26 +72,22 @@ impl Default for Options {
 /// The settings with which a replica is started.
 #[derive(Clone, Debug)]
 pub struct ReplicaSettings {
-    /// The data directory of this replica alone; it is created if it is missing.
+    /// The data directory, used by this replica only. It is created if missing.
     pub data_dir: PathBuf,
     /// The initial members of the cluster, including this node. Only used while the directory is empty.
     pub members: Vec<NodeId>,
-    /// Whether a replica with an empty directory joins a cluster that has already begun: it waits until a
-    /// linked node runs a replica, and takes part once it was [added](super::Replica::add_learner). `members`
-    /// is not used then.
+    /// Whether a replica with an empty directory joins an existing cluster. It waits until a connected node runs a replica, and participates once it has been [added](super::Replica::add_learner). `members` is then ignored.
     pub join: bool,
-    /// When writes are synced [default: [`SyncMode::Always`]]. In other modes, every answer says that copies
-    /// may be in memory only, and a replica whose machine has crashed does not vote until it has joined again
-    /// as a learner.
+    /// When writes are synced [default: [`SyncMode::Always`]]. In other modes, every response reports that copies may be in memory only, and after a host crash a replica does not vote until it has rejoined as a learner.
     pub sync: SyncMode,
-    /// Sizes of the log.
+    /// WAL sizes.
     pub wal: wal::Options,
-    /// Times and limits.
+    /// Timeouts and limits.
     pub options: Options,
 }
 
 impl ReplicaSettings {
-    /// A replica with default options.
+    /// Creates settings with default options.
     pub fn new(data_dir: impl Into<PathBuf>, members: Vec<NodeId>) -> Self {
         Self {
             data_dir: data_dir.into(),
@@ -126,7 +99,7 @@ impl ReplicaSettings {
         }
     }
 
-    /// A replica that joins a cluster that has already begun, with default options.
+    /// Creates settings with default options for a replica that joins an existing cluster.
     pub fn joining(data_dir: impl Into<PathBuf>) -> Self {
         Self { join: true, ..Self::new(data_dir, Vec::new()) }
     }
@@ -134,8 +107,7 @@ impl ReplicaSettings {
 
 /// When a write counts as persisted. Term and vote are synced in every mode.
 ///
-/// The last two modes are like Kafka's `flush.ms` and NATS's `sync_interval`. Unlike there, every answer says
-/// so, and a replica that may have lost something does not vote with what is left.
+/// The last two modes resemble Kafka's `flush.ms` and NATS's `sync_interval`. Unlike in those systems, every response reports the weaker durability, and a replica that may have lost writes does not vote with its remaining data.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum SyncMode {
     /// When it is synced; many writes share one sync.

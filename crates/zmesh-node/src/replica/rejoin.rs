@@ -1,16 +1,10 @@
-//! Shell: How a replica that may have lost confirmed writes comes back: under a new raft id.
+//! Shell: Rejoins a replica under a new Raft id after it may have lost acknowledged writes.
 //!
-//! Its copies were counted for quorums, so it must not vote with what is left of them. It waits until the
-//! others have a leader without it, sets its directory aside, draws a new raft id, and has the leader replace
-//! the old id by the new one, as a learner. Once that learner has everything, it becomes a voter if the old
-//! one was, and the old files are deleted.
+//! Its copies were counted in quorums, so it must not vote with what remains of them. It waits until the other members have a leader without it, quarantines its files, generates a new Raft id, and requests that the leader replace the old id with the new one, as a learner. Once the learner has caught up, it is promoted if the old id was a voter, and the old files are deleted.
 //!
-//! As long as there is no leader, nothing is changed: if all members went down at once, their directories are
-//! all that is left, and an operator has to decide which one to [recover](super::disk::recover()) from.
+//! Nothing is changed while there is no leader. If all members crashed together, their directories are the only data left, and an operator must choose one to [recover](super::disk::recover()) from.
 //!
-//! Invariant: the file `rejoin` exists from before the old directory is touched until the new raft id has
-//! replaced the old one, so after a crash in between the next start continues. After a failed sync, a rename
-//! may be visible that a power cut would undo, so the next start repeats the renames.
+//! Invariant: the file `rejoin` exists from before the old directory is modified until the new Raft id has replaced the old one, so a restart after a crash resumes the process. After a failed sync, a rename may be visible but not durable, so the next start repeats the renames.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,57 +29,50 @@ use crate::id::NodeId;
 use crate::node::Node;
 use crate::wal::{Disk, EntryKind, Identity, Wal};
 
-/// How long one request may take, and the time between two.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// The timeout of one request, and the interval between retries.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes of log that are read at a time.
 const READ_BYTES: u64 = 1024 * 1024;
 
-/// The file that says what is left to do.
+/// The file that records the rejoin state.
 const FILE: &str = "rejoin";
-/// The ending of the names of files that are set aside, after the number of the raft id that they belonged
-/// to.
-const ASIDE: &str = "aside";
-/// Files that do not belong to the old raft id.
+/// The suffix of quarantined files. It follows the ordinal of the Raft id they belonged to.
+const QUARANTINE_SUFFIX: &str = "aside";
+/// Files that do not belong to the old Raft id.
 const KEPT: [&str; 3] = ["lock", FILE, "rejoin.new"];
 const MAGIC: &str = "zmesh rejoin 2";
-/// Stands for whichever old raft id the members have for this node. No replica has this raft id.
-const WHICHEVER: u64 = 0;
+/// A wildcard for whichever old Raft id the membership lists for this node. No replica has this id.
+const ANY_RAFT_ID: u64 = 0;
 
-/// What a replica has to remember until its old raft id is replaced.
+/// The state that a replica persists until its old Raft id is replaced.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Rejoin {
     cluster: String,
-    /// Old raft ids of this node, one of which is still a member. There are several if the power failed again
-    /// in the meantime. After an operator's command, it is [any](WHICHEVER) that the members have.
+    /// This node's old Raft ids, one of which is still a member. There are several if the power failed again during the rejoin. After an operator's command, the list ends with the [wildcard](ANY_RAFT_ID).
     former: Vec<u64>,
-    /// Whether the replica was a voter, as far as is known here.
+    /// Whether the replica was a voter, according to local knowledge.
     voter: bool,
-    /// Whether all files of the last old raft id are set aside.
-    is_set_aside: bool,
+    /// Whether all files of the most recent old Raft id are quarantined.
+    is_quarantined: bool,
 }
 
-/// Whether a replica whose directory is set aside can replace its old raft id. This needs readable metadata
-/// and a sign of other members, or a rejoin that had just begun. Otherwise the member has to be removed and
-/// added again.
+/// Whether a replica whose directory is quarantined can replace its old Raft id. This requires readable metadata and evidence of other members, or a rejoin already in progress. Otherwise the member must be removed and added again.
 pub fn may_rejoin(disk: &Arc<dyn Disk>, dir: &Path) -> bool {
-    let is_on_its_way = Rejoin::read(disk.as_ref(), dir).is_ok_and(|rejoin| rejoin.is_some());
+    let is_rejoining = Rejoin::read(disk.as_ref(), dir).is_ok_and(|rejoin| rejoin.is_some());
     let identity = Wal::identity(disk.as_ref(), dir);
-    is_on_its_way
+    is_rejoining
         || identity
             .is_ok_and(|found| found.is_some_and(|identity| has_others(disk, dir, &identity)))
 }
 
-/// Prepares the new directory `to` so that a replica started on it replaces the old one, whose directory
-/// `from` was set aside: it receives everything from the other members, and then votes if the old one did.
+/// Prepares the new directory `to` so that a replica started on it replaces the old one, whose directory `from` was quarantined. The new replica receives all data from the other members, and then votes if the old one did.
 ///
-/// `from` may be a copy from before the last rejoin. The members then have a raft id that `from` does not
-/// know, and that one is replaced.
+/// `from` may be a backup from before the last rejoin. The membership then lists a Raft id unknown to `from`, and that id is replaced.
 ///
 /// # Errors
 ///
-/// The error of the disk, or [`io::ErrorKind::NotFound`] if nothing in `from` tells whose it is. It is safe
-/// to call this again.
+/// Any disk error, or [`io::ErrorKind::NotFound`] if nothing in `from` identifies its owner. The call is safe to retry.
 pub fn prepare_rejoin(disk: &Arc<dyn Disk>, (from, to): (&Path, &Path)) -> io::Result<()> {
     let found = Wal::identity(disk.as_ref(), from).map_err(io::Error::other);
     let mut rejoin = match (Rejoin::read(disk.as_ref(), from).ok().flatten(), found) {
@@ -100,44 +87,43 @@ pub fn prepare_rejoin(disk: &Arc<dyn Disk>, (from, to): (&Path, &Path)) -> io::R
             Rejoin {
                 cluster: identity.cluster.to_string(),
                 former: vec![identity.raft_id],
-                voter: knows(disk, from, &identity, votes),
-                is_set_aside: true,
+                voter: any_member(disk, from, &identity, votes),
+                is_quarantined: true,
             }
         }
     };
-    rejoin.former.retain(|former| *former != WHICHEVER);
-    rejoin.former.push(WHICHEVER);
-    rejoin.is_set_aside = true;
+    rejoin.former.retain(|former| *former != ANY_RAFT_ID);
+    rejoin.former.push(ANY_RAFT_ID);
+    rejoin.is_quarantined = true;
     disk.create_dir(to)?;
     rejoin.write(disk.as_ref(), to)
 }
 
-/// Whether the initial members, or those of a snapshot, include others than this one.
+/// Whether the initial membership, or that of a snapshot, includes other nodes.
 fn has_others(disk: &Arc<dyn Disk>, dir: &Path, identity: &Identity) -> bool {
-    knows(disk, dir, identity, |member| member.node != identity.node)
+    any_member(disk, dir, identity, |member| member.node != identity.node)
 }
 
-/// Whether one of the initial members, or of those of a snapshot, fulfils a condition. The log is not read:
-/// it may be what is damaged.
-fn knows(
+/// Whether any initial member, or any member in a snapshot, matches a predicate. The WAL is not read, because it may be corrupt.
+fn any_member(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     identity: &Identity,
-    is_such: impl Fn(&Member) -> bool,
+    predicate: impl Fn(&Member) -> bool,
 ) -> bool {
     let bootstrap = Wal::bootstrap_in(disk.as_ref(), dir).unwrap_or_default();
     let first = Bootstrap::decode(&bootstrap).map(|it| it.members().to_vec()).unwrap_or_default();
     let files = SnapshotFiles::new(Arc::clone(disk), dir, identity.cluster);
-    first.iter().any(&is_such)
+    first.iter().any(&predicate)
         || files.finished().unwrap_or_default().iter().any(|file| {
-            files.verify(file).is_ok_and(|found| found.membership.members().any(|it| is_such(&it)))
+            files
+                .verify(file)
+                .is_ok_and(|found| found.membership.members().any(|it| predicate(&it)))
         })
 }
 
 impl Rejoin {
-    /// What has to be done with a directory that may have lost writes. None if there is no other member that
-    /// could have them, or be misled. If an earlier rejoin, `before`, was not finished, this one continues
-    /// it.
+    /// Returns the rejoin needed for a directory that may have lost writes, or `None` if no other member could have those writes or be misled by their loss. An unfinished earlier rejoin, `before`, is continued.
     pub(super) fn of(store: &Store, before: Option<Self>) -> Result<Option<Self>, LogError> {
         let members = last_members(store)?;
         let former = store.identity().raft_id;
@@ -151,33 +137,28 @@ impl Rejoin {
             cluster: store.identity().cluster.to_string(),
             former: formers,
             voter: voter || voted,
-            is_set_aside: false,
+            is_quarantined: false,
         }))
     }
 
-    /// What is left to do, if anything.
+    /// Reads the state of an unfinished rejoin, if any.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let Some(content) = unsynced_mark::read(disk, dir, FILE)? else { return Ok(None) };
         let parsed = std::str::from_utf8(&content).ok().and_then(Self::parse);
-        let malformed = || {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the file rejoin is not what was written here",
-            )
-        };
+        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the rejoin file is corrupt");
         parsed.map(Some).ok_or_else(malformed)
     }
 
-    /// What is left to do once the directory is set aside. If that had only begun, it is finished first.
+    /// Reads the state of an unfinished rejoin, first completing an interrupted quarantine.
     pub(super) fn resume(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         match Self::read(disk, dir)? {
-            Some(rejoin) if rejoin.is_set_aside => rejoin.write(disk, dir).map(|()| Some(rejoin)),
-            Some(rejoin) => rejoin.set_aside(disk, dir).map(Some),
+            Some(rejoin) if rejoin.is_quarantined => rejoin.write(disk, dir).map(|()| Some(rejoin)),
+            Some(rejoin) => rejoin.quarantine(disk, dir).map(Some),
             None => Ok(None),
         }
     }
 
-    /// Whether a cluster is the one that this replica belonged to.
+    /// Whether this replica belonged to `cluster`.
     pub(super) fn is_of(&self, cluster: &str) -> bool {
         self.cluster == cluster
     }
@@ -187,8 +168,8 @@ impl Rejoin {
     pub(super) async fn wait_for_leader(&self, node: &Node, name: &str, shared: &Shared) -> bool {
         tracing::warn!(
             former = ?self.former,
-            "writes may be lost that this replica had confirmed: it stays out until the others have \
-             a leader, and then begins anew as a learner; if they went down with it, recover one of \
+            "acknowledged writes may be lost: this replica stays offline until the others have \
+             a leader, and then rejoins as a learner; if they all crashed together, recover one of \
              the directories by force"
         );
         loop {
@@ -201,31 +182,30 @@ impl Rejoin {
             if node.is_stopped() {
                 return false;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Sets the directory aside. After a crash, either all or none of it appears to be done.
+    /// Quarantines the directory's files, atomically with respect to crashes.
     ///
-    /// Files that were set aside first are kept, since they had more than what has come since.
-    pub(super) fn set_aside(mut self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
+    /// On a repeated rejoin, the files quarantined first are kept, because they hold more data than the later ones.
+    pub(super) fn quarantine(mut self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         self.write(disk, dir)?;
-        let ending = format!(".{}.{ASIDE}", self.former.len());
-        rename_all(disk, dir, |name| name.strip_suffix(&ending).map(str::to_owned))?;
-        rename_all(disk, dir, |name| is_of_former_self(name).then(|| format!("{name}{ending}")))?;
+        let suffix = format!(".{}.{QUARANTINE_SUFFIX}", self.former.len());
+        rename_all(disk, dir, |name| name.strip_suffix(&suffix).map(str::to_owned))?;
+        rename_all(disk, dir, |name| belongs_to_old_id(name).then(|| format!("{name}{suffix}")))?;
         disk.sync_dir(dir)?;
-        self.is_set_aside = true;
+        self.is_quarantined = true;
         self.write(disk, dir)?;
         if self.former.len() > 1 {
-            remove_all(disk, dir, &ending)?;
+            remove_all(disk, dir, &suffix)?;
         }
         Ok(self)
     }
 
-    /// Replaces the old raft id by the new one, and waits until the new one is a voter, if the old one was.
+    /// Replaces the old Raft id with the new one, and waits for its promotion if the old one was a voter.
     ///
-    /// Returns only if that is not possible, with the reason. `joins`: the replica was started to join the
-    /// cluster, so that it may be added as a new member if the old one was removed.
+    /// Returns only on failure, with the reason. `joins` is true if the replica was started in join mode, in which case it may be added as a new member if the old one was removed.
     pub(super) async fn finish(
         mut self,
         (disk, dir): (Arc<dyn Disk>, PathBuf),
@@ -236,22 +216,24 @@ impl Rejoin {
     ) -> String {
         let own_name = Bytes::copy_from_slice(node.id().as_str().as_bytes());
         let leads = || shared.leadership().leader.as_ref() == Some(node.id());
-        let asked = self.ask_whether_it_voted((disk.as_ref(), &dir), &node, name, leads).await;
+        let asked = self.refresh_voter_status((disk.as_ref(), &dir), &node, name, leads).await;
         if let Err(error) = asked {
             return error.to_string();
         }
         loop {
             let replaced = self.replace(&node, name, &shared).await;
-            // A deposed leader may not know a member yet; one that a quorum has confirmed since does.
+            // A deposed leader may have an outdated membership; a leader since confirmed by a quorum does not.
             if replaced == Err(ErrorCode::DirectoryUnknown)
                 && self.has_confirmed_leader(&node, name).await
                 && self.replace(&node, name, &shared).await == Err(ErrorCode::DirectoryUnknown)
             {
                 if !joins {
-                    return "this replica is no member any more: it was removed while it was down"
+                    return "this replica is no longer a member: it was removed while it was down"
                         .to_owned();
                 }
-                tracing::info!("its former self was removed: it can be added as a new member");
+                tracing::info!(
+                    "the old Raft id was removed: the replica can be added as a new member"
+                );
                 break;
             }
             let promoted = match replaced {
@@ -262,31 +244,31 @@ impl Rejoin {
             };
             match promoted {
                 Ok(()) => {
-                    tracing::info!("the replica has its place again");
+                    tracing::info!("the replica has rejoined");
                     break;
                 }
-                Err(code) => tracing::debug!(%code, "not back yet"),
+                Err(code) => tracing::debug!(%code, "rejoin is not complete yet"),
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        if let Err(error) = forget(disk.as_ref(), &dir) {
-            tracing::warn!(%error, "what was set aside could not be deleted; the next start tries again");
+        if let Err(error) = clean_up(disk.as_ref(), &dir) {
+            tracing::warn!(%error, "failed to delete quarantined files; retrying at the next start");
         }
         std::future::pending().await
     }
 
-    /// Remembers whether the old raft id was a voter, if it is still among the members.
-    async fn ask_whether_it_voted(
+    /// Records whether the old Raft id was a voter, if it is still a member.
+    async fn refresh_voter_status(
         &mut self,
         (disk, dir): (&dyn Disk, &Path),
         node: &Node,
         name: &str,
         leads: impl Fn() -> bool,
     ) -> io::Result<()> {
-        // If this replica leads, it has already replaced the old one.
+        // If this replica is the leader, it has already replaced the old id.
         while !leads() {
             let Some(roster) = self.roster(node, name).await else {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             };
             let voter = former_member(&roster, node, name).map(|member| self.voted(member));
@@ -299,22 +281,22 @@ impl Rejoin {
         Ok(())
     }
 
-    /// Whether this replica was a voter, if `member` is its old raft id.
+    /// Whether this replica was a voter, given the membership entry of its old Raft id.
     fn voted(&self, member: &RosterMember) -> bool {
-        // The later ones were learners until they would have replaced the first.
+        // Later ids were learners only because their rejoin had not completed.
         let first = self.former.first().map(|former| format!("{former:016x}"));
         member.voter || (self.voter && Some(&member.raft_id) != first.as_ref())
     }
 
-    /// The members according to the leader; none if there is no leader, or no answer.
+    /// Fetches the members from the leader. Returns `None` if there is no leader or no response.
     async fn roster(&self, node: &Node, name: &str) -> Option<Roster> {
         let leader = self.leaders(node, name).into_iter().next()?;
         let subject = operation::list_subject(name);
-        let request = node.system_request(&leader, &subject, Bytes::new()).timeout(ASK_TIMEOUT);
+        let request = node.system_request(&leader, &subject, Bytes::new()).timeout(REQUEST_TIMEOUT);
         serde_json::from_slice(&request.await.ok()?).ok()
     }
 
-    /// Asks the leader to replace each of the old raft ids, one of which is a member.
+    /// Requests the replacement of each old Raft id in turn, one of which is a member.
     async fn replace(
         &self,
         node: &Node,
@@ -323,7 +305,7 @@ impl Rejoin {
     ) -> Result<(), ErrorCode> {
         for former in &self.former {
             let former = match *former {
-                WHICHEVER => {
+                ANY_RAFT_ID => {
                     let roster = self.roster(node, name).await.ok_or(ErrorCode::NoQuorum)?;
                     let member = former_member(&roster, node, name);
                     member.and_then(|it| u64::from_str_radix(&it.raft_id, 16).ok())
@@ -351,7 +333,7 @@ impl Rejoin {
         false
     }
 
-    /// Asks the leader for a change of members.
+    /// Sends a membership change to the leader.
     async fn ask(
         &self,
         node: &Node,
@@ -363,15 +345,15 @@ impl Rejoin {
         let operation = Operation::Member(verb);
         if let Some(leader) = self.leaders(node, name).into_iter().next() {
             let subject = operation.subject(name);
-            let request = node.system_request(&leader, &subject, payload).timeout(ASK_TIMEOUT);
+            let request = node.system_request(&leader, &subject, payload).timeout(REQUEST_TIMEOUT);
             return request.await.map(drop).map_err(|error| error.code());
         }
         // This replica may be the leader itself by now.
-        let done = service::operate(node, name, shared, operation, payload, ASK_TIMEOUT).await;
+        let done = service::operate(node, name, shared, operation, payload, REQUEST_TIMEOUT).await;
         done.map(drop).map_err(|error| error.code)
     }
 
-    /// Linked nodes that announce that they lead the cluster.
+    /// The connected nodes that announce themselves as the cluster's leader.
     fn leaders(&self, node: &Node, name: &str) -> Vec<NodeId> {
         let (role, cluster) = (labels::role_label(name), labels::cluster_label(name));
         let mut peers = node.peers();
@@ -384,10 +366,10 @@ impl Rejoin {
     }
 
     fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let Self { cluster, former, voter, is_set_aside } = self;
+        let Self { cluster, former, voter, is_quarantined } = self;
         let former: Vec<String> = former.iter().map(|former| format!("{former:016x}")).collect();
         let former = former.join(" ");
-        let content = format!("{MAGIC}\n{cluster} {voter} {is_set_aside} {former}\n");
+        let content = format!("{MAGIC}\n{cluster} {voter} {is_quarantined} {former}\n");
         unsynced_mark::replace(disk, dir, FILE, content.as_bytes())
     }
 
@@ -395,14 +377,14 @@ impl Rejoin {
         let mut words = text.strip_prefix(MAGIC)?.split_whitespace();
         let cluster = words.next()?.to_owned();
         let voter = words.next()?.parse().ok()?;
-        let is_set_aside = words.next()?.parse().ok()?;
+        let is_quarantined = words.next()?.parse().ok()?;
         let former = words.map(|word| u64::from_str_radix(word, 16).ok());
         let former: Vec<u64> = former.collect::<Option<_>>()?;
-        (!former.is_empty()).then_some(Self { cluster, former, voter, is_set_aside })
+        (!former.is_empty()).then_some(Self { cluster, former, voter, is_quarantined })
     }
 }
 
-/// The member that has the name of this node, but another directory than the present one.
+/// The member with this node's name but a different Raft id.
 fn former_member<'a>(roster: &'a Roster, node: &Node, name: &str) -> Option<&'a RosterMember> {
     let labels = node.labels();
     let present = labels.get(&labels::raft_id_label(name));
@@ -410,30 +392,30 @@ fn former_member<'a>(roster: &'a Roster, node: &Node, name: &str) -> Option<&'a 
     members.find(|member| member.node == *node.id() && Some(&member.raft_id) != present)
 }
 
-/// Whether a quorum confirms that a node leads: an inquiry is not answered before that.
+/// Whether a quorum confirms that a node is the leader. An inquiry is only answered after such confirmation.
 async fn is_confirmed(node: &Node, name: &str, leader: &NodeId) -> bool {
     let subject = Operation::Inquire.subject(name);
     let question = node.system_request(leader, &subject, Bytes::from_static(&[0; 16]));
-    question.timeout(ASK_TIMEOUT).await.is_ok()
+    question.timeout(REQUEST_TIMEOUT).await.is_ok()
 }
 
-/// Deletes the files that were set aside, and then the file that says what is left to do.
-fn forget(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    remove_all(disk, dir, ASIDE)?;
+/// Deletes the quarantined files, and then the rejoin file.
+fn clean_up(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    remove_all(disk, dir, QUARANTINE_SUFFIX)?;
     disk.sync_dir(dir)?;
     disk.remove(&dir.join(FILE))?;
     disk.sync_dir(dir)
 }
 
-fn remove_all(disk: &dyn Disk, dir: &Path, ending: &str) -> io::Result<()> {
+fn remove_all(disk: &dyn Disk, dir: &Path, suffix: &str) -> io::Result<()> {
     let files = disk.list(dir)?;
     files
         .iter()
-        .filter(|path| name_of(path).ends_with(ending))
+        .filter(|path| name_of(path).ends_with(suffix))
         .try_for_each(|path| disk.remove(path))
 }
 
-/// Renames files as `to` says.
+/// Renames each file for which `to` returns a new name.
 fn rename_all(disk: &dyn Disk, dir: &Path, to: impl Fn(&str) -> Option<String>) -> io::Result<()> {
     for path in disk.list(dir)? {
         if let Some(name) = to(name_of(&path)) {
@@ -443,15 +425,15 @@ fn rename_all(disk: &dyn Disk, dir: &Path, to: impl Fn(&str) -> Option<String>) 
     Ok(())
 }
 
-fn is_of_former_self(name: &str) -> bool {
-    !name.ends_with(ASIDE) && !KEPT.contains(&name)
+fn belongs_to_old_id(name: &str) -> bool {
+    !name.ends_with(QUARANTINE_SUFFIX) && !KEPT.contains(&name)
 }
 
 fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// The members according to this directory: those in its snapshot, and all that its log mentions.
+/// The membership according to this directory: that of its snapshot, updated by all changes in its log.
 fn last_members(store: &Store) -> Result<BTreeMap<u64, Member>, LogError> {
     let (mut at, first): (u64, Vec<Member>) = match store.snapshot() {
         Some(snapshot) => (snapshot.point.index, snapshot.membership.members().collect()),
@@ -486,7 +468,7 @@ mod tests {
 
     fn rejoin() -> Rejoin {
         let cluster = "c".to_owned();
-        Rejoin { cluster, former: vec![0xABC], voter: true, is_set_aside: false }
+        Rejoin { cluster, former: vec![0xABC], voter: true, is_quarantined: false }
     }
 
     fn put(disk: &MemoryDisk, name: &str) {
@@ -498,10 +480,9 @@ mod tests {
         files.iter().map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
     }
 
-    /// Whenever the power fails on the way: the old directory is there as a whole, under its names or
-    /// under those that it was set aside with, and the next start knows what to do.
+    /// After a power failure at any step, all old files exist under either their original or their quarantine names, and the next start can resume.
     #[test]
-    fn setting_aside_survives_a_power_cut_at_every_step() {
+    fn quarantine_survives_a_power_cut_at_every_step() {
         let dir = Path::new("/data");
         for seed in 0..300 {
             let mut rng = fastrand::Rng::with_seed(seed);
@@ -510,9 +491,9 @@ mod tests {
             ["00.wal", "meta", "lock", "unsynced"].iter().for_each(|name| put(&disk, name));
             let kind = [wal::Operation::Rename, wal::Operation::SyncDir];
             disk.fail(kind[rng.usize(..2)], rng.u64(..6), wal::Fault::Broken);
-            let mut done = rejoin().set_aside(&disk, dir).is_ok();
+            let mut done = rejoin().quarantine(&disk, dir).is_ok();
             if rng.bool() {
-                // The next start is of the same boot, and believes the names that it sees.
+                // A restart without a reboot sees renames that are not yet durable.
                 done |= Rejoin::resume(&disk, dir).is_ok_and(|rejoin| rejoin.is_some());
             }
             disk.heal();
@@ -522,7 +503,7 @@ mod tests {
             assert_eq!(found, Rejoin::read(&disk, dir).unwrap(), "seed {seed}");
             match (found, names(&disk)) {
                 (Some(read), found) => {
-                    assert_eq!(read, Rejoin { is_set_aside: true, ..rejoin() });
+                    assert_eq!(read, Rejoin { is_quarantined: true, ..rejoin() });
                     let expected =
                         ["00.wal.1.aside", "lock", "meta.1.aside", "rejoin", "unsynced.1.aside"];
                     assert_eq!(found, expected, "seed {seed}");
@@ -535,28 +516,26 @@ mod tests {
         }
     }
 
-    /// The second time, what came since is thrown away and the older, fuller state is kept; at the end
-    /// nothing is left of either.
+    /// A second loss discards the newer files and keeps the older, more complete state. Both are gone after the rejoin.
     #[test]
-    fn second_loss_keeps_what_was_set_aside_first() {
+    fn second_loss_keeps_the_first_quarantined_files() {
         let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
         disk.create_dir(dir).unwrap();
         put(&disk, "meta");
-        let mut again = rejoin().set_aside(&disk, dir).unwrap();
+        let mut again = rejoin().quarantine(&disk, dir).unwrap();
         drop(disk.open(&dir.join("meta"), OpenMode::CreateNew).unwrap());
         again.former.push(1);
-        again.set_aside(&disk, dir).unwrap();
+        again.quarantine(&disk, dir).unwrap();
         assert_eq!(names(&disk), ["meta.1.aside", "rejoin"]);
         assert_eq!(disk.contents(&dir.join("meta.1.aside")).unwrap(), b"meta");
-        forget(&disk, dir).unwrap();
+        clean_up(&disk, dir).unwrap();
         assert_eq!(names(&disk), [""; 0]);
         assert_eq!(Rejoin::read(&disk, dir).unwrap(), None);
     }
 
-    /// The power fails again before the members know of the new self: they have the first one, and
-    /// whether it voted is what counts.
+    /// The power fails again before the membership has the new Raft id. It still lists the first id, whose voter status applies.
     #[test]
-    fn second_loss_remembers_both_former_selves_and_the_vote() {
+    fn second_loss_records_both_old_ids_and_voter_status() {
         let member =
             |raft_id: u64, name: &str| Member { raft_id, node: name.parse().unwrap(), voter: true };
         let members = vec![member(1, "a"), member(2, "b"), member(3, "c")];
@@ -570,18 +549,17 @@ mod tests {
         let first = create(1);
         let rejoin = Rejoin::of(&first, None).unwrap().expect("there are others");
         assert_eq!((&rejoin.former[..], rejoin.voter), (&[1][..], true));
-        let begun = rejoin.set_aside(&disk, dir).unwrap();
+        let pending = rejoin.quarantine(&disk, dir).unwrap();
         drop(first);
         let second = create(4);
-        let rejoin = Rejoin::of(&second, Some(begun)).unwrap().expect("there are others");
+        let rejoin = Rejoin::of(&second, Some(pending)).unwrap().expect("there are others");
         assert_eq!((&rejoin.former[..], rejoin.voter), (&[1, 4][..], true));
         assert!(rejoin.is_of(&bootstrap.cluster_id().to_string()));
     }
 
-    /// A copy may be older than the last time that the replica came back: the members have a self of it
-    /// that the copy has never heard of.
+    /// A backup may predate the last rejoin, so the membership lists a Raft id that the backup does not contain.
     #[test]
-    fn older_copy_takes_the_place_of_whichever_self_the_members_have() {
+    fn older_backup_replaces_whichever_id_is_a_member() {
         let member =
             |raft_id: u64, name: &str| Member { raft_id, node: name.parse().unwrap(), voter: true };
         let bootstrap = Bootstrap::new(vec![member(1, "a"), member(2, "b")]).unwrap();
@@ -592,8 +570,8 @@ mod tests {
         drop(Store::create(Arc::clone(&disk), from, options, name, 1, &bootstrap).unwrap());
         prepare_rejoin(&disk, (from, to)).unwrap();
         let mut rejoin = Rejoin::read(disk.as_ref(), to).unwrap().unwrap();
-        assert_eq!((&rejoin.former[..], rejoin.voter), (&[1, WHICHEVER][..], true));
-        // Put aside again before it has begun anything, it has the note and nothing else.
+        assert_eq!((&rejoin.former[..], rejoin.voter), (&[1, ANY_RAFT_ID][..], true));
+        // If quarantined again before it starts, the directory contains only the rejoin file.
         let again = Path::new("/again");
         assert!(may_rejoin(&disk, to) && !may_rejoin(&disk, again));
         prepare_rejoin(&disk, (to, again)).unwrap();
@@ -605,14 +583,14 @@ mod tests {
             voter,
             progress: None,
         };
-        assert!(!rejoin.voted(&has(1, false)), "the members know better than the copy");
-        assert!(rejoin.voted(&has(7, false)), "that one was on its way back");
+        assert!(!rejoin.voted(&has(1, false)), "the membership overrides the backup");
+        assert!(rejoin.voted(&has(7, false)), "that id was still rejoining");
         rejoin.voter = false;
         assert!(!rejoin.voted(&has(7, false)));
         assert!(rejoin.voted(&has(7, true)), "it was promoted since");
     }
 
-    /// Alone in its cluster a replica has nobody to wait for, and nobody to mislead.
+    /// The only member of a cluster has no peers to wait for or to mislead.
     #[test]
     fn lone_replica_has_nothing_to_rejoin() {
         let only = Member { raft_id: 1, node: "a".parse().unwrap(), voter: true };
@@ -624,9 +602,9 @@ mod tests {
         assert_eq!(Rejoin::of(&store.unwrap(), None).unwrap(), None);
     }
 
-    /// A note that is damaged must not be read as something else.
+    /// A corrupt rejoin file must be rejected, not misinterpreted.
     #[test]
-    fn damaged_note_is_refused() {
+    fn corrupt_rejoin_file_is_rejected() {
         let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
         disk.create_dir(dir).unwrap();
         for text in

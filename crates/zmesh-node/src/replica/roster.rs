@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::NodeId;
 use crate::member::{FollowerState, Role};
 
-/// The members of a service, as one replica knows them. It is sent as JSON: fields may be added, but none is
-/// renamed, removed or given another meaning.
+/// The members of a service, as seen by one replica. It is sent as JSON: fields may be added, but are never renamed, removed or redefined.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Roster {
     /// The service.
@@ -19,9 +18,9 @@ pub struct Roster {
     pub role: Role,
     /// The term of its replica.
     pub term: u64,
-    /// The node that leads, if known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The highest log index that it knows to be committed.
+    /// The commit index of its replica.
     pub commit: u64,
     /// The members, sorted by name.
     pub members: Vec<RosterMember>,
@@ -32,25 +31,25 @@ pub struct Roster {
 pub struct RosterMember {
     /// Its name.
     pub node: NodeId,
-    /// The raft id of its directory, 16 hexadecimal digits.
+    /// The Raft id of its directory, 16 hexadecimal digits.
     pub raft_id: String,
     /// Whether it votes; otherwise it is a learner.
     pub voter: bool,
-    /// How far it is; only if the leader has answered, and for other members than the leader.
+    /// Its replication progress. Only present for followers, and only in a response from the leader.
     #[serde(flatten)]
     pub progress: Option<RosterProgress>,
 }
 
-/// How far a member is, as the leader sees it.
+/// A member's replication progress, as seen by the leader.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RosterProgress {
-    /// How many entries it lacks.
+    /// The number of entries it is behind.
     pub lag: u64,
-    /// What the leader sends it.
+    /// Its replication state.
     pub state: FollowerState,
     /// Whether the leader has heard from it within the last election timeout.
     pub active: bool,
-    /// How many bytes of a snapshot that is being sent to it have arrived; 0 if there is none.
+    /// The bytes received so far of a snapshot being sent to it; 0 if there is none.
     pub snapshot_bytes: u64,
     /// The size of that snapshot.
     pub snapshot_bytes_total: u64,
@@ -61,7 +60,7 @@ pub struct RosterProgress {
 pub struct HashReport {
     /// The node that answered.
     pub node: NodeId,
-    /// The raft id of its directory, 16 hexadecimal digits.
+    /// The Raft id of its directory, 16 hexadecimal digits.
     pub raft_id: String,
     /// The highest log index that it has applied.
     pub applied: u64,
@@ -69,7 +68,7 @@ pub struct HashReport {
     pub hashes: Vec<HashAt>,
     /// Marks that were skipped because the state at the previous one was still being hashed.
     pub skipped: u64,
-    /// The newest difference that it has found.
+    /// The latest divergence it has detected.
     pub divergence: Option<Divergence>,
 }
 
@@ -87,7 +86,7 @@ pub struct HashAt {
 }
 
 impl Roster {
-    /// The member of this name.
+    /// Returns the member with this name.
     pub fn member(&self, node: &NodeId) -> Option<&RosterMember> {
         self.members.iter().find(|member| member.node == *node)
     }
@@ -98,6 +97,6 @@ impl Roster {
 pub struct Divergence {
     /// The log index after which the states differ; they may have differed before.
     pub index: u64,
-    /// The raft ids of the members that differ from this replica, each with 16 hexadecimal digits.
+    /// The Raft ids of the members that differ from this replica, each with 16 hexadecimal digits.
     pub others: Vec<String>,
 }

@@ -1,26 +1,23 @@
-//! Shell: A replica as a service of its node: commands and queries arrive as requests, the other replicas'
-//! messages as ticks.
+//! Shell: Exposes a replica as a service of its node. Commands and queries arrive as requests, and messages from other replicas as ticks.
 //!
-//! A client may ask any replica: one that does not lead forwards the operation to the leader, and waits while
-//! there is none. Only what certainly had no effect is tried again. A node of the same name may belong to
-//! another cluster; nothing is forwarded to it.
+//! A client may contact any replica. A follower forwards the operation to the leader, and waits while there is none. An operation is retried only if it definitely had no effect. A node with the leader's name may belong to another cluster; nothing is forwarded to it.
 //!
 //! | subject | |
 //! |---|---|
-//! | `_NAME.command` | a command, passed on to the leader |
-//! | `_NAME.command.direct` | a command, for the leader only: others answer `NOT_LEADER` |
-//! | the same, as ticks | a command whose client wants no answer |
-//! | `_NAME.query`, `_NAME.query.direct` | a query, likewise |
-//! | `_NAME.query.parallel`, with `.direct` | a query whose client asks followers for their terms |
-//! | `_NAME.term` | the raft id and the term of this replica |
-//! | `_NAME.inquire`, `_NAME.inquire.direct` | what became of a command, likewise |
-//! | `_NAME.query.stale` | a query, answered at once from what this replica has applied |
-//! | `_NAME.member.VERB`, `_NAME.member.VERB.direct` | a change of the members, likewise |
-//! | `_NAME.member.bootstrap` | the initial members, for a replica that joins |
-//! | `_NAME.member.list` | the members, as this replica knows them |
-//! | `_NAME.hash` | the newest state hashes of this replica |
-//! | `_NAME.query.wait` | a query, answered here when what it waits for has happened |
-//! | `_NAME.raft` | a tick with a frame of the consensus |
+//! | `_NAME.command` | a command, forwarded to the leader |
+//! | `_NAME.command.direct` | a command for the leader only; others respond with `NOT_LEADER` |
+//! | the same, as ticks | a fire-and-forget command |
+//! | `_NAME.query`, `_NAME.query.direct` | a query, routed likewise |
+//! | `_NAME.query.parallel`, with `.direct` | a query whose client checks follower terms itself |
+//! | `_NAME.term` | the Raft id and term of this replica |
+//! | `_NAME.inquire`, `_NAME.inquire.direct` | the outcome of a command, routed likewise |
+//! | `_NAME.query.stale` | a query, served immediately from the local applied state |
+//! | `_NAME.member.VERB`, `_NAME.member.VERB.direct` | a membership change, routed likewise |
+//! | `_NAME.member.bootstrap` | the initial members, for a joining replica |
+//! | `_NAME.member.list` | the members, as seen by this replica |
+//! | `_NAME.hash` | the latest state hashes of this replica |
+//! | `_NAME.query.wait` | a blocking query, served locally once its condition is met |
+//! | `_NAME.raft` | a tick with a consensus frame |
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -48,19 +45,19 @@ use crate::node::{Call, HandlerError, Node, RegisterError, RequestError};
 use crate::replica::submission::CommandId;
 use crate::time::Time;
 
-mod leading;
+mod fast_path;
 
-/// The most operations in progress at once; the core limits what they cost.
+/// Maximum number of concurrent operations. The core limits their resource use.
 const OPERATIONS_MAX: usize = 65_536;
-/// The share of the remaining time that is kept for the answer's way back (one in 10), and its maximum.
+/// The fraction of the remaining time reserved for delivering the response (one tenth), and its upper bound.
 const RETURN_SHARE: u32 = 10;
 const RETURN_MAX: Duration = Duration::from_millis(100);
-/// How long a node that claims to lead may take to have that confirmed.
+/// The timeout for a node that claims leadership to have it confirmed by a quorum.
 const CONFIRMATION_MAX: Duration = Duration::from_millis(200);
-/// Wait before an operation is tried again when there is no sign that it would now succeed.
+/// The delay before a retry when the leader has not changed.
 const RETRY_WAIT: Duration = Duration::from_millis(20);
 
-/// Registers the handlers. They end when the replica is gone, which they do not keep alive.
+/// Registers the handlers. They hold only weak references to the replica, and stop serving once it is gone.
 ///
 /// # Errors
 ///
@@ -82,18 +79,18 @@ pub(super) fn register(
     on(&Operation::Wait.subject(name)).request_raw(move |call| query_wait(weak.clone(), call))?;
     let weak = replica.clone();
     for_role(Role::Peer, &bootstrap_subject(name))
-        .request_raw(move |_| tell_bootstrap(weak.upgrade()))?;
+        .request_raw(move |_| serve_bootstrap(weak.upgrade()))?;
     let weak = replica.clone();
-    on(&term_subject(name)).request_raw(move |_| tell_term(weak.upgrade()))?;
+    on(&term_subject(name)).request_raw(move |_| serve_term(weak.upgrade()))?;
     let (weak, id) = (replica.clone(), node.id().clone());
     on(&list_subject(name)).request_raw(move |_| {
         let (shared, id) = (weak.upgrade(), id.clone());
-        tell(shared, move |status| Roster::new(name, id, status))
+        serve_status(shared, move |status| Roster::new(name, id, status))
     })?;
     let (weak, id) = (replica.clone(), node.id().clone());
     on(&hash_subject(name)).request_raw(move |_| {
         let (shared, id) = (weak.upgrade(), id.clone());
-        tell(shared, move |status| HashReport::new(id, status))
+        serve_status(shared, move |status| HashReport::new(id, status))
     })?;
     for direct in [false, true] {
         let subject = Operation::Command.subject(name) + if direct { ".direct" } else { "" };
@@ -109,8 +106,8 @@ pub(super) fn register(
             let subject = operation.subject(name) + if direct { ".direct" } else { "" };
             let replica = replica.clone();
             let service = Service { name, operation, node: node.downgrade(), replica };
-            let leading = Arc::new(service.clone());
-            let shortcut = Arc::new(move |offer: &mut Offer<'_>| leading.take(offer, direct));
+            let fast_path = Arc::new(service.clone());
+            let shortcut = Arc::new(move |offer: &mut Offer<'_>| fast_path.take(offer, direct));
             let handler = move |call: Call| {
                 service.clone().handle(call.payload, call.peer.time_left(), direct)
             };
@@ -123,25 +120,25 @@ pub(super) fn register(
 async fn take_frame(shared: Option<Arc<Shared>>, call: Call) -> Result<Bytes, HandlerError> {
     if let Some(shared) = shared {
         let from = call.peer.id().clone();
-        // If the inbox is full, the frame is dropped and counted; the sender sends again.
+        // If the inbox is full, the frame is dropped and counted; the sender retransmits.
         shared.push(Input::Frame { from, frame: call.payload });
     }
     Ok(Bytes::new())
 }
 
-async fn tell_bootstrap(shared: Option<Arc<Shared>>) -> Result<Bytes, HandlerError> {
+async fn serve_bootstrap(shared: Option<Arc<Shared>>) -> Result<Bytes, HandlerError> {
     let bootstrap = shared.and_then(|shared| shared.bootstrap.get().cloned());
-    bootstrap.ok_or_else(|| HandlerError::new(ErrorCode::NoReplica, "the cluster has not begun"))
+    bootstrap.ok_or_else(|| HandlerError::new(ErrorCode::NoReplica, "the cluster has not formed"))
 }
 
-async fn tell_term(shared: Option<Arc<Shared>>) -> Result<Bytes, HandlerError> {
+async fn serve_term(shared: Option<Arc<Shared>>) -> Result<Bytes, HandlerError> {
     let shared = shared.ok_or_else(gone)?;
     let raft_id = shared.raft_id.get().copied().unwrap_or(0);
     Ok(Bytes::copy_from_slice(&encode_term(raft_id, shared.term.load(Ordering::SeqCst))))
 }
 
-/// Answers in JSON from the present status.
-async fn tell<T: serde::Serialize>(
+/// Responds with JSON derived from the current status.
+async fn serve_status<T: serde::Serialize>(
     shared: Option<Arc<Shared>>,
     answer: impl FnOnce(&Status) -> T,
 ) -> Result<Bytes, HandlerError> {
@@ -172,13 +169,13 @@ async fn query_wait(shared: Weak<Shared>, call: Call) -> Result<Bytes, HandlerEr
     reply.map(|applied| encode(&applied)).map_err(|error| refusal(&error, None))
 }
 
-/// What remains of a caller's time when the answer's way back is taken off.
+/// The caller's remaining time, minus the reserve for delivering the response.
 fn time_to_work(shared: &Shared, left: Option<Duration>) -> Duration {
     let left = left.unwrap_or(shared.request_timeout);
     left.saturating_sub((left / RETURN_SHARE).min(RETURN_MAX))
 }
 
-/// Hands an operation to the driver, or refuses it.
+/// Passes an operation to the driver, or rejects it.
 fn submit(shared: &Shared, operation: Operation, bytes: Bytes, deadline: Time, reply: Ticket) {
     let malformed = |reply: Ticket| reply.answer(Err(ReplicaError::CommandEmpty));
     shared.push(match operation {
@@ -204,7 +201,7 @@ fn gone() -> HandlerError {
     HandlerError::new(ErrorCode::NoReplica, "the replica has stopped")
 }
 
-/// How one kind of operation is handled for clients and other replicas.
+/// The handler for one kind of operation, from clients and other replicas.
 #[derive(Clone)]
 struct Service {
     name: &'static str,
@@ -223,43 +220,43 @@ impl Service {
         let shared = self.replica.upgrade().ok_or_else(gone)?;
         let node = self.node.upgrade().ok_or_else(gone)?;
         let deadline = shared.clock.now() + time_to_work(&shared, left);
-        let passing = Passing { name: self.name, operation: self.operation, node, shared };
-        let held = passing.shared.hold(bytes.len());
-        let Some(_held) = held else { return Err(passing.refuse(&ReplicaError::ProposalsFull)) };
+        let forwarder = Forwarder { name: self.name, operation: self.operation, node, shared };
+        let held = forwarder.shared.hold(bytes.len());
+        let Some(_held) = held else { return Err(forwarder.refuse(&ReplicaError::ProposalsFull)) };
         match direct {
             true => {
-                let reply = passing.here(bytes, deadline).await;
-                reply.map(|applied| encode(&applied)).map_err(|error| passing.refuse(&error))
+                let reply = forwarder.run_locally(bytes, deadline).await;
+                reply.map(|applied| encode(&applied)).map_err(|error| forwarder.refuse(&error))
             }
-            false => passing.anywhere(bytes, deadline).await,
+            false => forwarder.route(bytes, deadline).await,
         }
     }
 
-    /// Takes a command whose client wants no answer. If it gets no further than here, that is counted.
+    /// Handles a fire-and-forget command, and counts it if it is dropped here.
     async fn take_unanswered(self, call: Call, direct: bool) -> Result<Bytes, HandlerError> {
         let (Some(shared), Some(node)) = (self.replica.upgrade(), self.node.upgrade()) else {
             return Ok(Bytes::new());
         };
-        let passing = Passing { name: self.name, operation: self.operation, node, shared };
-        let shared = Arc::clone(&passing.shared);
+        let forwarder = Forwarder { name: self.name, operation: self.operation, node, shared };
+        let shared = Arc::clone(&forwarder.shared);
         let held = shared.hold(call.payload.len());
         let taken = match held {
-            Some(_) => passing.onwards(call.payload, direct).await,
+            Some(_) => forwarder.send_unacknowledged(call.payload, direct).await,
             None => Err(ReplicaError::ProposalsFull),
         };
         if let Err(error) = taken {
-            tracing::debug!(%error, "dropped a command that nobody waits for");
+            tracing::debug!(%error, "dropped a fire-and-forget command");
             shared.unanswered_dropped.fetch_add(1, Ordering::Relaxed);
         }
         Ok(Bytes::new())
     }
 }
 
-/// Hands a command to the replica of this node without waiting for its outcome.
+/// Submits a command to the local replica without waiting for its outcome.
 ///
 /// # Errors
 ///
-/// [`ReplicaError`]: it was not passed on.
+/// [`ReplicaError`]: the command was not submitted.
 pub(super) async fn send(
     node: &Node,
     name: &'static str,
@@ -267,10 +264,12 @@ pub(super) async fn send(
     bytes: Bytes,
 ) -> Result<(), ReplicaError> {
     let (node, shared) = (node.clone(), Arc::clone(shared));
-    Passing { name, operation: Operation::Command, node, shared }.onwards(bytes, false).await
+    Forwarder { name, operation: Operation::Command, node, shared }
+        .send_unacknowledged(bytes, false)
+        .await
 }
 
-/// Performs an operation through the replica of this node: here, or at the leader.
+/// Performs an operation through the local replica, which forwards it to the leader if necessary.
 pub(super) async fn operate(
     node: &Node,
     name: &'static str,
@@ -281,19 +280,19 @@ pub(super) async fn operate(
 ) -> Result<Bytes, HandlerError> {
     let deadline = shared.clock.now() + timeout;
     let (node, shared) = (node.clone(), Arc::clone(shared));
-    Passing { name, operation, node, shared }.anywhere(bytes, deadline).await
+    Forwarder { name, operation, node, shared }.route(bytes, deadline).await
 }
 
-/// An operation that is being passed to the leader.
-struct Passing {
+/// Routes one operation to the leader.
+struct Forwarder {
     name: &'static str,
     operation: Operation,
     node: Node,
     shared: Arc<Shared>,
 }
 
-impl Passing {
-    async fn here(&self, bytes: Bytes, deadline: Time) -> Reply {
+impl Forwarder {
+    async fn run_locally(&self, bytes: Bytes, deadline: Time) -> Reply {
         let (ticket, answer) = Ticket::awaited();
         submit(&self.shared, self.operation, bytes, deadline, ticket);
         match self.operation == Operation::Command {
@@ -302,8 +301,8 @@ impl Passing {
         }
     }
 
-    /// Takes a command here, or sends it to the leader; nobody is told the outcome.
-    async fn onwards(&self, bytes: Bytes, direct: bool) -> Result<(), ReplicaError> {
+    /// Proposes a command locally or forwards it to the leader, without reporting the outcome.
+    async fn send_unacknowledged(&self, bytes: Bytes, direct: bool) -> Result<(), ReplicaError> {
         let leader = self.shared.leadership().leader;
         match leader {
             Some(leader) if leader != *self.node.id() && !direct => {
@@ -314,7 +313,7 @@ impl Passing {
                 sent.map_err(|_| ReplicaError::NotLeader { leader: Some(leader) })
             }
             Some(_) | None => {
-                // Whatever level is requested, there is nobody to tell.
+                // The requested level is irrelevant, because no caller waits for a response.
                 let (_, command) = Acks::split(bytes).ok_or(ReplicaError::CommandEmpty)?;
                 let deadline = self.shared.clock.now() + self.shared.request_timeout;
                 let acks = Acks::None;
@@ -324,38 +323,37 @@ impl Passing {
         }
     }
 
-    /// Tries here or at the leader until the operation is done, has failed for good, or time is up.
-    async fn anywhere(&self, bytes: Bytes, deadline: Time) -> Result<Bytes, HandlerError> {
-        let mut looks_around = false;
+    /// Tries locally or at the leader until the operation succeeds, fails permanently or times out.
+    async fn route(&self, bytes: Bytes, deadline: Time) -> Result<Bytes, HandlerError> {
+        let mut scans_labels = false;
         loop {
             let changed = self.shared.leadership_changed();
-            // A replica that was removed is not told of later leaders, but sees their labels.
-            let seen = match looks_around {
-                true => Box::pin(self.leader_in_sight()).await,
+            // A removed replica is not notified of later leaders, but can see their labels.
+            let seen = match scans_labels {
+                true => Box::pin(self.find_labeled_leader()).await,
                 false => None,
             };
-            looks_around = !looks_around;
+            scans_labels = !scans_labels;
             let refusal = match seen.or_else(|| self.shared.leadership().leader) {
                 Some(leader) if leader != *self.node.id() => {
-                    // Boxed: most clients ask the leader directly, and waiting operations should not be
-                    // large.
-                    match Box::pin(self.there(&leader, bytes.clone(), deadline)).await {
+                    // Boxed to keep this future small: most clients contact the leader directly.
+                    match Box::pin(self.forward(&leader, bytes.clone(), deadline)).await {
                         Ok(answer) => return Ok(answer),
                         Err(refusal) => refusal,
                     }
                 }
-                Some(_) | None => match self.here(bytes.clone(), deadline).await {
+                Some(_) | None => match self.run_locally(bytes.clone(), deadline).await {
                     Ok(applied) => return Ok(encode(&applied)),
                     Err(error) if is_gone(&error) => return Err(self.refuse(&error)),
                     Err(error) => self.refuse(&error),
                 },
             };
             let now = self.shared.clock.now();
-            if !worth_trying_again(self.operation, &refusal) || now >= deadline {
+            if !should_retry(self.operation, &refusal) || now >= deadline {
                 return Err(refusal);
             }
             let wait = RETRY_WAIT.min(deadline.saturating_since(now));
-            // It is worth trying again when there is a new leader, or after some time.
+            // Retry on a leader change, or after a delay.
             drop(Box::pin(tokio::time::timeout(wait, changed)).await);
             if self.shared.clock.now() >= deadline {
                 let not_formed = refusal.code == ErrorCode::NotFormed;
@@ -365,9 +363,8 @@ impl Passing {
         }
     }
 
-    /// A peer that announces that it leads the cluster, and that a quorum confirms. A paused or isolated peer
-    /// may still announce it, but answers no inquiry.
-    async fn leader_in_sight(&self) -> Option<NodeId> {
+    /// Finds a peer that announces itself as the leader and that a quorum confirms. A paused or isolated peer may still have the label, but cannot answer an inquiry.
+    async fn find_labeled_leader(&self) -> Option<NodeId> {
         let (role, announced) = (role_label(self.name), self.shared.announced(self.name)?);
         let mut leader = None;
         self.node.look_at_peers(|node, labels| {
@@ -386,7 +383,7 @@ impl Passing {
         }
     }
 
-    async fn there(
+    async fn forward(
         &self,
         leader: &NodeId,
         bytes: Bytes,
@@ -398,7 +395,7 @@ impl Passing {
         let request = request.provided(self.shared.announced(self.name));
         let reply = match self.operation {
             Operation::Command | Operation::Member(_) => request.await,
-            // A paused or isolated leader would keep the query until its deadline.
+            // A paused or isolated leader would hold the query until its deadline.
             Operation::Inquire | Operation::ParallelQuery | Operation::Query | Operation::Wait => {
                 tokio::select! {
                     biased;
@@ -412,7 +409,7 @@ impl Passing {
         reply.map_err(|error| failed(self.operation, error))
     }
 
-    /// Returns when the leader is another one than at the call.
+    /// Waits until a different replica is the leader.
     async fn leader_changed(&self) {
         let before = self.shared.leadership().leader;
         loop {
@@ -436,7 +433,7 @@ impl Passing {
     }
 }
 
-/// What it means for the caller if the leader's answer was lost.
+/// Converts the error of a forwarded request into the error for the caller.
 fn failed(operation: Operation, error: RequestError) -> HandlerError {
     let unknown = error.effect() == Effect::Unknown;
     match (error, operation) {
@@ -452,15 +449,15 @@ fn failed(operation: Operation, error: RequestError) -> HandlerError {
     }
 }
 
-/// Whether this replica will never know a leader again. Others may.
+/// Whether this replica will never have a leader again. Other replicas may still have one.
 fn is_gone(error: &ReplicaError) -> bool {
     matches!(error, ReplicaError::Stopped | ReplicaError::Superseded { .. })
 }
 
-/// Whether an operation may be tried again: only if it had no effect. A query never has one.
-fn worth_trying_again(operation: Operation, refusal: &HandlerError) -> bool {
-    let harmless = operation != Operation::Command || refusal.code.effect() == Effect::None;
-    harmless
+/// Whether an operation may be retried, which requires that it had no effect. Queries never have one.
+fn should_retry(operation: Operation, refusal: &HandlerError) -> bool {
+    let is_safe = operation != Operation::Command || refusal.code.effect() == Effect::None;
+    is_safe
         && matches!(
             refusal.code,
             ErrorCode::NotLeader
@@ -489,14 +486,14 @@ fn decode_id(mut bytes: Bytes) -> Option<CommandId> {
 mod tests {
     use super::*;
 
-    /// The leader that a `NOT_LEADER` names, and where it can be dialed.
+    /// Parses the leader and its address from a `NOT_LEADER` message.
     fn leader_in(message: &str) -> Option<(NodeId, crate::transport::Address)> {
         let (_, rest) = message.split_once("leader=")?;
         let (leader, address) = rest.split_once(" address=")?;
         Some((leader.parse().ok()?, address.parse().ok()?))
     }
 
-    /// Clients of other languages read the leader out of the message.
+    /// Clients in other languages parse the leader from the message.
     #[test]
     fn not_leader_names_the_leader_and_its_address() {
         let leader: NodeId = "b".parse().unwrap();
@@ -508,34 +505,33 @@ mod tests {
         assert_eq!(leader_in("not the leader"), None);
     }
 
-    /// A command that may have been proposed must not be proposed again by itself.
+    /// A command that may have been proposed must not be retried automatically.
     #[test]
-    fn only_what_had_no_effect_is_tried_again() {
+    fn only_operations_without_effect_are_retried() {
         let unknown = HandlerError::new(ErrorCode::QuorumFailed, "");
-        assert!(!worth_trying_again(Operation::Command, &unknown));
-        assert!(worth_trying_again(Operation::Query, &unknown));
+        assert!(!should_retry(Operation::Command, &unknown));
+        assert!(should_retry(Operation::Query, &unknown));
         let moved = HandlerError::new(ErrorCode::NotLeader, "");
-        assert!(worth_trying_again(Operation::Command, &moved));
+        assert!(should_retry(Operation::Command, &moved));
         let full = HandlerError::new(ErrorCode::NoSpace, "");
-        assert!(!worth_trying_again(Operation::Command, &full));
+        assert!(!should_retry(Operation::Command, &full));
     }
 
-    /// A command that reached the leader, whose answer did not come back, may have been proposed:
-    /// whoever passed it on must neither send it again nor say that nothing happened.
+    /// A forwarded command whose response was lost may have been proposed. The forwarding replica must neither resend it nor report that it had no effect.
     #[test]
     fn lost_answer_of_the_leader_leaves_a_command_unknown() {
         let peer: NodeId = "leader".parse().unwrap();
         let lost = || RequestError::PeerLost { peer: peer.clone() };
         let late = || RequestError::Timeout { peer: peer.clone(), after: Duration::from_secs(1) };
         for error in [lost(), late()] {
-            let told = failed(Operation::Command, error);
-            assert_eq!(told.code.effect(), Effect::Unknown, "{told:?}");
-            assert!(!worth_trying_again(Operation::Command, &told), "{told:?}");
+            let error = failed(Operation::Command, error);
+            assert_eq!(error.code.effect(), Effect::Unknown, "{error:?}");
+            assert!(!should_retry(Operation::Command, &error), "{error:?}");
         }
-        let told = failed(Operation::Query, lost());
-        assert!(worth_trying_again(Operation::Query, &told), "a query changes nothing");
+        let error = failed(Operation::Query, lost());
+        assert!(should_retry(Operation::Query, &error), "a query changes nothing");
         let unsent = failed(Operation::Command, RequestError::NotConnected { peer });
         assert_eq!(unsent.code.effect(), Effect::None);
-        assert!(worth_trying_again(Operation::Command, &unsent), "nothing was sent");
+        assert!(should_retry(Operation::Command, &unsent), "nothing was sent");
     }
 }

@@ -1,16 +1,10 @@
-//! Sessions: what makes a write safe to retry.
+//! Client sessions, which make writes safe to retry.
 //!
-//! A client whose answer was lost cannot know whether its command was applied; submitting it again could
-//! apply it twice. [`Sessions`] wraps any machine and is a machine itself: it applies a command that carries
-//! a session and a serial once, keeps the response, and answers every further submission with that. Since
-//! this is part of the replicated state, it survives a change of leader, a restart and a snapshot. Responses
-//! do not expire after a fixed time: each is kept until the client no longer wants it or the session ends.
-//! After that, another submission is refused instead of applied again.
+//! A client that lost a response cannot know whether its command was applied, and resubmitting could apply it twice. [`Sessions`] is a state machine that wraps another one. It applies a command with a given session and sequence number once, caches the response, and returns it for every resubmission. The cache is part of the replicated state, so it survives leader changes, restarts and snapshots. Responses have no TTL: each is kept until the client acknowledges it or the session ends. After that, a resubmission is rejected rather than applied again.
 //!
-//! A client that writes once has [a name](names) for its command instead, and opens no session.
+//! A client that writes only once uses a [named command](names) instead of opening a session.
 //!
-//! Pure and deterministic. Invariants: each serial of a session is applied at most once; the id of a session
-//! is the number of the command that opened it, which no other session ever has.
+//! Pure and deterministic. Invariants: each sequence number of a session is applied at most once; a session's id is the number of the command that opened it, and is never reused.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -32,20 +26,17 @@ use super::submission::{
     IDLE_MAX, IDLE_MIN, Inquiry, NAMES_LEVEL, NUMBER_MAX, Outcome, SessionError, Submission,
 };
 
-/// By how much a [leap](Machine::leap) raises the numbers: more than a cluster uses in years.
+/// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
 const LEAP: u64 = 1 << 40;
 
-/// How much is kept for sessions. Part of the replicated state machine, so the same on all replicas.
+/// Limits on session state. They are part of the replicated state machine, so they must be equal on all replicas.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct SessionLimits {
-    /// Sessions [default: 4,096]. If one more is opened, the one that was idle for longest ends. For each of
-    /// them, the responses to 16 commands with a name are kept besides.
+    /// Maximum number of sessions [default: 4,096]. Opening another evicts the one idle the longest. In addition, the responses to 16 named commands are cached per allowed session.
     pub sessions: usize,
-    /// Responses kept for one session [default: 1,024]; when there are as many, its commands are refused.
+    /// Maximum number of cached responses per session [default: 1,024]. At the limit, its commands are rejected.
     pub results: usize,
-    /// Bytes of the responses kept for one session [default: 256 KiB]. When a session has reached them, its
-    /// commands are refused until its client acknowledges some responses; so it exceeds them by one response
-    /// at most. Responses to commands with a name have 64 times as much together.
+    /// Maximum size of the cached responses per session, in bytes [default: 256 KiB]. At the limit, its commands are rejected until the client acknowledges some responses, so it is exceeded by at most one response. Responses to named commands share 64 times this budget.
     pub result_bytes: usize,
 }
 
@@ -55,14 +46,11 @@ impl Default for SessionLimits {
     }
 }
 
-/// A machine whose commands are safe to retry. See the [module](super::session).
+/// A state machine wrapper that makes commands safe to retry. See the [`session`](super::session) module.
 ///
-/// Its commands are [`Submission`]s and its responses [`Outcome`]s; queries go directly to the inner machine.
-/// The inner machine [skips](Machine::skip) commands that its session had seen before, or refused.
+/// Its commands are [`Submission`]s and its responses are [`Outcome`]s; queries go directly to the inner state machine. The inner state machine [skips](Machine::skip) commands that the session deduplicated or rejected.
 ///
-/// A session ends when its client ends it, when room is needed for another, or when it was idle for the time
-/// that it was opened with. An alarm checks once in that time whether there was a command since its last
-/// check. So a session ends after one to two such periods without a command, and later if the leader changes.
+/// A session ends when its client closes it, when it is evicted for a new one, or when its idle timeout expires. A timer checks once per timeout period whether a command has arrived since the last check. A session therefore expires after one to two idle periods, or later if the leader changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Sessions<M> {
     inner: M,
@@ -71,7 +59,7 @@ pub struct Sessions<M> {
     sessions: BTreeMap<u64, Arc<Session>>,
     /// Commands without a session.
     names: Names,
-    /// By how much numbers exceed log indexes; see [`Effects::number`].
+    /// The offset of assigned numbers from log indexes; see [`Effects::number`].
     lift: u64,
 }
 
@@ -79,11 +67,11 @@ pub struct Sessions<M> {
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Session {
     idle: Duration,
-    /// Number of its last submission.
+    /// The number assigned to its last submission.
     active: u64,
-    /// The lowest serial whose outcome the client still wants.
+    /// The lowest sequence number whose outcome the client still needs.
     lowest: u64,
-    /// The responses that are still wanted, by serial.
+    /// The unacknowledged responses, by sequence number.
     kept: BTreeMap<u64, Kept>,
     /// Their size in bytes.
     kept_bytes: usize,
@@ -97,7 +85,7 @@ struct Kept {
     response: Bytes,
 }
 
-/// Identifies the content of a command, to check that a serial is not reused for another one.
+/// Identifies the content of a command, to detect reuse of a sequence number.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Fingerprint {
     bytes: u64,
@@ -105,12 +93,12 @@ struct Fingerprint {
 }
 
 impl<M: Machine> Sessions<M> {
-    /// No sessions, and this machine.
+    /// Wraps a state machine, with default limits.
     pub fn new(inner: M) -> Self {
         Self::with_limits(inner, SessionLimits::default())
     }
 
-    /// With other limits than the default, which all replicas must share.
+    /// Wraps a state machine with custom limits, which must be equal on all replicas.
     pub fn with_limits(inner: M, limits: SessionLimits) -> Self {
         let (sessions, names) = (BTreeMap::new(), Names::default());
         Self { inner, limits, sessions, names, lift: 0 }
@@ -121,7 +109,7 @@ impl<M: Machine> Sessions<M> {
         &self.inner
     }
 
-    /// Sessions that are open.
+    /// The number of open sessions.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
@@ -131,7 +119,7 @@ impl<M: Machine> Sessions<M> {
         self.sessions.is_empty()
     }
 
-    /// What became of a command, except that it may still be in progress.
+    /// Looks up the outcome of a command in the applied state, which does not cover commands in progress.
     pub fn inquire_into(&self, id: CommandId) -> Inquiry {
         if id.is_name() {
             return match self.names.find(id) {
@@ -154,7 +142,7 @@ impl<M: Machine> Sessions<M> {
 
     fn submit(&mut self, index: u64, submission: Submission, effects: &mut Effects) -> Outcome {
         match submission {
-            // The same answer as in builds that do not know this submission.
+            // Respond exactly like builds that do not support this submission.
             Submission::Above { .. } if effects.level() < 2 => {
                 Outcome::Refused(SessionError::Malformed)
             }
@@ -177,7 +165,7 @@ impl<M: Machine> Sessions<M> {
             Submission::Numbered { id, lowest, command } => {
                 let result = match id.is_name() && effects.level() >= NAMES_LEVEL {
                     true => self.named(index, (id, lowest), &command, effects),
-                    // Before that, a name is a session that was never opened, as in earlier builds.
+                    // Below `NAMES_LEVEL`, a name is treated as an unknown session, as in earlier builds.
                     false => self.numbered(index, id, lowest, &command, effects),
                 };
                 if result.as_ref().map(|(applied, _)| *applied) != Ok(index) {
@@ -230,13 +218,16 @@ impl<M: Machine> Sessions<M> {
             return Err(SessionError::Full);
         }
         let response = self.apply_inner(index, command, effects);
-        let session = self.sessions.get_mut(&id.session).expect("the machine ends no session");
+        let session = self
+            .sessions
+            .get_mut(&id.session)
+            .expect("the inner state machine cannot end a session");
         let kept = Kept { index, body, response: response.clone() };
         Arc::make_mut(session).keep(id.serial, kept);
         Ok((index, response))
     }
 
-    /// As [`Self::numbered`], for a command with a name, whose client began at an index.
+    /// Like [`Self::numbered`], for a named command whose client started at the index `began`.
     fn named(
         &mut self,
         index: u64,
@@ -272,16 +263,16 @@ impl<M: Machine> Sessions<M> {
 
     fn end(&mut self, session: u64, effects: &mut Effects) {
         if self.sessions.remove(&session).is_some() {
-            effects.clear_alarm(own_alarm(session));
+            effects.clear_alarm(session_timer_id(session));
         }
     }
 
-    /// Ends a session whose time is up, if it had no command since the alarm was set.
+    /// Handles a session's idle timer: ends the session if it has had no command since the timer was set.
     fn expire(&mut self, id: u64, seen: u64, effects: &mut Effects) {
         match self.sessions.get(&id) {
             Some(session) if session.active != seen => effects.set_alarm(session.alarm(id)),
             Some(_) => self.end(id, effects),
-            // It has ended already, and its alarm was cleared.
+            // The session has already ended, and its timer was cleared.
             None => {}
         }
     }
@@ -294,8 +285,8 @@ impl<M: Machine> Sessions<M> {
         }
         for (id, alarm) in inner.alarms {
             match alarm {
-                Some(alarm) => effects.set_alarm(around(alarm)),
-                None => effects.clear_alarm(inner_alarm(id)),
+                Some(alarm) => effects.set_alarm(wrap_timer(alarm)),
+                None => effects.clear_alarm(inner_timer_id(id)),
             }
         }
         response
@@ -312,21 +303,21 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn skip(&mut self, index: u64, command: &Bytes) {
-        if let Some(command) = command_inside(command) {
+        if let Some(command) = inner_command(command) {
             self.inner.skip(index, &command);
         }
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
-        self.inner.query(query, &PastInside(past))
+        self.inner.query(query, &InnerLog(past))
     }
 
     fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
-        self.inner.poll_query(query, &PastInside(past))
+        self.inner.poll_query(query, &InnerLog(past))
     }
 
     fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
-        self.inner.prefetch_commands(&mut commands.filter_map(|it| command_inside(&it)));
+        self.inner.prefetch_commands(&mut commands.filter_map(|it| inner_command(&it)));
     }
 
     fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
@@ -348,13 +339,13 @@ impl<M: Machine> Machine for Sessions<M> {
         }
     }
 
-    fn inquire(&self, id: CommandId, is_under_way: bool) -> Bytes {
+    fn inquire(&self, id: CommandId, is_in_flight: bool) -> Bytes {
         let known = self.inquire_into(id);
         let is_unknown_name = id.is_name() && !matches!(known, Inquiry::Done { .. });
-        if is_under_way && (is_unknown_name || known == Inquiry::NotSeen) {
+        if is_in_flight && (is_unknown_name || known == Inquiry::NotSeen) {
             return Inquiry::InProgress.encode();
         }
-        // The client knows when it began, and so whether its name can be one of those that are forgotten.
+        // The client knows its start index, so it can tell whether its name may have been evicted.
         match is_unknown_name {
             true => Inquiry::encode_unknown_name(self.names.forgotten()),
             false => known.encode(),
@@ -363,7 +354,7 @@ impl<M: Machine> Machine for Sessions<M> {
 
     fn alarms(&self) -> Vec<Alarm> {
         let own = self.sessions.iter().map(|(id, session)| session.alarm(*id));
-        self.inner.alarms().into_iter().map(around).chain(own).collect()
+        self.inner.alarms().into_iter().map(wrap_timer).chain(own).collect()
     }
 
     fn mark(&self) -> Option<Bytes> {
@@ -419,7 +410,7 @@ impl Session {
 
     fn alarm(&self, id: u64) -> Alarm {
         let command = Submission::Expire { session: id, seen: self.active }.encode();
-        Alarm { id: own_alarm(id), after: self.idle, command }
+        Alarm { id: session_timer_id(id), after: self.idle, command }
     }
 }
 
@@ -430,19 +421,19 @@ impl Fingerprint {
 }
 
 /// The applied log, as the inner machine sees it.
-struct PastInside<'a>(&'a dyn AppliedLog);
+struct InnerLog<'a>(&'a dyn AppliedLog);
 
-impl AppliedLog for PastInside<'_> {
+impl AppliedLog for InnerLog<'_> {
     fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError> {
         let AppliedCommands { commands, next } = self.0.commands(from, bytes_max)?;
         let inside = commands.into_iter();
-        let inside = inside.filter_map(|(index, bytes)| Some((index, command_inside(&bytes)?)));
+        let inside = inside.filter_map(|(index, bytes)| Some((index, inner_command(&bytes)?)));
         Ok(AppliedCommands { commands: inside.collect(), next })
     }
 }
 
-/// The command for the inner machine in a submission, if there is one.
-fn command_inside(submission: &Bytes) -> Option<Bytes> {
+/// Extracts the inner state machine's command from a submission, if there is one.
+fn inner_command(submission: &Bytes) -> Option<Bytes> {
     match Submission::decode(submission).ok()? {
         Submission::Numbered { command, .. } | Submission::Once { command } => Some(command),
         Submission::Above { .. }
@@ -453,20 +444,20 @@ fn command_inside(submission: &Bytes) -> Option<Bytes> {
     }
 }
 
-/// Alarms of sessions have odd ids, those of the inner machine even ones.
-fn own_alarm(session: u64) -> u64 {
+/// Session timers have odd ids; the inner state machine's timers have even ids.
+fn session_timer_id(session: u64) -> u64 {
     session.wrapping_mul(2).wrapping_add(1)
 }
 
-fn inner_alarm(id: u64) -> u64 {
-    debug_assert!(id <= u64::MAX / 2, "an alarm of a machine has an id below 2^63");
+fn inner_timer_id(id: u64) -> u64 {
+    debug_assert!(id <= u64::MAX / 2, "timer ids of a state machine are below 2^63");
     id.wrapping_mul(2)
 }
 
-/// Converts an alarm of the inner machine.
-fn around(alarm: Alarm) -> Alarm {
+/// Wraps a timer of the inner state machine.
+fn wrap_timer(alarm: Alarm) -> Alarm {
     let command = Submission::Once { command: alarm.command }.encode();
-    Alarm { id: inner_alarm(alarm.id), command, ..alarm }
+    Alarm { id: inner_timer_id(alarm.id), command, ..alarm }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What the core of a replica starts from.
+//! The initial state of a replica's core.
 //!
 //! Pure.
 
@@ -10,7 +10,7 @@ use crate::id::Incarnation;
 use crate::time::Time;
 use crate::wal;
 
-/// What a core begins with.
+/// The inputs from which a core is created.
 #[derive(Debug)]
 pub struct Setup<M, L = SharedLog> {
     /// Raft id of this replica.
@@ -27,12 +27,12 @@ pub struct Setup<M, L = SharedLog> {
     pub hard_state: wal::HardState,
     /// The entries on disk.
     pub log: L,
-    /// The machine in the state of the snapshot, or an empty one. Later entries are applied again.
+    /// The state machine, restored from the snapshot or empty. Later entries are replayed.
     pub machine: M,
-    /// Times and limits.
+    /// Timeouts and limits.
     pub options: Options,
     /// The source of random election timeouts.
     pub rng: fastrand::Rng,
-    /// The time of the start.
+    /// The current time at startup.
     pub now: Time,
 }

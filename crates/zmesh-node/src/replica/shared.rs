@@ -1,5 +1,4 @@
-//! Shell: What the handles of a replica, its service and its [driver](super::driver) share: the driver's
-//! inbox, who leads, and how far the replica has come.
+//! Shell: State shared by a replica's handles, service and [driver](super::driver): the driver's inbox, the current leader and the replica's phase.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -26,25 +25,24 @@ use crate::replica::submission::CommandId;
 use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
 
-/// Operations that may wait in the inbox. The core has its own limits for those that it has accepted.
+/// Maximum number of operations in the inbox. The core has separate limits for those it has accepted.
 const INBOX_MAX: usize = 65_536;
-/// Frames that may wait in the inbox; more are dropped, which Raft treats like a slow network.
+/// Maximum number of frames in the inbox. Excess frames are dropped, which Raft treats like a slow network.
 const FRAMES_MAX: usize = 4_096;
-/// Bytes of those frames; likewise.
+/// Maximum total size of the frames in the inbox, in bytes.
 const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes of operations that a replica holds for clients while it waits for a leader or for the leader's
-/// answer; more are refused.
+/// Maximum total size of the client operations that a replica holds while waiting for a leader or its response. Further operations are rejected.
 pub(super) const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The present leader, as far as this replica knows.
+/// The current leader, as seen by this replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Leadership {
-    /// The role of this replica; none as long as the cluster has not begun.
+    /// The role of this replica; `None` until the cluster has formed.
     pub role: Option<Role>,
-    /// The present term.
+    /// The current term.
     pub term: u64,
-    /// The node that leads.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
 }
 
@@ -52,18 +50,16 @@ pub struct Leadership {
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 #[serde(rename_all = "lowercase", tag = "phase")]
 pub enum Progress {
-    /// It waits for the other initial members, to begin the cluster with them.
+    /// The replica is waiting for the other initial members to form the cluster.
     Forming {
         /// Members that have not been seen.
         missing: Vec<NodeId>,
     },
-    /// It may have lost confirmed writes, and does not take part until the others have a leader. Then it
-    /// joins again as a learner. If all members crashed at once, an operator has to
-    /// [recover](super::recover()) one of the directories.
+    /// The replica may have lost acknowledged writes, and does not participate until the others have a leader. It then rejoins as a learner. If all members crashed together, an operator must [recover](super::recover()) one of the directories.
     Doubtful,
-    /// It takes part.
+    /// The replica is participating in the cluster.
     Running(Box<Status>),
-    /// It has stopped, for this reason.
+    /// The replica has stopped, for this reason.
     Stopped(Stopped),
 }
 
@@ -82,7 +78,7 @@ pub(super) enum Input {
 }
 
 impl Input {
-    /// Answers an operation that has had no effect.
+    /// Rejects an operation that has had no effect.
     pub(super) fn refuse(self, error: ReplicaError) {
         match self {
             Self::Inquire { reply, .. }
@@ -107,42 +103,42 @@ pub(super) struct Shared {
     pub(super) leadership: watch::Sender<Leadership>,
     leadership_changed: Notify,
     pub(super) in_sync: watch::Sender<InSync>,
-    /// Commands without an answer that got no further than this replica.
+    /// The number of fire-and-forget commands dropped on this replica.
     pub(super) unanswered_dropped: AtomicU64,
     pub(super) progress: Mutex<Phase>,
-    /// The feature level that the members have agreed on; zero before anything is known.
+    /// The agreed feature level; zero until known.
     pub(super) agreed: AtomicU32,
-    /// The log index that was announced last as applied.
+    /// The applied index that was last announced.
     pub(super) applied: AtomicU64,
-    /// The raft id, once the driver runs.
+    /// The Raft id, once the driver runs.
     pub(super) raft_id: OnceLock<u64>,
-    /// No vote in a later term has left this replica; zero while no driver has the directory.
+    /// This replica has sent no vote in a later term than this. Zero while no driver owns the directory.
     pub(super) term: AtomicU64,
-    /// The first members, once the cluster has begun.
+    /// The initial members, once the cluster has formed.
     pub(super) bootstrap: OnceLock<Bytes>,
-    /// The cluster that the directory belongs to, once it does.
+    /// The cluster that the directory belongs to, once known.
     pub(super) cluster: OnceLock<Uuid>,
-    /// The cluster that took the place of this one.
+    /// The cluster that superseded this one.
     pub(super) successor: OnceLock<Uuid>,
     /// The timeout of requests that the replica makes to answer an operation.
     pub(super) request_timeout: Duration,
     pub(super) timings: Timings,
 }
 
-/// How long things take.
+/// Latency histograms.
 #[derive(Default)]
 pub(super) struct Timings {
-    /// From a command to its commit, where this replica led.
+    /// The time from submitting a command to its commit, while this replica is the leader.
     pub(super) commits: Histogram,
-    /// Without a leader, after there was one.
+    /// The time from losing a leader to having a new one.
     pub(super) elections: Histogram,
-    /// Since when there is none.
+    /// When the last leader was lost.
     leaderless: Mutex<Option<Time>>,
-    /// Syncs of the disk, once there is one.
+    /// Disk sync latency, once the store is open.
     pub(super) syncs: OnceLock<Arc<Histogram>>,
 }
 
-/// An operation that is held for a client, until this is dropped. See [`Shared::hold`].
+/// A guard that accounts for a held client operation until dropped. See [`Shared::hold`].
 pub(super) struct Held {
     total: Arc<AtomicUsize>,
     bytes: usize,
@@ -154,7 +150,7 @@ impl Drop for Held {
     }
 }
 
-/// See [`Progress`].
+/// The internal form of [`Progress`], without the status.
 pub(super) enum Phase {
     Doubtful,
     Forming(Vec<NodeId>),
@@ -170,7 +166,7 @@ struct Inbox {
     frame_bytes: usize,
 }
 
-/// Whether a driver reads the inbox. Otherwise operations in it would wait forever.
+/// Whether a driver is reading the inbox. Without one, queued operations would wait forever.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 enum Gate {
     #[default]
@@ -181,13 +177,13 @@ enum Gate {
 
 impl Shared {
     pub(super) fn new(clock: Clock, missing: Vec<NodeId>) -> Self {
-        let nobody = Leadership { role: None, term: 0, leader: None };
+        let no_leader = Leadership { role: None, term: 0, leader: None };
         Self {
             clock,
             inbox: Mutex::default(),
             wake: Notify::new(),
             held_bytes: Arc::default(),
-            leadership: watch::Sender::new(nobody),
+            leadership: watch::Sender::new(no_leader),
             leadership_changed: Notify::new(),
             in_sync: watch::Sender::new(InSync::default()),
             unanswered_dropped: AtomicU64::new(0),
@@ -204,17 +200,17 @@ impl Shared {
         }
     }
 
-    /// Who leads, as far as this replica knows.
+    /// The current leader, as seen by this replica.
     pub(super) fn leadership(&self) -> Leadership {
         self.leadership.borrow().clone()
     }
 
-    /// Whether this replica leads, as far as it knows.
+    /// Whether this replica considers itself the leader.
     pub(super) fn leads(&self) -> bool {
         self.leadership.borrow().role == Some(Role::Leader)
     }
 
-    /// Sets the present leader.
+    /// Sets the current leader.
     pub(super) fn set_leadership(&self, leadership: Leadership) {
         let has_leader = leadership.leader.is_some();
         let had_leader = self.leadership.send_replace(leadership).leader.is_some();
@@ -229,8 +225,7 @@ impl Shared {
         self.leadership_changed.notify_waiters();
     }
 
-    /// Ready as soon as the leader has changed since the call. Waiting operations continue in the order in
-    /// which they came, which a `watch` does not guarantee.
+    /// Completes at the next leader change. Waiting operations resume in arrival order, which a `watch` does not guarantee.
     pub(super) fn leadership_changed(&self) -> Notified<'_> {
         self.leadership_changed.notified()
     }
@@ -244,7 +239,7 @@ impl Shared {
         self.wake.notify_one();
     }
 
-    /// The inbox, if it takes this input.
+    /// Locks the inbox, if it accepts this input.
     fn inbox_for(&self, input: &Input) -> Result<MutexGuard<'_, Inbox>, ReplicaError> {
         let mut inbox = self.inbox.lock();
         match inbox.gate {
@@ -287,7 +282,7 @@ impl Shared {
         }
     }
 
-    /// What the replicas of this cluster announce, once it has begun.
+    /// The label that replicas of this cluster announce, once it has formed.
     pub(super) fn announced(&self, name: &str) -> Option<Announced> {
         let value = self.cluster.get()?.to_string().into();
         Some(Announced { label: labels::cluster_label(name).into(), value })
@@ -296,15 +291,15 @@ impl Shared {
     fn not_formed(&self) -> ReplicaError {
         match &*self.progress.lock() {
             Phase::Forming(missing) => ReplicaError::NotFormed { missing: missing.clone() },
-            // It waits for others to lead, or has begun or ended at this very moment.
+            // The replica is waiting for the others to elect a leader, or has just started or stopped.
             Phase::Doubtful | Phase::Running | Phase::Stopped(_) => ReplicaError::NoQuorum,
         }
     }
 
-    /// Holds an operation of `bytes` for a client, unless too much is held already.
+    /// Reserves `bytes` for a client operation, unless that exceeds the budget.
     pub(super) fn hold(&self, bytes: usize) -> Option<Held> {
         let before = self.held_bytes.fetch_add(bytes, Ordering::Relaxed);
-        // If it is refused, it is dropped here, which subtracts the bytes again.
+        // On rejection the guard is dropped here, which releases the bytes.
         let held = Held { total: Arc::clone(&self.held_bytes), bytes };
         (before == 0 || before + bytes <= HELD_BYTES_MAX).then_some(held)
     }
@@ -316,13 +311,13 @@ impl Shared {
         std::mem::swap(&mut inbox.inputs, into);
     }
 
-    /// Takes only the requests for the status.
-    pub(super) fn take_questions(&self) -> Vec<oneshot::Sender<Box<Status>>> {
+    /// Takes only the status requests.
+    pub(super) fn take_status_requests(&self) -> Vec<oneshot::Sender<Box<Status>>> {
         let mut inbox = self.inbox.lock();
-        let (mut questions, mut others) = (Vec::new(), Vec::new());
+        let (mut requests, mut others) = (Vec::new(), Vec::new());
         for input in std::mem::take(&mut inbox.inputs) {
             match input {
-                Input::Status { reply } => questions.push(reply),
+                Input::Status { reply } => requests.push(reply),
                 other @ (Input::Frame { .. }
                 | Input::Inquire { .. }
                 | Input::Member { .. }
@@ -335,7 +330,7 @@ impl Shared {
             }
         }
         inbox.inputs = others;
-        questions
+        requests
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -347,7 +342,7 @@ impl Shared {
         self.wake.notify_one();
     }
 
-    /// From here on a driver reads the inbox, until it is closed.
+    /// Opens the inbox, which a driver now reads until it is closed.
     pub(super) fn run(&self) {
         let mut inbox = self.inbox.lock();
         if inbox.gate == Gate::NotYet {
@@ -357,23 +352,23 @@ impl Shared {
         *self.progress.lock() = Phase::Running;
     }
 
-    /// From here on no operation is answered; operations that were still in the inbox had no effect.
+    /// Closes the inbox and rejects the operations still in it, which had no effect.
     pub(super) fn stop(&self, stopped: Stopped) {
         let mut inbox = self.inbox.lock();
         inbox.gate = Gate::Closed;
         let inputs = std::mem::take(&mut inbox.inputs);
         drop(inbox);
-        // First the reason, since callers that are woken by the change of leadership read it.
+        // Set the reason first, because callers woken by the leadership change read it.
         *self.progress.lock() = Phase::Stopped(stopped);
-        let nobody = Leadership { role: None, term: 0, leader: None };
-        self.set_leadership(nobody);
+        let no_leader = Leadership { role: None, term: 0, leader: None };
+        self.set_leadership(no_leader);
         self.in_sync.send_replace(InSync::default());
         inputs.into_iter().for_each(|input| input.refuse(self.why_stopped()));
     }
 
-    /// Performs one operation on this replica, which has to lead.
+    /// Performs one operation on this replica, which must be the leader.
     ///
-    /// The input is queued at the call, so the future is small.
+    /// The input is queued immediately, which keeps the future small.
     pub(super) fn operate(
         &self,
         input: impl FnOnce(Ticket) -> Input,
@@ -383,7 +378,7 @@ impl Shared {
         answer
     }
 
-    /// Proposes a command on this replica, which has to lead.
+    /// Proposes a command on this replica, which must be the leader.
     pub(super) async fn propose(&self, command: Bytes, acks: Acks, deadline: Time) -> Reply {
         let input = |reply| Input::Propose { command, acks, deadline, reply };
         self.committing(self.operate(input)).await
@@ -397,14 +392,14 @@ impl Shared {
         reply
     }
 
-    /// Counts how long a command took, if it was committed.
+    /// Records the latency of a command, if it was committed.
     pub(super) fn note_commit(&self, began: Time, reply: &Reply) {
         if reply.as_ref().is_ok_and(|applied| applied.level.reaches(Acks::Quorum)) {
             self.timings.commits.record(self.clock.now() - began);
         }
     }
 
-    /// How far the replica has come.
+    /// The replica's phase and status.
     pub(super) async fn status(&self) -> Progress {
         match &*self.progress.lock() {
             Phase::Doubtful => return Progress::Doubtful,
@@ -425,16 +420,16 @@ impl Shared {
 mod tests {
     use super::*;
 
-    /// Without a leader operations wait, so they are limited in bytes; one alone always fits.
+    /// Operations wait while there is no leader, so their total size is limited. A single operation always fits.
     #[tokio::test]
-    async fn held_operations_are_limited_in_bytes_and_make_room_when_answered() {
+    async fn held_operations_are_limited_in_bytes_and_released_when_answered() {
         let shared = Arc::new(Shared::new(Clock::start(), Vec::new()));
         let first = shared.hold(HELD_BYTES_MAX + 1).expect("nothing else is held");
         assert!(shared.hold(1).is_none(), "over the limit");
         drop(first);
-        let half = shared.hold(HELD_BYTES_MAX / 2).expect("there is room again");
+        let half = shared.hold(HELD_BYTES_MAX / 2).expect("the budget was released");
         let other = shared.hold(HELD_BYTES_MAX / 2).expect("exactly the limit");
-        assert!(shared.hold(1).is_none(), "refused ones must not count");
+        assert!(shared.hold(1).is_none(), "rejected operations must not count");
         drop((half, other));
         assert!(shared.hold(1).is_some());
     }

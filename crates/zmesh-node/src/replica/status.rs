@@ -8,17 +8,17 @@ use crate::replica::roster::{
     Divergence, HashAt, HashReport, Roster, RosterMember, RosterProgress,
 };
 
-/// Which voters are in sync; only the leader knows.
+/// The in-sync set of voters. Only the leader tracks it.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub struct InSync {
     /// The voters that are in sync, including the leader, sorted by name.
     pub members: Vec<NodeId>,
-    /// The voters that are not; as long as there are any, the cluster is under-replicated.
+    /// The voters that are out of sync. While there are any, the cluster is under-replicated.
     pub lagging: Vec<NodeId>,
 }
 
 impl InSync {
-    /// Whether there are voters that lag.
+    /// Whether any voter is out of sync.
     pub fn is_under_replicated(&self) -> bool {
         !self.lagging.is_empty()
     }
@@ -31,11 +31,11 @@ pub struct Status {
     pub raft_id: u64,
     /// Its role.
     pub role: Role,
-    /// The present term.
+    /// The current term.
     pub term: u64,
-    /// The node that leads, if known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The first index that the log still has; one more than the last when it has none.
+    /// The first index still in the log; `last_index + 1` if the log is empty.
     pub first_index: u64,
     /// The last index of the log, persisted or not.
     pub last_index: u64,
@@ -43,48 +43,48 @@ pub struct Status {
     pub commit: u64,
     /// The highest log index that the machine has applied.
     pub applied: u64,
-    /// The members, by raft id.
+    /// The members, by Raft id.
     pub members: Vec<Member>,
-    /// On a leader: how far each other member is, by raft id.
+    /// On a leader: the replication progress of each other member, by Raft id.
     pub followers: Vec<Follower>,
     /// On a leader: how far lagging followers have caught up.
     pub repair: Repair,
-    /// Which voters are in sync, and the writes that wait for them.
+    /// The in-sync set, and the writes waiting for it.
     pub acks: Acknowledging,
     /// The snapshots on disk, and those in transit.
     pub snapshots: Snapshots,
     /// The results of comparing the members' states.
     pub hashes: Hashes,
-    /// The results of reading the files again.
+    /// The results of scrubbing the files.
     pub scrub: Scrub,
-    /// What waits for the quorum.
+    /// The operations waiting for a quorum.
     pub waiting: Waiting,
     /// The messages that were refused since the start, by reason.
     pub refusals: Refusals,
-    /// Whether the disk has room for more entries; without it, writes are refused.
+    /// Whether the disk has free space for more entries. If not, writes are rejected.
     pub has_room: bool,
-    /// Why the replica has stopped, if so.
+    /// The reason the replica stopped, if it has.
     pub failure: Option<String>,
 }
 
-/// Acknowledgements of this replica, counted since its start.
+/// Acknowledgement statistics since the replica started.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Acknowledging {
     /// On a leader: which voters are in sync.
     pub in_sync: InSync,
-    /// On a leader: how long there have been voters that lag, without interruption; none if there are none.
+    /// On a leader: how long the cluster has been continuously under-replicated; `None` if it is not.
     pub under_replicated_ms: Option<u64>,
-    /// How often a voter fell out of sync while this replica led.
+    /// How often a voter left the in-sync set while this replica was the leader.
     pub shrinks: u64,
-    /// How often a voter got back in sync.
+    /// How often a voter rejoined the in-sync set.
     pub grows: u64,
-    /// Writes for `all` that are committed, and wait for the other replicas in sync.
+    /// Committed `all` writes that are waiting for the other in-sync replicas.
     pub waiting: usize,
-    /// Writes for `none` that got no further than this replica; their clients were not told.
+    /// `none` writes dropped on this replica. Their clients were not notified.
     pub unanswered_dropped: u64,
 }
 
-/// Snapshots of this replica, counted since its start.
+/// Snapshot statistics since the replica started.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Snapshots {
     /// The last index in the newest one, if there is one.
@@ -97,8 +97,7 @@ pub struct Snapshots {
     pub writing: bool,
     /// Snapshots that were written.
     pub taken: u64,
-    /// Snapshots that this replica received and installed, because it lacked entries that the leader no
-    /// longer had.
+    /// Snapshots received and installed because this replica needed entries that the leader had compacted.
     pub installed: u64,
     /// Snapshots that could not be written.
     pub failed: u64,
@@ -118,14 +117,14 @@ pub struct Hashes {
     pub equal: u64,
     /// Marks that were skipped because the state at the previous one was still being hashed.
     pub skipped: u64,
-    /// The newest difference that was found.
+    /// The latest divergence detected.
     pub divergence: Option<Divergence>,
 }
 
-/// The results of reading the files again, counted since the start.
+/// The results of scrubbing the files since the replica started.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Scrub {
-    /// How often all files were read.
+    /// The number of complete passes over all files.
     pub passes: u64,
     /// Bytes that were read and intact.
     pub bytes: u64,
@@ -133,39 +132,38 @@ pub struct Scrub {
     pub damaged: u64,
     /// Files that could not be read.
     pub failed: u64,
-    /// The first damage. A replica with damaged files hands over the leadership and avoids it, but takes part
-    /// otherwise: its state in memory is right.
+    /// The first corruption found. A replica with corrupt files transfers and avoids leadership, but otherwise participates, because its in-memory state is correct.
     pub damage: Option<String>,
 }
 
 /// A snapshot in transit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Transfer {
-    /// The raft id of the other replica.
+    /// The Raft id of the other replica.
     pub raft_id: u64,
     /// The last log index in the snapshot.
     pub index: u64,
-    /// Bytes that the receiver has; on the sender, the bytes that it has at least asked for.
+    /// The bytes received so far. On the sender, this is a lower bound derived from the receiver's requests.
     pub bytes: u64,
     /// The size of the snapshot.
     pub bytes_total: u64,
 }
 
-/// What waits for the quorum.
+/// The operations waiting for a quorum.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Waiting {
-    /// Proposals.
+    /// The number of proposals.
     pub proposals: usize,
     /// Bytes of their commands.
     pub bytes: usize,
-    /// Reads.
+    /// The number of reads.
     pub reads: usize,
 }
 
-/// How far lagging followers have caught up, counted at every repair interval since this replica leads.
+/// The catch-up progress of lagging followers, sampled at every repair interval since this replica became the leader.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Repair {
-    /// How often they were checked.
+    /// The number of checks.
     pub rounds: u64,
     /// Followers that lagged at the last check.
     pub behind: usize,

@@ -1,4 +1,4 @@
-//! The envelope around a machine's commands and answers, by which a retry is recognized.
+//! The envelope around a state machine's commands and responses, by which retries are detected.
 //!
 //! ```text
 //! submission  0 | command                                              once
@@ -16,11 +16,10 @@
 //!             2 | index u64 | response                                 done
 //!             3                                                        expired
 //!             4                                                        forgotten
-//!             5 | index u64                                            names up to there are forgotten
+//!             5 | index u64                                            names evicted up to index
 //! ```
 //!
-//! The highest bit of a name's first number tells it from a session, so members of earlier builds take a
-//! command with a name for one of a session that has ended, and all builds treat it alike.
+//! The highest bit of a name's first number distinguishes it from a session id. Earlier builds therefore treat a named command as belonging to an expired session, and all builds behave alike.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -30,20 +29,20 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::error::ErrorCode;
 
-/// A session lasts at least this long without a command, whatever its client asked for.
+/// The minimum idle timeout of a session, regardless of what its client requests.
 pub const IDLE_MIN: Duration = Duration::from_secs(1);
-/// The longest that a session may be without a command; see [`Sessions`](super::Sessions) for how exactly this is counted.
+/// The maximum idle timeout of a session. See [`Sessions`](super::Sessions) for how idle time is measured.
 pub const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The highest number for [`Submission::Above`]: as many again are left after it.
+/// The highest number allowed in [`Submission::Above`]. It leaves an equally large range above it.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
-/// The [feature level](super::FEATURE_LEVEL) from which on commands may have a name.
+/// The [feature level](super::FEATURE_LEVEL) that introduces named commands.
 pub(super) const NAMES_LEVEL: u32 = 3;
 
-/// The bit that both numbers of a name have. No session, serial or index has it.
+/// The bit set in both halves of a name. No session id, sequence number or index has it.
 const NAME: u64 = 1 << 63;
-/// In the place of an index: the rest of the number stands for what the command does.
+/// Set in the start index field when the remaining bits are a content hash instead of an index.
 const CONTENT: u64 = 1 << 62;
 
 const ONCE: u8 = 0;
@@ -64,8 +63,7 @@ const EXPIRED: u8 = 3;
 const FORGOTTEN: u8 = 4;
 const FORGOTTEN_UP_TO: u8 = 5;
 
-/// The id of one command of one client, however often it is submitted: a serial in a session or, for a client
-/// that has none, a name that it draws at random.
+/// The id of a command, which is the same for every submission of it: a session and sequence number or, for a client without a session, a random name.
 #[derive(
     Clone,
     Copy,
@@ -80,14 +78,14 @@ const FORGOTTEN_UP_TO: u8 = 5;
     serde::Serialize,
 )]
 pub struct CommandId {
-    /// The session of the client; from 2^63 on the first half of a name.
+    /// The client's session id or, if at least 2^63, the first half of a name.
     pub session: u64,
-    /// The number that the client gave to the command, from 1; or the second half of a name.
+    /// The sequence number assigned by the client, starting at 1, or the second half of a name.
     pub serial: u64,
 }
 
 impl CommandId {
-    /// A name that is made of a random number.
+    /// Creates a name from a random number.
     pub(crate) const fn named(number: u128) -> Self {
         let [a, b, c, d, e, f, g, h, rest @ ..] = number.to_be_bytes();
         let session = u64::from_be_bytes([a, b, c, d, e, f, g, h]) | NAME;
@@ -100,9 +98,7 @@ impl CommandId {
     }
 }
 
-/// Names a write by something that whoever repeats it knows as well, such as an order and its number. It is
-/// applied once, whichever program submits it, and however often. See
-/// [`Client::once`](super::Client::once).
+/// Identifies a write by data that any retrying caller also has, such as an order number. The write is applied once, regardless of which program submits it or how often. See [`Client::once`](super::Client::once).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct IdempotencyKey {
     name: u128,
@@ -110,16 +106,14 @@ pub struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// A key from a hash of what names the write, and one of what it does. Of the second, 62 bits count; it
-    /// tells a repetition from another write for which the same name was used by mistake, which is refused.
+    /// Creates a key from a hash of the write's identity (`name`) and a hash of its content. Only 62 bits of `content` are used. They distinguish a retry from a different write that reuses the name by mistake, which is rejected.
     ///
-    /// Use a hash that spreads over all bits, such as half of SHA-256: writes with the same `name` are taken
-    /// for one.
+    /// Use a uniformly distributed hash, such as half of a SHA-256: writes with the same `name` are treated as the same write.
     pub const fn new(name: u128, content: u64) -> Self {
         Self { name, content }
     }
 
-    /// The key of another step of the same write, for writes that take several.
+    /// Derives the key for one step of a multi-step write.
     pub const fn step(self, number: u32) -> Self {
         Self { name: self.name ^ number as u128, ..self }
     }
@@ -128,24 +122,22 @@ impl IdempotencyKey {
         CommandId::named(self.name)
     }
 
-    /// What stands in the place of the index at which a client began: the retry of a key may come at any time.
+    /// The value sent in place of the client's start index, since a keyed write may be retried at any time.
     pub(super) const fn began(self) -> u64 {
         CONTENT | self.content & (CONTENT - 1)
     }
 }
 
-/// What is proposed: a command with its session, or an operation on a session.
+/// The payload of a proposal: a command with its session, or an operation on a session.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Submission {
-    /// Makes all numbers that are assigned from now on higher than a given one: ids of sessions, and the
-    /// [numbers](crate::replica::Effects::number) of the machine inside. So clients of another cluster, whose
-    /// content this one continues, cannot mistake its numbers for their own. Of feature level 2.
+    /// Raises all future assigned numbers above a given one: session ids and the [numbers](crate::replica::Effects::number) of the inner state machine. When this cluster takes over another's data, that cluster's clients then cannot mistake new numbers for their own. Requires feature level 2.
     Above {
         /// At most [`NUMBER_MAX`](crate::replica::submission::NUMBER_MAX). If numbers are higher already,
         /// nothing changes.
         number: u64,
     },
-    /// Ends a session. It is not an error if there is none.
+    /// Ends a session. Ending an unknown session is not an error.
     End {
         /// The session.
         session: u64,
@@ -154,20 +146,16 @@ pub enum Submission {
     Expire {
         /// The session.
         session: u64,
-        /// The [number](crate::replica::Effects::number) of its last command when the time began.
+        /// The [number](crate::replica::Effects::number) of its last command when the timer was set.
         seen: u64,
     },
-    /// Changes nothing, but marks a place at which the replicas compare their states. The leader proposes it,
-    /// and any client may.
+    /// A no-op that marks the log position at which the replicas compare their states. The leader proposes it periodically, and any client may too.
     Mark,
-    /// A command in a session: applied at most once, however often it is submitted. With a name it needs no
-    /// session, from feature level 3 on.
+    /// A command in a session, applied at most once no matter how often it is submitted. From feature level 3, a named command needs no session.
     Numbered {
-        /// Session and serial. A client numbers its commands from 1. Or a name.
+        /// The session and sequence number (starting at 1), or a name.
         id: CommandId,
-        /// The lowest serial whose outcome the client still wants; results below it are dropped. With a name:
-        /// an index of the log that was applied before the command was submitted for the first time. If names
-        /// of later commands are forgotten, the command is refused, since it may have been one of them.
+        /// The lowest sequence number whose outcome the client still needs; results below it are dropped. For a named command, this is a log index that was applied before the first submission. If names of later commands have been evicted, the command is rejected, because it may have been among them.
         lowest: u64,
         /// The command for the machine.
         command: Bytes,
@@ -179,9 +167,7 @@ pub enum Submission {
     },
     /// Opens a session, whose id is the [number](crate::replica::Effects::number) of this command.
     Open {
-        /// After how long without a command it ends, in whole milliseconds, from
-        /// [`IDLE_MIN`](crate::replica::submission::IDLE_MIN) to
-        /// [`IDLE_MAX`](crate::replica::submission::IDLE_MAX).
+        /// The idle timeout, in whole milliseconds, from [`IDLE_MIN`](crate::replica::submission::IDLE_MIN) to [`IDLE_MAX`](crate::replica::submission::IDLE_MAX).
         idle: Duration,
     },
 }
@@ -191,7 +177,7 @@ pub enum Submission {
 pub enum Outcome {
     /// It was applied: by this submission, or by an earlier one of the same command.
     Done {
-        /// The log index at which it was applied first. For a session that was opened: its id.
+        /// The log index at which it was first applied or, for a newly opened session, the session id.
         index: u64,
         /// The machine's response at that time.
         response: Bytes,
@@ -200,7 +186,7 @@ pub enum Outcome {
     Refused(SessionError),
 }
 
-/// What became of a command that was submitted earlier.
+/// The outcome of a command that was submitted earlier.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Inquiry {
     /// It was applied.
@@ -210,16 +196,13 @@ pub enum Inquiry {
         /// The machine's response.
         response: Bytes,
     },
-    /// The session has ended. It is not known any more whether the command was applied, but it cannot be
-    /// applied from now on.
+    /// The session has ended. Whether the command was applied is unknown, but it can no longer be applied.
     Expired,
-    /// The client said that it no longer wants the outcome, or so many other commands without a session came
-    /// since that it is forgotten. The command may have been applied, but cannot be from now on.
+    /// The client has acknowledged the outcome, or later named commands have evicted it. The command may have been applied, but can no longer be.
     Forgotten,
     /// The leader has the command, and it is not decided yet.
     InProgress,
-    /// The command was not applied, and the leader does not have it. A message that is still in transit may
-    /// bring it later.
+    /// The command was not applied, and the leader does not have it. A message still in transit may deliver it later.
     NotSeen,
 }
 
@@ -237,16 +220,16 @@ pub enum SessionError {
     /// The bytes are not a submission.
     #[error("not a submission")]
     Malformed,
-    /// Another command had this serial, or this name.
+    /// A different command already used this sequence number or name.
     #[error("another command had this id")]
     Mismatch,
-    /// The client said earlier that it no longer wants the outcome of this serial.
-    #[error("the serial is below what was acknowledged")]
+    /// The client has already acknowledged the outcome of this sequence number.
+    #[error("the sequence number was already acknowledged")]
     Stale,
 }
 
 impl SessionError {
-    /// All reasons, with the numbers that they have on the wire.
+    /// All reasons, in the order of their wire values.
     const ALL: [Self; 5] =
         [Self::Expired, Self::Full, Self::Malformed, Self::Mismatch, Self::Stale];
 
@@ -273,7 +256,7 @@ impl SessionError {
 }
 
 impl Submission {
-    /// The bytes to propose.
+    /// Encodes the submission for proposing.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -312,12 +295,11 @@ impl Submission {
         out.freeze()
     }
 
-    /// Reads a submission; its command is a slice of `bytes`.
+    /// Decodes a submission. Its command is a slice of `bytes`.
     ///
     /// # Errors
     ///
-    /// [`SessionError::Malformed`]: the bytes are something else. This includes a command without bytes, a
-    /// serial of 0 or below `lowest`, and a number above the limit.
+    /// [`SessionError::Malformed`]: the bytes are not a valid submission. This includes an empty command, a sequence number of 0 or below `lowest`, and a number above the limit.
     pub fn decode(bytes: &Bytes) -> Result<Self, SessionError> {
         let mut input = bytes.clone();
         let kind = input.try_get_u8().map_err(|_| SessionError::Malformed)?;
@@ -352,7 +334,7 @@ impl Submission {
 }
 
 impl Outcome {
-    /// The bytes of the answer.
+    /// Encodes the response.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -370,7 +352,7 @@ impl Outcome {
         out.freeze()
     }
 
-    /// Reads an answer; none if the bytes are something else.
+    /// Decodes a response. Returns `None` if the bytes are invalid.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let mut input = bytes.clone();
         match input.try_get_u8().ok()? {
@@ -386,7 +368,7 @@ impl Outcome {
 }
 
 impl Inquiry {
-    /// The bytes of the answer.
+    /// Encodes the response.
     pub fn encode(&self) -> Bytes {
         let kind = match self {
             Self::Done { index, response } => {
@@ -404,7 +386,7 @@ impl Inquiry {
         Bytes::copy_from_slice(&[kind])
     }
 
-    /// Reads an answer; none if the bytes are something else.
+    /// Decodes a response. Returns `None` if the bytes are invalid.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let mut input = bytes.clone();
         let inquiry = match input.try_get_u8().ok()? {
@@ -421,7 +403,7 @@ impl Inquiry {
         input.is_empty().then_some(inquiry)
     }
 
-    /// The answer about a name that is not known, when those up to an index are forgotten.
+    /// Encodes the response for an unknown name, with the index up to which names have been evicted.
     pub(crate) fn encode_unknown_name(forgotten: u64) -> Bytes {
         let mut out = BytesMut::with_capacity(9);
         out.put_u8(FORGOTTEN_UP_TO);
@@ -429,7 +411,7 @@ impl Inquiry {
         out.freeze()
     }
 
-    /// Reads an answer about a command; if it has a name, its client [began](Submission::Numbered) at an index.
+    /// Decodes the response about a command. For a named command, `began` is its client's [start index](Submission::Numbered).
     pub(crate) fn decode_about(command: CommandId, bytes: &Bytes, began: u64) -> Option<Self> {
         match bytes.split_first() {
             Some((&FORGOTTEN_UP_TO, index)) if command.is_name() => {
@@ -463,13 +445,13 @@ mod tests {
         ]
     }
 
-    /// What was proposed once is in the log for ever and has to be read for ever.
+    /// Proposed submissions persist in the log, so they must remain decodable forever.
     #[test]
-    fn submissions_survive_the_round_trip_and_cuts_are_refused() {
+    fn submissions_round_trip_and_truncated_ones_are_rejected() {
         for submission in submissions() {
             let bytes = submission.encode();
             assert_eq!(Submission::decode(&bytes), Ok(submission.clone()));
-            // A command may end anywhere, but not before it begins.
+            // A command may have any length except zero.
             let header = match submission {
                 Submission::Numbered { .. } => 26,
                 Submission::Once { .. } => 2,
@@ -486,9 +468,9 @@ mod tests {
         }
     }
 
-    /// Members of earlier builds read names as sessions, so they must be what a session and its serials can be.
+    /// Earlier builds decode a name as a session id and sequence number, so it must be valid as such.
     #[test]
-    fn name_looks_like_a_session_that_never_was() {
+    fn name_decodes_as_an_unknown_session() {
         for number in [0, 1, u128::MAX] {
             let key = IdempotencyKey::new(number, u64::MAX);
             let id = key.id();
@@ -502,7 +484,7 @@ mod tests {
         assert!(!CommandId { session: 2 * NUMBER_MAX - 1, serial: u64::MAX }.is_name());
     }
 
-    /// Impossible numbers would break what sessions count on.
+    /// Invalid sequence numbers would break the session invariants.
     #[test]
     fn serial_of_zero_or_below_the_lowest_is_refused() {
         let numbered = |serial, lowest| {
@@ -515,7 +497,7 @@ mod tests {
         assert_eq!(numbered(1, 2), Err(SessionError::Malformed));
     }
 
-    /// Answers are told apart by their first byte, whatever the machine says after it.
+    /// Responses are distinguished by their first byte, regardless of the state machine's payload.
     #[test]
     fn answers_survive_the_round_trip() {
         let done = |response: &'static [u8]| Outcome::Done { index: 3, response: response.into() };
@@ -533,7 +515,7 @@ mod tests {
     }
 
     proptest! {
-        /// The bytes come from a peer: whatever they are, the answer is a value.
+        /// The bytes come from a peer, so decoding must handle any input.
         #[test]
         fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let bytes = Bytes::from(bytes);

@@ -1,8 +1,6 @@
-//! Notices that another cluster has replaced this one: an operator recovered it by force from one member's
-//! data, because the other members were gone, and now they are back.
+//! Detects that another cluster has superseded this one. This happens when an operator force-recovers from one member's data while the other members are down, and those members later return.
 //!
-//! The new cluster announces this in a label. A replica that went on serving the old one would give its
-//! clients other data than the new cluster does, so it stops.
+//! The new cluster announces this in a label. A replica that kept serving the old cluster would diverge from the new one, so it stops.
 
 use uuid::Uuid;
 
@@ -10,7 +8,7 @@ use super::labels::{cluster_label, former_label};
 use crate::node::{Event, Node};
 use crate::protocol::system::Labels;
 
-/// The clusters in a label of former clusters.
+/// Parses the cluster ids in a former-clusters label.
 pub(super) fn clusters(label: &str) -> Vec<Uuid> {
     label.split(' ').filter_map(|id| id.parse().ok()).collect()
 }
@@ -27,7 +25,7 @@ pub(super) async fn successor(node: &Node, name: &str, cluster: Uuid) -> Uuid {
     let mut events = node.events();
     let mut found = None;
     loop {
-        // This is for the first look, and for missed events.
+        // Scan all peers at the start and after missed events.
         node.look_at_peers(|_, labels| found = found.or_else(|| successor(labels)));
         while found.is_none() {
             match events.next().await {
@@ -54,8 +52,7 @@ mod tests {
     use crate::replica::StopCause;
     use crate::testing::TestCluster;
 
-    /// The others are gone, says an operator, and recovers by force; then they come back, perhaps with
-    /// a quorum. Nobody may get their truth as well as the new one.
+    /// An operator force-recovers the cluster, and then the old members return, possibly with a quorum. Clients must not be served by both clusters.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn replica_of_a_superseded_cluster_stops_and_names_both() {
         let cluster = TestCluster::start(1).await.unwrap();
@@ -68,7 +65,7 @@ mod tests {
         let stopped = tokio::time::timeout(Duration::from_secs(60), replica.stopped()).await;
         let stopped = stopped.unwrap();
         assert_eq!(stopped.cause, StopCause::Configuration);
-        let both = format!("the cluster {by} took the place of {was}");
+        let both = format!("cluster {by} superseded {was}");
         assert!(stopped.reason.starts_with(&both), "{}", stopped.reason);
         let refused = Kv::local(cluster.node(0), replica).get("k").await.unwrap_err();
         assert_eq!(refused.code(), ErrorCode::OtherCluster);

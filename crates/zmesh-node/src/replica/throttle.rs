@@ -1,35 +1,32 @@
-//! Shell: Slows down the writing of snapshots, so that the replica's own work comes first.
+//! Shell: Throttles snapshot writing so that the replica's foreground work has priority.
 //!
-//! To write the state of a million keys takes a processor and the disk for a second, and on a small machine
-//! all other writes would have to wait. So after each piece the writer sleeps for twice the time that the
-//! piece took: a snapshot takes three times as long, and leaves processor and disk free for two thirds of
-//! that.
+//! Writing a million keys occupies a CPU and the disk for a second, which on a small machine would stall all other writes. The writer therefore sleeps after each chunk for twice as long as the chunk took. A snapshot takes three times as long, and leaves the CPU and disk free for two thirds of that time.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use super::machine::Image;
 
-/// The size of a piece: small enough that no other write waits for long.
-const PIECE_BYTES: usize = 64 * 1024;
-/// How long the writer rests, as a multiple of the time that the piece took.
-const RESTS: u32 = 2;
-/// The longest rest. A disk that hangs must not stop a snapshot for good.
-const REST_MAX: Duration = Duration::from_millis(100);
+/// The chunk size: small enough that no other write waits long.
+const CHUNK_BYTES: usize = 64 * 1024;
+/// How long the writer sleeps, as a multiple of the time the chunk took.
+const SLEEP_FACTOR: u32 = 2;
+/// The maximum sleep, so that a disk stall does not pause a snapshot indefinitely.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
 
-/// The same image, written with rests.
+/// Wraps an image so that it sleeps between chunks.
 pub(super) fn throttled(image: Image) -> Image {
     Box::new(move |out| {
-        let mut throttled = Throttled { out, left: PIECE_BYTES, began: now() };
+        let mut throttled = Throttled { out, left: CHUNK_BYTES, began: now() };
         image(&mut throttled)
     })
 }
 
 struct Throttled<'a> {
     out: &'a mut dyn Write,
-    /// Bytes before the next rest.
+    /// Bytes left before the next sleep.
     left: usize,
-    /// When the piece began.
+    /// When the current chunk started.
     began: Instant,
 }
 
@@ -38,8 +35,8 @@ impl Write for Throttled<'_> {
         let written = self.out.write(&bytes[..bytes.len().min(self.left)])?;
         self.left -= written;
         if self.left == 0 {
-            rest((self.began.elapsed() * RESTS).min(REST_MAX));
-            (self.left, self.began) = (PIECE_BYTES, now());
+            sleep((self.began.elapsed() * SLEEP_FACTOR).min(SLEEP_MAX));
+            (self.left, self.began) = (CHUNK_BYTES, now());
         }
         Ok(written)
     }
@@ -54,8 +51,8 @@ fn now() -> Instant {
     Instant::now()
 }
 
-#[expect(clippy::disallowed_methods, reason = "it has a thread to itself, and nobody waits for it")]
-fn rest(period: Duration) {
+#[expect(clippy::disallowed_methods, reason = "runs on a dedicated background thread")]
+fn sleep(period: Duration) {
     std::thread::sleep(period);
 }
 
@@ -63,22 +60,22 @@ fn rest(period: Duration) {
 mod tests {
     use super::*;
 
-    /// A snapshot that was throttled is the same snapshot.
+    /// Throttling does not change the snapshot's content.
     #[test]
     fn bytes_are_the_same() {
-        let all: Vec<u8> = (0..=u8::MAX).cycle().take(3 * PIECE_BYTES + 7).collect();
+        let all: Vec<u8> = (0..=u8::MAX).cycle().take(3 * CHUNK_BYTES + 7).collect();
         let written = all.clone();
         let image: Image = Box::new(move |out| {
-            written.chunks(PIECE_BYTES + 13).try_for_each(|chunk| out.write_all(chunk))
+            written.chunks(CHUNK_BYTES + 13).try_for_each(|chunk| out.write_all(chunk))
         });
         let mut found = Vec::new();
         throttled(image)(&mut found).unwrap();
         assert!(found == all);
     }
 
-    /// What goes wrong is said, and no rest is longer than its limit.
+    /// Write errors are propagated.
     #[test]
-    fn failure_comes_through() {
+    fn write_error_is_propagated() {
         struct Full;
         impl Write for Full {
             fn write(&mut self, _: &[u8]) -> io::Result<usize> {

@@ -1,11 +1,11 @@
-//! Shell: Who gets the outcome of an operation.
+//! Shell: Delivers the outcome of an operation to its caller.
 
 use tokio::sync::oneshot;
 
 use super::core::Reply;
 use super::error::ReplicaError;
 
-/// Gets exactly one answer: if it is dropped, that the replica has stopped while it had the operation.
+/// Delivers exactly one reply. If dropped unanswered, it reports that the replica stopped during the operation.
 pub(super) struct Ticket(Option<Receiver>);
 
 enum Receiver {
@@ -14,14 +14,14 @@ enum Receiver {
 }
 
 impl Ticket {
-    /// A ticket, and its answer for a task that waits.
+    /// Creates a ticket and a future for its reply.
     pub(super) fn awaited() -> (Self, impl Future<Output = Reply>) {
         let (sender, answer) = oneshot::channel();
         let answer = async { answer.await.unwrap_or_else(|_| stopped()) };
         (Self(Some(Receiver::Channel(sender))), answer)
     }
 
-    /// A ticket whose answer goes to a function, which must not block.
+    /// Creates a ticket that passes its reply to a callback, which must not block.
     pub(super) fn calling(function: impl FnOnce(Reply) + Send + 'static) -> Self {
         Self(Some(Receiver::Function(Box::new(function))))
     }
@@ -56,7 +56,7 @@ mod tests {
 
     /// A client would otherwise wait until its deadline.
     #[tokio::test]
-    async fn ticket_is_answered_once_also_if_it_is_dropped() {
+    async fn ticket_is_answered_once_even_if_dropped() {
         let (sender, answers) = mpsc::channel();
         let calling = || {
             let sender = sender.clone();

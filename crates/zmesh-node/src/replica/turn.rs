@@ -1,7 +1,6 @@
-//! The work that a turn of the core gives to its own replica, in the only safe order.
+//! Sequences the local work that a turn of the core produces, in the only safe order.
 //!
-//! [`settle`] does all of it at once, for drivers that write on their own thread. The [driver](super::driver)
-//! takes it piece by piece, and leaves disk work to another thread.
+//! [`settle`] does all of it in one call, for drivers that write on their own thread. The [driver](super::driver) runs it step by step and offloads disk work to another thread.
 
 use bytes::Bytes;
 
@@ -15,11 +14,9 @@ use super::machine::Machine;
 use crate::consensus::Persist;
 use crate::wal::{Point, WalError};
 
-/// Does the work that a turn of the core has left, in the only safe order: sends, writes, and what follows
-/// from the writes, until nothing is left. Returns the answers in order.
+/// Performs the work left by a turn of the core, in the only safe order: sends, writes, and the work that the writes trigger, until none is left. Returns the completed operations in order.
 ///
-/// If the disk is full, the core refuses proposals from then on, and the unwritten rest is written by a later
-/// call. After any other failure the core stops.
+/// If the disk is full, the core starts rejecting proposals, and a later call writes the remainder. Any other failure stops the core.
 pub fn settle<M: Machine, T>(
     core: &mut Core<M, T>,
     store: &mut Store,
@@ -40,31 +37,31 @@ pub fn settle<M: Machine, T>(
     }
 }
 
-/// The work that a turn of the core has left for its own replica.
+/// The local work remaining after a turn of the core.
 #[derive(Debug, Default)]
 pub(super) struct Work {
     /// Whether the work on snapshot files is done; once per turn is enough.
-    is_filed: bool,
-    /// Whether the disk had no room for a write. It is tried again in the next turn.
+    is_file_work_done: bool,
+    /// Whether a write failed because the disk is full. It is retried in the next turn.
     is_full: bool,
-    /// Whether it was checked if there is more room.
-    has_looked: bool,
+    /// Whether free space has been checked in this turn.
+    has_checked_space: bool,
     /// Whether a write is in progress. Nothing else is done in the directory meanwhile.
     is_writing: bool,
-    /// Whether work on files comes before the next write.
+    /// Whether file work runs before the next write.
     files_first: bool,
-    /// What a follower calls between many entries that it applies.
+    /// A yield hook that a follower calls while applying a large batch.
     pub(super) pause: Option<fn()>,
 }
 
-/// The most bytes of commands in one write, if there is a choice.
+/// The size up to which pending writes are merged into one, in bytes.
 const WRITE_BYTES: usize = 4 * 1024 * 1024;
 
 /// The next step.
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "there is one at a time, and it is taken apart at once"
+    reason = "only one exists at a time, and it is destructured immediately"
 )]
 pub(super) enum Next {
     /// There is nothing to do.
@@ -79,26 +76,26 @@ pub(super) enum Next {
 #[derive(Debug)]
 pub(super) enum Task {
     File(FileWork),
-    FindRoom,
+    CheckSpace,
     Write(Persist),
 }
 
 /// The result of a [`Task`].
 #[derive(Debug)]
 pub(super) enum TaskDone {
-    Filed(Filed),
-    Looked(Result<bool, StoreError>),
+    File(FileResult),
+    SpaceChecked(Result<bool, StoreError>),
     Written(Persist, Result<(), StoreError>),
 }
 
 /// The result of [`FileWork`].
 #[derive(Debug)]
-pub(super) enum Filed {
+pub(super) enum FileResult {
     /// There is nothing to report.
     Done,
-    /// The log cannot be written any more.
+    /// The WAL is no longer writable.
     Failed(StoreError),
-    /// A requested part of a snapshot; none if the file does not have it as it was.
+    /// A requested snapshot chunk; `data` is `None` if it could not be read intact.
     Part { to: u64, point: Point, offset: u64, data: Option<Bytes> },
     /// The snapshot that is being received cannot be written.
     Refused(SnapshotError),
@@ -107,8 +104,8 @@ pub(super) enum Filed {
 impl Task {
     pub(super) fn run(self, writer: &Writer) -> TaskDone {
         match self {
-            Self::File(work) => TaskDone::Filed(file(writer, work)),
-            Self::FindRoom => TaskDone::Looked(writer.find_room()),
+            Self::File(work) => TaskDone::File(file(writer, work)),
+            Self::CheckSpace => TaskDone::SpaceChecked(writer.find_room()),
             Self::Write(persist) => {
                 let result = writer.persist(&persist, || {});
                 TaskDone::Written(persist, result)
@@ -118,11 +115,9 @@ impl Task {
 }
 
 impl Work {
-    /// Does the next step, unless it uses the disk. Frames and answers of the core should be sent before each
-    /// call, and at the end.
+    /// Performs the next step, or returns it as a task if it uses the disk. The core's frames and replies should be sent before each call and at the end.
     ///
-    /// A leader applies before it writes: clients wait for that, and its followers write meanwhile. A
-    /// follower writes first, since the leader waits for that.
+    /// A leader applies before it writes, because clients wait for that while its followers write. A follower writes first, because the leader waits for that.
     pub(super) fn next<M: Machine, T>(
         &mut self,
         core: &mut Core<M, T>,
@@ -148,7 +143,7 @@ impl Work {
         if self.is_writing {
             return Next::Done;
         }
-        if let Some(next) = self.see_to_files(core, store) {
+        if let Some(next) = self.next_file_step(core, store) {
             return next;
         }
         core.set_room(store.has_room() && unwritten.is_none());
@@ -158,47 +153,47 @@ impl Work {
         }
     }
 
-    /// The work of a turn, which may begin while a write is in progress.
-    pub(super) fn beside(is_writing: bool) -> Self {
+    /// Creates the work for a turn, which may start while a write is in progress.
+    pub(super) fn new(is_writing: bool) -> Self {
         Self { is_writing, ..Self::default() }
     }
 
-    /// A write is in progress from here on.
+    /// Records that a write is now in progress.
     pub(super) fn writing(&mut self) {
         self.is_writing = true;
     }
 
-    /// Work on files comes before the next write.
+    /// Schedules the file work before the next write.
     pub(super) fn files_first(&mut self) {
         self.files_first = true;
     }
 
-    /// Does the work on snapshot files, and checks for room.
-    fn see_to_files<M: Machine, T>(
+    /// Performs the snapshot file work and checks for free space.
+    fn next_file_step<M: Machine, T>(
         &mut self,
         core: &mut Core<M, T>,
         store: &mut Store,
     ) -> Option<Next> {
-        if !self.is_filed {
+        if !self.is_file_work_done {
             if let Some(work) = core.take_file_work() {
                 return Some(Next::OnDisk(Task::File(work)));
             }
-            self.is_filed = true;
+            self.is_file_work_done = true;
             if install(core, store) {
                 return Some(Next::More);
             }
         }
-        if !std::mem::replace(&mut self.has_looked, true) {
-            // There must always be room for a snapshot, after which the log can be cut.
+        if !std::mem::replace(&mut self.has_checked_space, true) {
+            // Always reserve space for a snapshot, which allows the log to be compacted.
             store.leave_free(core.next_snapshot_bytes_max());
             if store.needs_room() {
-                return Some(Next::OnDisk(Task::FindRoom));
+                return Some(Next::OnDisk(Task::CheckSpace));
             }
         }
         None
     }
 
-    /// Takes the result of a task.
+    /// Handles the result of a task.
     pub(super) fn done<M: Machine, T>(
         &mut self,
         core: &mut Core<M, T>,
@@ -207,77 +202,77 @@ impl Work {
         done: TaskDone,
     ) {
         match done {
-            TaskDone::Filed(filed) => tell(core, filed),
-            TaskDone::Looked(Ok(_)) => {}
+            TaskDone::File(result) => report(core, result),
+            TaskDone::SpaceChecked(Ok(_)) => {}
             TaskDone::Written(persist, Ok(())) => core.persisted(persist.number),
             TaskDone::Written(persist, Err(error)) if error.is_retryable() => {
-                // Term and vote are written first, and usually have room.
+                // Term and vote are written first, and usually fit.
                 if store.has_promised(&persist) {
                     core.promised(persist.number);
                 }
                 (*unwritten, self.is_full) = (Some(persist), true);
             }
-            TaskDone::Looked(Err(error)) | TaskDone::Written(_, Err(error)) => {
+            TaskDone::SpaceChecked(Err(error)) | TaskDone::Written(_, Err(error)) => {
                 core.fail(error.to_string());
             }
         }
     }
 }
 
-/// Does all pending work on snapshot files, and installs a snapshot that is ready. Returns whether there was
-/// anything to do. A separate driver calls this when everything is written.
+/// Performs all pending snapshot file work and installs a snapshot that is ready. Returns whether there was any work. A custom driver calls this once all writes are persisted.
 pub fn do_file_work<M: Machine, T>(core: &mut Core<M, T>, store: &mut Store) -> bool {
     let mut any = false;
     while let Some(work) = core.take_file_work() {
         any = true;
-        let filed = file(&store.writer(), work);
-        tell(core, filed);
+        let result = file(&store.writer(), work);
+        report(core, result);
     }
     install(core, store) || any
 }
 
-fn file(writer: &Writer, work: FileWork) -> Filed {
-    let refused =
-        |result: Result<(), SnapshotError>| result.err().map_or(Filed::Done, Filed::Refused);
+fn file(writer: &Writer, work: FileWork) -> FileResult {
+    let refused = |result: Result<(), SnapshotError>| {
+        result.err().map_or(FileResult::Done, FileResult::Refused)
+    };
     let files = &writer.files;
     match work {
         FileWork::Begin => refused(files.begin_incoming()),
         FileWork::Compact { index } => match writer.compact(index) {
-            Err(error @ StoreError::Wal(WalError::Poisoned { .. })) => Filed::Failed(error),
-            // This is tried again after the next snapshot, or when the log is opened.
+            Err(error @ StoreError::Wal(WalError::Poisoned { .. })) => FileResult::Failed(error),
+            // Compaction is retried after the next snapshot, or when the WAL is opened.
             Err(error) => {
                 tracing::warn!(%error, "the log could not be compacted");
-                Filed::Done
+                FileResult::Done
             }
-            Ok(()) => Filed::Done,
+            Ok(()) => FileResult::Done,
         },
         FileWork::Discard => {
             files.discard_incoming();
-            Filed::Done
+            FileResult::Done
         }
         FileWork::Prune { keep } => {
             if let Err(error) = files.prune(&keep) {
-                tracing::warn!(%error, "a snapshot that is not needed could not be deleted");
+                tracing::warn!(%error, "failed to delete an obsolete snapshot");
             }
-            Filed::Done
+            FileResult::Done
         }
         FileWork::Read { to, snapshot, offset, bytes } => {
             let read = files.read_part(&snapshot, offset, bytes);
             if let Err(error) = &read {
-                tracing::warn!(%error, "a snapshot cannot be sent");
+                tracing::warn!(%error, "failed to read a snapshot for sending");
             }
-            Filed::Part { to, point: snapshot.point, offset, data: read.ok() }
+            FileResult::Part { to, point: snapshot.point, offset, data: read.ok() }
         }
         FileWork::Write { offset, data } => refused(files.write_part(offset, &data)),
     }
 }
 
-fn tell<M: Machine, T>(core: &mut Core<M, T>, filed: Filed) {
-    match filed {
-        Filed::Done => {}
-        Filed::Failed(error) => core.fail(error.to_string()),
-        Filed::Part { to, point, offset, data } => core.part_read(to, point, offset, data),
-        Filed::Refused(error) => core.receive_failed(&error),
+fn report<M: Machine, T>(core: &mut Core<M, T>, result: FileResult) {
+    match result {
+        FileResult::Done => {}
+        FileResult::Failed(error) => core.fail(error.to_string()),
+        FileResult::Part { to, point, offset, data } => core.part_read(to, point, offset, data),
+        FileResult::Refused(error) => core.receive_failed(&error),
     }
 }
 
@@ -286,7 +281,7 @@ fn install<M: Machine, T>(core: &mut Core<M, T>, store: &mut Store) -> bool {
     let (point, level) = (snapshot.point, snapshot.membership.level());
     match store.prepare_to_begin_after(point) {
         Ok(()) => {}
-        // It has to wait until there is room.
+        // The installation must wait for free space.
         Err(error) if error.is_retryable() => return false,
         Err(error) => {
             core.fail(error.to_string());

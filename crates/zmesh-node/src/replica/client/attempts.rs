@@ -1,4 +1,4 @@
-//! What several attempts at one operation add up to: whether to try again, and what is known in the end.
+//! Retry state for one operation: whether to retry, and what outcome to report in the end.
 
 use std::time::Duration;
 
@@ -7,27 +7,27 @@ use uuid::Uuid;
 use crate::error::{Effect, ErrorCode};
 use crate::replica::error::ClientError;
 
-/// Wait before the second attempt at an operation. It doubles up to one second, and half of it is random.
+/// The backoff before the second attempt. It doubles up to `PAUSE_MAX`, and half of it is jitter.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// How long the first submission of a write waits for its answer; each further one waits twice as long.
+/// The timeout of a write's first submission. It doubles with each retry.
 const SUBMISSION_MIN: Duration = Duration::from_secs(1);
-/// The same for a change of the members.
+/// The timeout of the first attempt at a membership change.
 const CHANGE_MIN: Duration = Duration::from_secs(3);
 
 /// The results of the attempts at one operation so far.
 #[derive(Debug)]
 pub(in crate::replica) struct Attempts {
-    /// Whether the operation may be repeated: because it changes nothing, or is applied once.
+    /// Whether the operation is safe to retry, because it is read-only or deduplicated.
     is_repeatable: bool,
     /// How long the next attempt may take.
     limit: Option<Duration>,
     pause: Duration,
     /// The first failure that may have had an effect.
     uncertain: Option<ClientError>,
-    /// A refusal that answers the question: it is final, whatever came before.
+    /// An error code that is final, regardless of earlier failures.
     answer: Option<ErrorCode>,
-    /// The only cluster whose replicas may be asked, if there is such a restriction.
+    /// The cluster that attempts are restricted to, if any.
     pub(super) cluster: Option<Uuid>,
 }
 
@@ -44,24 +44,22 @@ impl Attempts {
         }
     }
 
-    /// An operation that changes nothing. Each attempt has all the remaining time: a replica that cannot
-    /// answer says so.
-    pub(super) fn harmless() -> Self {
+    /// A read-only operation. Each attempt gets all the remaining time, because a replica that cannot serve it returns an error.
+    pub(super) fn read_only() -> Self {
         Self { is_repeatable: true, ..Self::once() }
     }
 
-    /// A command with a session. Its first submissions only wait for a short time, so that a paused or
-    /// isolated replica does not use up all of it.
+    /// A command with a session. Its first submissions have short timeouts, so that a paused or isolated replica does not consume the whole budget.
     pub(super) fn numbered() -> Self {
-        Self { limit: Some(SUBMISSION_MIN), ..Self::harmless() }
+        Self { limit: Some(SUBMISSION_MIN), ..Self::read_only() }
     }
 
-    /// A question about the members, or a change of them that may be made twice. It can take an election.
+    /// A membership query or an idempotent membership change. It may have to wait for an election.
     pub(in crate::replica) fn of_members() -> Self {
-        Self { limit: Some(CHANGE_MIN), ..Self::harmless() }
+        Self { limit: Some(CHANGE_MIN), ..Self::read_only() }
     }
 
-    /// Takes a refusal with this code for an answer.
+    /// Treats a rejection with this code as the final result.
     pub(in crate::replica) fn answered_by(self, code: ErrorCode) -> Self {
         Self { answer: Some(code), ..self }
     }
@@ -81,7 +79,7 @@ impl Attempts {
         limit
     }
 
-    /// Takes a failure, and returns whether another attempt makes sense.
+    /// Records a failure, and returns whether to retry.
     pub(super) fn may_repeat(&mut self, error: &ClientError) -> bool {
         if self.answer == Some(error.code()) {
             self.uncertain = None;
@@ -95,8 +93,7 @@ impl Attempts {
         error.is_retryable() || error.code() == ErrorCode::NoReplica
     }
 
-    /// The final result: one attempt that may have had an effect is enough for an unknown outcome. That there
-    /// is another cluster now is reported in any case.
+    /// The final error. The outcome is unknown if any attempt may have had an effect. A cluster change is always reported.
     pub(super) fn conclude(&self, last: ClientError) -> ClientError {
         match (&self.uncertain, last) {
             (None, last) | (Some(_), last @ ClientError::OtherCluster { .. }) => last,
@@ -104,11 +101,11 @@ impl Attempts {
         }
     }
 
-    /// How long to wait before the next attempt; `chance` is from 0 to 1.
-    pub(super) fn pause(&mut self, chance: f64) -> Duration {
+    /// The backoff before the next attempt. `jitter` is a random value from 0 to 1.
+    pub(super) fn pause(&mut self, jitter: f64) -> Duration {
         let pause = self.pause;
         self.pause = (pause * 2).min(PAUSE_MAX);
-        pause.mul_f64(0.5 + chance / 2.0)
+        pause.mul_f64(0.5 + jitter / 2.0)
     }
 }
 
@@ -121,11 +118,10 @@ mod tests {
     }
 
     fn refused() -> ClientError {
-        ClientError::answered(ErrorCode::NoQuorum, "nobody leads".into())
+        ClientError::answered(ErrorCode::NoQuorum, "no leader".into())
     }
 
-    /// One submission of unknown outcome is enough: that the last one was refused says nothing
-    /// about the first.
+    /// A later rejection proves nothing about an earlier submission whose outcome is unknown.
     #[test]
     fn later_refusal_does_not_make_an_unknown_outcome_certain() {
         let mut attempts = Attempts::numbered();
@@ -137,18 +133,18 @@ mod tests {
         assert_eq!(attempts.conclude(refused()), unknown());
     }
 
-    /// Without a session a repetition could apply the command twice.
+    /// Without a session, a retry could apply the command twice.
     #[test]
     fn unknown_outcome_without_a_session_is_not_repeated() {
         let mut attempts = Attempts::once();
         assert!(attempts.may_repeat(&refused()));
         assert!(!attempts.may_repeat(&unknown()));
         let too_large = ClientError::answered(ErrorCode::PayloadTooLarge, String::new());
-        assert!(!attempts.may_repeat(&too_large), "it will not become smaller");
+        assert!(!attempts.may_repeat(&too_large), "a retry would be just as large");
         assert!(attempts.may_repeat(&ClientError::NoReplica));
     }
 
-    /// Clients that failed together must not come back together, nor too often.
+    /// Clients that failed together must not retry together, or too often.
     #[test]
     fn pauses_grow_to_a_limit_and_differ() {
         let mut attempts = Attempts::numbered();
@@ -157,7 +153,7 @@ mod tests {
         assert_eq!(ms(&pauses), [10, 40, 40, 160, 200, 200]);
     }
 
-    /// A leader that is paused must not use up the time in which another could have answered.
+    /// A paused leader must not consume the time in which a new leader could respond.
     #[test]
     fn submissions_wait_longer_each_time_and_never_past_the_deadline() {
         let mut attempts = Attempts::numbered();
@@ -165,6 +161,6 @@ mod tests {
         assert_eq!(attempts.limit(seconds(5)), seconds(1));
         assert_eq!(attempts.limit(seconds(4)), seconds(2));
         assert_eq!(attempts.limit(seconds(2)), seconds(2));
-        assert_eq!(Attempts::harmless().limit(seconds(5)), seconds(5));
+        assert_eq!(Attempts::read_only().limit(seconds(5)), seconds(5));
     }
 }

@@ -1,17 +1,17 @@
-//! What makes a command of a client known again: a serial of its session, or a name.
+//! The id by which a client's command is deduplicated: a sequence number in its session, or a name.
 //!
 //! Pure.
 
 use uuid::Uuid;
 
-use super::numbers::Number;
+use super::sequence::SequenceNumber;
 use crate::replica::submission::CommandId;
 
 /// The id of one command, with the cluster that it belongs to.
 #[derive(Debug)]
 pub(super) enum Identity {
     Name(Name),
-    Serial(Number),
+    Serial(SequenceNumber),
 }
 
 /// A command without a session.
@@ -24,9 +24,9 @@ pub(super) struct Name {
 }
 
 impl Identity {
-    /// See [`Number::make_room`].
-    pub(super) fn make_room(&self) -> bool {
-        matches!(self, Self::Serial(number) if number.make_room())
+    /// See [`SequenceNumber::evict_lost`].
+    pub(super) fn evict_lost(&self) -> bool {
+        matches!(self, Self::Serial(number) if number.evict_lost())
     }
 
     pub(super) fn id(&self) -> CommandId {
@@ -43,7 +43,7 @@ impl Identity {
         }
     }
 
-    /// What the replicas need not remember: serials below this one, or names of commands up to this index.
+    /// The low-water mark for deduplication: replicas may drop sequence numbers below it, or names up to this index.
     pub(super) fn lowest(&self) -> u64 {
         match self {
             Self::Name(name) => name.began,
@@ -51,10 +51,10 @@ impl Identity {
         }
     }
 
-    /// The outcome is known, and is not wanted any more.
+    /// Marks the outcome as known, so that the replicas may drop it.
     pub(super) fn settle(&mut self) {
         match self {
-            // The replicas forget it by themselves.
+            // The replicas evict names automatically.
             Self::Name(_) => {}
             Self::Serial(number) => number.settle(),
         }

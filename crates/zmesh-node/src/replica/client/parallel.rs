@@ -1,10 +1,6 @@
-//! When a client reads in one round trip, and whom it asks.
+//! Decides when a client reads in one round trip, and which followers it contacts.
 //!
-//! A leader may answer a read once a majority has shown, after the read began, that there is no newer term.
-//! Usually the leader asks for that. In a parallel read the client does: it sends the query to the leader and, at
-//! the same time, asks followers for their terms. That halves the latency. It does not pay for a busy leader,
-//! whose reads share one round anyway. So whenever the followers' answers were of no use, reads go the usual way
-//! for a while, and then other followers are asked.
+//! A leader may serve a read once a majority has confirmed, after the read started, that there is no newer term. Usually the leader collects this confirmation. In a parallel read the client does: it sends the query to the leader and concurrently requests the terms of followers, which halves the latency. A busy leader gains nothing, because its reads already share one round. So whenever the followers' responses turn out to be useless, the client falls back to regular reads for a while and then tries other followers.
 //!
 //! Pure: time enters as `now`.
 
@@ -12,30 +8,30 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// How long reads go the usual way after a parallel one has failed. It doubles with each failure in a row.
+/// How long regular reads are used after a parallel read fails. It doubles with each consecutive failure.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Followers have this much time, and twice what the leader took for the last read.
-const PATIENCE: Duration = Duration::from_millis(10);
+/// The base timeout for followers. Twice the leader's last read latency is added.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// See the [module](self).
+/// A client's state for choosing between parallel and regular reads.
 #[derive(Debug, Default)]
 pub(super) struct Parallel {
-    /// Reads of either kind that are under way.
+    /// The number of in-flight reads of either kind.
     reads: usize,
     resumes: Time,
     pause: Duration,
-    /// The place of the first follower to ask.
+    /// The position of the first follower to contact.
     first: usize,
-    leader_took: Duration,
+    leader_latency: Duration,
 }
 
-/// How one parallel read is made.
+/// The parameters of one parallel read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Plan {
     first: usize,
-    /// How long followers are waited for.
-    pub(super) patience: Duration,
+    /// The timeout for the followers' responses.
+    pub(super) timeout: Duration,
 }
 
 impl Parallel {
@@ -49,15 +45,15 @@ impl Parallel {
         self.reads -= 1;
     }
 
-    /// None if reads go the usual way now.
+    /// Plans a parallel read. Returns `None` while backing off to regular reads.
     pub(super) fn plan(&self, now: Time) -> Option<Plan> {
-        let patience = PATIENCE + self.leader_took * 2;
-        (self.resumes <= now).then_some(Plan { first: self.first, patience })
+        let timeout = FOLLOWER_TIMEOUT + self.leader_latency * 2;
+        (self.resumes <= now).then_some(Plan { first: self.first, timeout })
     }
 
-    /// Notes how long the leader took for a parallel read, and whether the followers have confirmed it.
-    pub(super) fn note(&mut self, now: Time, leader_took: Duration, is_confirmed: bool) {
-        self.leader_took = leader_took;
+    /// Records the leader's latency for a parallel read, and whether the followers confirmed it.
+    pub(super) fn note(&mut self, now: Time, leader_latency: Duration, is_confirmed: bool) {
+        self.leader_latency = leader_latency;
         if is_confirmed {
             self.pause = Duration::ZERO;
         } else {
@@ -68,7 +64,7 @@ impl Parallel {
 }
 
 impl Plan {
-    /// As many of the followers as are a majority with their leader.
+    /// Picks enough followers to form a majority with the leader.
     pub(super) fn choose<T>(self, followers: &[T]) -> impl ExactSizeIterator<Item = &T> + Clone {
         let count = followers.len();
         (0..count.div_ceil(2)).map(move |place| &followers[(self.first % count + place) % count])
@@ -95,20 +91,20 @@ mod tests {
         assert_eq!(chosen, ["", "a", "a", "ab", "ab", "abc"]);
     }
 
-    /// A follower that hangs costs one read its patience, not every read.
+    /// A hung follower delays one read by the timeout, not every read.
     #[test]
-    fn failure_brings_a_pause_and_other_followers() {
+    fn failure_backs_off_and_rotates_followers() {
         let mut parallel = Parallel::default();
         parallel.note(at(0), Duration::from_millis(30), false);
         assert_eq!(asked(&parallel, 19, "ab"), None);
         assert_eq!(asked(&parallel, 20, "ab").unwrap(), "b");
-        assert_eq!(parallel.plan(at(20)).unwrap().patience, Duration::from_millis(70));
+        assert_eq!(parallel.plan(at(20)).unwrap().timeout, Duration::from_millis(70));
         parallel.note(at(20), Duration::ZERO, false);
         assert_eq!(asked(&parallel, 59, "ab"), None, "twice as long");
         (0..100).for_each(|_| parallel.note(at(60), Duration::ZERO, false));
         assert!(asked(&parallel, 10_060, "ab").is_some());
         parallel.note(at(10_060), Duration::ZERO, true);
         parallel.note(at(10_060), Duration::ZERO, false);
-        assert!(asked(&parallel, 10_080, "ab").is_some(), "a success is a new beginning");
+        assert!(asked(&parallel, 10_080, "ab").is_some(), "a success resets the backoff");
     }
 }

@@ -1,12 +1,11 @@
-//! Shell: Sends a linearizable read to the leader, and [in parallel](super::parallel) to followers if that pays.
+//! Shell: Sends a linearizable read to the leader, and [in parallel](super::parallel) to followers when that is faster.
 //!
-//! Invariant: an answer that only the leader vouches for is returned only if each follower that was named to it
-//! has, since the read began, been in the term of that answer.
+//! Invariant: a response confirmed only by the leader is returned only if every follower listed in the request has reported the response's term since the read started.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::home::Route;
+use super::binding::Route;
 use super::parallel::Parallel;
 use super::{Client, answered};
 use crate::error::ErrorCode;
@@ -16,7 +15,7 @@ use crate::replica::error::ClientError;
 use crate::replica::operation::{self, Operation};
 use crate::time::Time;
 
-/// A read that is under way.
+/// A guard that counts an in-flight read.
 struct Counted<'a>(&'a Mutex<Parallel>);
 
 impl Drop for Counted<'_> {
@@ -32,18 +31,18 @@ impl Client {
         query: Bytes,
         deadline: Time,
     ) -> Result<(NodeId, Applied), ClientError> {
-        let is_alone = self.shared.parallel.lock().begin();
+        let is_only_read = self.shared.parallel.lock().begin();
         let _counted = Counted(&self.shared.parallel);
         // Boxed, so that the many reads of a busy client stay small.
-        if is_alone
+        if is_only_read
             && let Some(answer) = Box::pin(self.read_in_parallel(route, &query, deadline)).await?
         {
             return Ok(answer);
         }
-        self.ask(route, Operation::Query, query, deadline).await
+        self.request_leader(route, Operation::Query, query, deadline).await
     }
 
-    /// None if the read has to go the usual way.
+    /// Returns `None` if the caller must fall back to a regular read.
     async fn read_in_parallel(
         &self,
         route: &Route,
@@ -63,8 +62,10 @@ impl Client {
             request.provided(route.announced.clone()).timeout(timeout).into_future()
         };
         let left = deadline.saturating_since(began);
-        let (subject, patience) = (operation::term_subject(self.name), plan.patience.min(left / 4));
-        let terms = followers.map(|(node, id)| (*id, send(node, &subject, Bytes::new(), patience)));
+        let (subject, term_timeout) =
+            (operation::term_subject(self.name), plan.timeout.min(left / 4));
+        let terms =
+            followers.map(|(node, id)| (*id, send(node, &subject, Bytes::new(), term_timeout)));
         let terms: Vec<_> = terms.collect();
         let answer = send(leader, &Operation::ParallelQuery.subject(self.name), query, left).await;
         let took = self.clock.now() - began;
@@ -74,14 +75,14 @@ impl Client {
         let answer = answer.map_err(ClientError::from).and_then(|it| answered(leader.clone(), it));
         let (node, applied) = match answer {
             Ok((node, applied)) if !applied.level.reaches(Acks::Quorum) => (node, applied),
-            // An earlier release, or a query that has no room for the names of followers.
+            // The leader runs an earlier release, or the query is too large to add the follower ids.
             Err(error)
                 if matches!(error.code(), ErrorCode::NoHandler | ErrorCode::PayloadTooLarge) =>
             {
                 note(false);
                 return Ok(None);
             }
-            // The leader has seen to a quorum itself, or has failed.
+            // The leader has confirmed the read with a quorum itself, or has failed.
             other => {
                 note(false);
                 return other.map(Some);

@@ -1,15 +1,15 @@
-//! Shell: Has a command applied once, by the name that it has or in a session.
+//! Shell: Submits a command so that it is applied once, as a named command or in a session.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::ask::Answer;
 use super::attempts::Attempts;
 use super::identity::{Identity, Name};
-use super::numbers::Numbers;
-use super::{Client, Known};
+use super::request::Answer;
+use super::sequence::Sequencer;
+use super::{Client, ClusterInfo};
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::replica::ack::{Acks, Applied};
@@ -18,16 +18,15 @@ use crate::replica::operation::Operation;
 use crate::replica::submission::{CommandId, NAMES_LEVEL, Outcome, SessionError, Submission};
 use crate::time::Time;
 
-/// How long a session may be without a write before it ends.
+/// The idle timeout of a session.
 const SESSION_IDLE: Duration = Duration::from_secs(3600);
-/// The number of writes before a client opens a session. A session is two entries of the log, with its end, but
-/// what is written in it puts no names of others out.
+/// The number of writes before a client opens a session. Opening and closing a session costs two log entries, but its writes do not evict other clients' named commands.
 const NAMES_MAX: usize = 8;
-/// How long members that have just begun may take to agree on a feature level.
+/// How long a newly formed cluster may take to agree on a feature level.
 const AGREEMENT: Duration = Duration::from_secs(2);
 
 impl Client {
-    /// Hands a command to a replica, preferably the leader, and does not wait for an answer.
+    /// Sends a command to a replica, preferably the leader, without waiting for a response.
     pub(super) async fn send(&self, command: Bytes) -> Result<NodeId, ClientError> {
         let bytes = Acks::None.around(Submission::Once { command }.encode());
         if let Some(replica) = &self.local {
@@ -35,7 +34,7 @@ impl Client {
             replica.send(&self.node, self.name, bytes).await?;
             return Ok(self.node.id().clone());
         }
-        let route = self.look().map_err(|undecided| undecided.error)?;
+        let route = self.current_route().map_err(|undecided| undecided.error)?;
         ClientError::check(self.cluster, route.cluster)?;
         let replica = route.choose().ok_or(ClientError::NoReplica)?;
         let (subject, announced) =
@@ -48,15 +47,14 @@ impl Client {
         }
     }
 
-    /// Submits a command at a level above `none`. Below that of the quorum there is no response.
+    /// Submits a command at a level above `none`. Below the quorum level, the response is empty.
     pub(super) async fn write(
         &self,
         command: Bytes,
         acks: Acks,
     ) -> Result<(NodeId, Applied), ClientError> {
         let deadline = self.clock.now() + self.timeout;
-        // A session may refuse a command where it is applied, which a client that does not wait for that
-        // would not notice.
+        // A session may reject a command at apply time, which a client that does not wait that long would miss.
         if self.key.is_none() && (self.at_most_once || acks == Acks::Leader) {
             let bytes = acks.around(Submission::Once { command }.encode());
             let mut attempts = Attempts::once().of(self.cluster);
@@ -73,7 +71,7 @@ impl Client {
             if let Some(result) = submitted.await {
                 return result;
             }
-            // Nothing was done. Without a key it may as well have a session.
+            // The command had no effect. Without a key, it can fall back to a session.
             if self.key.is_none() {
                 break;
             }
@@ -91,52 +89,52 @@ impl Client {
         }
     }
 
-    /// The name of a command that has a key, or is one of the first of the client; none for one in a session.
+    /// Returns a name for a command that has a key or is among the client's first. `None` means it needs a session.
     async fn name(&self, deadline: Time) -> Result<Option<Name>, ClientError> {
         let has_names =
             || self.shared.names.lock().len() < NAMES_MAX && self.shared.session.lock().is_none();
         if self.key.is_none() && !has_names() {
             return Ok(None);
         }
-        let patience = deadline.min(self.clock.now() + AGREEMENT);
-        let mut attempts = Attempts::harmless();
+        let agreement_deadline = deadline.min(self.clock.now() + AGREEMENT);
+        let mut attempts = Attempts::read_only();
         loop {
-            let Known { cluster, level, understood, applied } = self.meet(deadline).await?;
+            let ClusterInfo { cluster, level, supported, applied } =
+                self.await_cluster(deadline).await?;
             let ours = self.cluster.unwrap_or(cluster);
             match self.key {
                 Some(key) if level >= NAMES_LEVEL => {
                     return Ok(Some(Name { id: key.id(), cluster: ours, began: key.began() }));
                 }
-                Some(_) if self.clock.now() < patience => {
-                    self.pause(&mut attempts, patience).await;
+                Some(_) if self.clock.now() < agreement_deadline => {
+                    self.pause(&mut attempts, agreement_deadline).await;
                 }
                 Some(_) => {
-                    let message = "a member runs an older zmesh, which knows no keys of writes";
+                    let message =
+                        "a member runs an older zmesh, which does not support idempotency keys";
                     let (code, message) = (ErrorCode::Refused, message.to_owned());
                     return Err(ClientError::Refused { code, message });
                 }
-                // If the members have not agreed yet, they do before they take the command, or refuse it.
-                None if understood.max(level) >= NAMES_LEVEL && ours == cluster => {
-                    let name = Name { id: self.draw_name(), cluster, began: applied };
+                // If the members have not agreed yet, they either do so before applying the command, or reject it.
+                None if supported.max(level) >= NAMES_LEVEL && ours == cluster => {
+                    let name = Name { id: self.generate_name(), cluster, began: applied };
                     let mut names = self.shared.names.lock();
-                    let has_room = names.len() < NAMES_MAX;
-                    names.extend(has_room.then_some(name));
-                    return Ok(has_room.then_some(name));
+                    let has_capacity = names.len() < NAMES_MAX;
+                    names.extend(has_capacity.then_some(name));
+                    return Ok(has_capacity.then_some(name));
                 }
                 None => return Ok(None),
             }
         }
     }
 
-    /// A name that no other command has. The node draws from 64 bits of chance; two that had the same have
-    /// been started at different times.
-    fn draw_name(&self) -> CommandId {
+    /// Generates a unique name. The node's generator has a 64-bit seed; the wall clock separates nodes that got the same seed.
+    fn generate_name(&self) -> CommandId {
         let run = self.node.incarnation().0.wrapping_add(self.node.wall().unix_ms());
         CommandId::named(u128::from(self.node.random_nonzero()) << 64 | u128::from(run))
     }
 
-    /// Submits a command until its outcome is known or time is up. Returns none if the command certainly was
-    /// not applied, and its session has expired or its cluster is gone.
+    /// Submits a command until its outcome is known or the deadline passes. Returns `None` if the command was definitely not applied and its session has expired or its cluster is gone.
     async fn submit(
         &self,
         mut identity: Identity,
@@ -169,7 +167,7 @@ impl Client {
                         return None;
                     }
                     Some(Outcome::Refused(SessionError::Full)) if self.has_time(deadline) => {
-                        if !identity.make_room() {
+                        if !identity.evict_lost() {
                             self.pause(&mut attempts, deadline).await;
                         }
                         continue;
@@ -188,9 +186,9 @@ impl Client {
         }
     }
 
-    /// The open session, or a new one.
-    async fn session(&self, deadline: Time) -> Result<Arc<Numbers>, ClientError> {
-        let is_ours = |it: &Arc<Numbers>| self.cluster.is_none_or(|ours| it.cluster() == ours);
+    /// Returns the open session, or opens one.
+    async fn session(&self, deadline: Time) -> Result<Arc<Sequencer>, ClientError> {
+        let is_ours = |it: &Arc<Sequencer>| self.cluster.is_none_or(|ours| it.cluster() == ours);
         let open = || self.shared.session.lock().clone().filter(is_ours);
         if let Some(session) = open() {
             return Ok(session);
@@ -204,14 +202,14 @@ impl Client {
         let mut attempts = Attempts::numbered().of(self.cluster);
         loop {
             let bytes = Submission::Open { idle: SESSION_IDLE }.encode();
-            // If the id of a new session is lost on the way, that session ends by itself.
+            // If the response with the new session's id is lost, that session expires on its own.
             let opened = self.repeat(Operation::Command, bytes, deadline, &mut attempts).await;
             let Answer { node, cluster, applied } = opened.map_err(ClientError::without_effect)?;
             let Some(Outcome::Done { index, .. }) = Outcome::decode(&applied.response) else {
                 return Err(ClientError::InvalidAnswer { node }.without_effect());
             };
             if let Some(cluster) = cluster.filter(|cluster| self.knows_apart(index, *cluster)) {
-                let session = Arc::new(Numbers::new(cluster, index));
+                let session = Arc::new(Sequencer::new(cluster, index));
                 *self.shared.session.lock() = Some(Arc::clone(&session));
                 return Ok(session);
             }
@@ -223,7 +221,7 @@ impl Client {
     }
 
     /// Drops a session that has expired, unless another one was opened meanwhile.
-    fn forget(&self, expired: &Arc<Numbers>) {
+    fn forget(&self, expired: &Arc<Sequencer>) {
         let mut session = self.shared.session.lock();
         if session.as_ref().is_some_and(|session| Arc::ptr_eq(session, expired)) {
             *session = None;
@@ -231,7 +229,7 @@ impl Client {
     }
 }
 
-/// The outcome of a submission according to an answer; none if it is not an answer for `acks`.
+/// Extracts the outcome of a submission from a response. Returns `None` if the response is invalid for `acks`.
 fn outcome(applied: &Applied, acks: Acks) -> Option<Outcome> {
     if !applied.level.reaches(acks) {
         return None;

@@ -1,13 +1,8 @@
-//! Acknowledgements below or above the quorum, and which followers are in sync.
+//! Acknowledgement levels below and above the quorum, and tracking of the in-sync set.
 //!
-//! A follower is in sync if, at some moment within the lag limit, it had everything that the leader's log had
-//! at that moment. Instead of remembering every moment, the leader marks one for each follower, with the last
-//! index of its log. When the follower has reached that index, it was in sync at the mark, and the present
-//! moment is marked next. This is Kafka's `replica.lag.time.max.ms`: it measures time and not entries, so a
-//! burst of writes makes nobody fall behind.
+//! A follower is in sync if, at some moment within the lag limit, it had all the entries that the leader had at that moment. Instead of recording every moment, the leader keeps one checkpoint per follower: a time and the last log index at that time. When the follower reaches that index, it was in sync at the checkpoint, and the leader takes a new one. This is Kafka's `replica.lag.time.max.ms`: it measures time rather than entries, so a write burst does not drop a voter from the in-sync set.
 //!
-//! Pure. Invariants: an answer never claims more copies than are known here to be on disk; no write waits for
-//! a replica that is not in sync.
+//! Pure. Invariants: a response never claims more copies than this replica knows to be on disk; no write waits for a replica that is out of sync.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -24,18 +19,18 @@ use crate::replica::machine::Machine;
 use crate::replica::status::{Acknowledging, InSync};
 use crate::time::Time;
 
-/// The writes that wait for their level, and which followers are in sync.
+/// The writes waiting to reach their level, and the in-sync set.
 pub(super) struct Acknowledgements<T> {
     tracker: Tracker,
-    /// Writes for `leader`, by index and term, in the order of their proposal.
+    /// `leader` writes, as index and term, in proposal order.
     on_leader: VecDeque<(u64, u64)>,
-    /// Writes for `all` that are applied, in the order of their indexes.
+    /// Applied `all` writes, in index order.
     on_all: VecDeque<Held<T>>,
-    /// The last change of the set, until it is taken.
-    news: Option<InSync>,
+    /// The latest change of the in-sync set, until it is taken.
+    change: Option<InSync>,
 }
 
-/// A write that is committed and applied, but not yet on all replicas in sync.
+/// A write that is committed and applied, but not yet on all in-sync replicas.
 struct Held<T> {
     index: u64,
     term: u64,
@@ -45,15 +40,15 @@ struct Held<T> {
     ticket: T,
 }
 
-/// Tracks which followers of the present leader are in sync.
+/// Tracks which followers of the current leader are in sync.
 #[derive(Debug)]
 struct Tracker {
     lag_max: Duration,
     /// How long a new leader assumes that the others are in sync.
     grace: Duration,
-    /// After a longer pause between two calls, nothing ran here in between.
+    /// A longer gap between two calls means that this process was paused.
     pause_max: Duration,
-    /// The term in which this replica leads.
+    /// The term in which this replica is the leader.
     term: Option<u64>,
     observed: Time,
     followers: BTreeMap<u64, Follower>,
@@ -65,63 +60,61 @@ struct Tracker {
 /// The state of one voter other than the leader.
 #[derive(Clone, Copy, Debug)]
 struct Follower {
-    /// The marked moment, and the last index of the leader's log at it.
-    mark: (Time, u64),
-    /// It is in sync until then, unless it proves more: the lag limit after the last mark that it has
-    /// reached.
+    /// The checkpoint time, and the leader's last log index at that time.
+    checkpoint: (Time, u64),
+    /// The follower is in sync until this time: the lag limit after the last checkpoint it reached.
     until: Option<Time>,
     matched: u64,
     is_in_sync: bool,
 }
 
 impl Tracker {
-    /// Updates the set; returns whether it has changed.
+    /// Updates the in-sync set, and returns whether it changed.
     ///
-    /// `voters`: the others, with the last index that each has on disk and whether it was heard from
-    /// recently. A silent one that had everything may not have it any more.
+    /// `voters` yields the other voters, each with its last persisted index and whether it was recently active. A silent voter that was caught up may since have lost entries.
     fn observe(
         &mut self,
         now: Time,
         (term, last): (u64, u64),
         voters: impl Iterator<Item = (u64, u64, bool)>,
     ) -> bool {
-        let begins = self.term.replace(term) != Some(term);
+        let is_new_term = self.term.replace(term) != Some(term);
         let pause = now.saturating_since(self.observed);
-        if begins {
+        if is_new_term {
             self.followers.clear();
         } else if pause > self.pause_max {
-            self.forgive(pause);
+            self.extend_by_pause(pause);
         }
         self.observed = now;
-        // A new leader cannot know what the others had, and must not wait long for a dead one.
-        let trust = begins.then(|| now + self.grace.min(self.lag_max));
+        // A new leader does not know the followers' progress, and must not wait long for a dead one.
+        let trust = is_new_term.then(|| now + self.grace.min(self.lag_max));
         let mut before = std::mem::take(&mut self.followers);
-        let (mut left, mut came) = (0, 0);
-        for (raft_id, matched, is_heard) in voters {
+        let (mut left, mut joined) = (0, 0);
+        for (raft_id, matched, is_active) in voters {
             let known = before.remove(&raft_id);
             let mut follower = known.unwrap_or_else(|| Follower::new(now, last, trust));
             follower.matched = matched;
-            if is_heard {
+            if is_active {
                 follower.advance(now, last, self.lag_max);
             }
             let was_in_sync = follower.is_in_sync;
             follower.is_in_sync = follower.until.is_some_and(|until| now <= until);
             left += u64::from(was_in_sync && !follower.is_in_sync);
-            came += u64::from(!was_in_sync && follower.is_in_sync);
+            joined += u64::from(!was_in_sync && follower.is_in_sync);
             self.followers.insert(raft_id, follower);
         }
         self.shrinks += left;
-        self.grows += came;
+        self.grows += joined;
         let lagging = self.followers.values().any(|follower| !follower.is_in_sync);
         let since = self.under_replicated_since;
         self.under_replicated_since = lagging.then(|| since.unwrap_or(now));
-        begins || left + came > 0 || !before.is_empty()
+        is_new_term || left + joined > 0 || !before.is_empty()
     }
 
-    /// Extends the times of all followers by a pause in which nothing ran here.
-    fn forgive(&mut self, pause: Duration) {
+    /// Shifts all followers' times by the length of a local pause.
+    fn extend_by_pause(&mut self, pause: Duration) {
         for follower in self.followers.values_mut() {
-            follower.mark.0 = follower.mark.0 + pause;
+            follower.checkpoint.0 = follower.checkpoint.0 + pause;
             follower.until = follower.until.map(|until| until + pause);
         }
     }
@@ -132,31 +125,31 @@ impl Tracker {
         self.under_replicated_since = None;
     }
 
-    /// Replicas in sync, the leader among them.
+    /// The number of in-sync replicas, including the leader.
     fn count(&self) -> usize {
         1 + self.followers.values().filter(|follower| follower.is_in_sync).count()
     }
 
-    /// The highest index that all replicas in sync have, if the leader has `own`.
-    fn floor(&self, own: u64) -> u64 {
+    /// The highest index that all in-sync replicas have, given the leader's index `own`.
+    fn min_index(&self, own: u64) -> u64 {
         let in_sync = self.followers.values().filter(|follower| follower.is_in_sync);
         in_sync.map(|follower| follower.matched).fold(own, u64::min)
     }
 }
 
 impl Follower {
-    /// `trusted_until`: it counts as in sync until then. Otherwise it has to prove it first.
+    /// The follower counts as in sync until `trusted_until`. If that is `None`, it must catch up first.
     fn new(now: Time, last: u64, trusted_until: Option<Time>) -> Self {
         let is_in_sync = trusted_until.is_some();
-        Self { mark: (now, last), until: trusted_until, matched: 0, is_in_sync }
+        Self { checkpoint: (now, last), until: trusted_until, matched: 0, is_in_sync }
     }
 
     fn advance(&mut self, now: Time, last: u64, lag_max: Duration) {
-        let (at, index) = self.mark;
+        let (at, index) = self.checkpoint;
         if self.matched >= index {
             let until = at + lag_max;
             self.until = self.until.max(Some(until));
-            self.mark = (now, last);
+            self.checkpoint = (now, last);
         }
         if self.matched >= last {
             self.until = Some(now + lag_max);
@@ -165,7 +158,7 @@ impl Follower {
 }
 
 impl<T> Acknowledgements<T> {
-    /// `grace` and `pause_max`: see [`Tracker`].
+    /// See [`Tracker`] for `grace` and `pause_max`.
     pub(super) fn new(lag_max: Duration, grace: Duration, pause_max: Duration) -> Self {
         let tracker = Tracker {
             lag_max,
@@ -178,22 +171,22 @@ impl<T> Acknowledgements<T> {
             shrinks: 0,
             grows: 0,
         };
-        Self { tracker, on_leader: VecDeque::new(), on_all: VecDeque::new(), news: None }
+        Self { tracker, on_leader: VecDeque::new(), on_all: VecDeque::new(), change: None }
     }
 
-    /// Writes that are applied and wait for the rest of the replicas in sync.
+    /// The number of applied writes waiting for the remaining in-sync replicas.
     pub(super) fn waiting(&self) -> usize {
         self.on_all.len()
     }
 
-    /// The earliest deadline of what waits.
+    /// The earliest deadline of the waiting writes.
     pub(super) fn expiry(&self) -> Option<Time> {
         self.on_all.iter().map(|held| held.deadline).min()
     }
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Whether as many replicas are in sync as a write asks for.
+    /// Checks that as many replicas are in sync as a write requires.
     pub(super) fn may_acknowledge(&self, acks: Acks) -> Result<(), ReplicaError> {
         let Acks::All { min_insync } = acks else { return Ok(()) };
         let in_sync = self.acks.tracker.count();
@@ -203,12 +196,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Ok(())
     }
 
-    /// Remembers that a proposal is answered as soon as this replica has it on disk.
+    /// Registers a proposal to be acknowledged as soon as this replica has persisted it.
     pub(super) fn await_leader(&mut self, at: (u64, u64)) {
         self.acks.on_leader.push_back(at);
     }
 
-    /// Answers a write that was applied, or keeps it until the others in sync have it too.
+    /// Acknowledges an applied write, or holds it until the other in-sync replicas have it too.
     pub(super) fn acknowledge(&mut self, applied: Applied, acks: Acks, deadline: Time, ticket: T) {
         let Acks::All { min_insync } = acks else {
             return self.done.push(Done { ticket, result: Ok(applied) });
@@ -223,7 +216,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Updates which voters are in sync, and answers the writes that have reached their level.
+    /// Updates the in-sync set, and acknowledges the writes that have reached their level.
     pub(super) fn settle_acks(&mut self) {
         self.answer_on_leader();
         if self.consensus.role() != Role::Leader {
@@ -235,11 +228,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let voters = voters.filter(|follower| membership.is_voter(follower.raft_id));
         let voters = voters.map(|voter| (voter.raft_id, voter.matched, voter.active));
         if self.acks.tracker.observe(self.now, at, voters) {
-            self.acks.news = Some(self.in_sync());
-            self.refuse_short();
+            self.acks.change = Some(self.in_sync());
+            self.refuse_insufficient_isr();
         }
-        let floor = self.acks.tracker.floor(self.consensus.persisted_index());
-        while self.acks.on_all.front().is_some_and(|held| held.index <= floor) {
+        let min_index = self.acks.tracker.min_index(self.consensus.persisted_index());
+        while self.acks.on_all.front().is_some_and(|held| held.index <= min_index) {
             let Some(Held { index, term, response, ticket, .. }) = self.acks.on_all.pop_front()
             else {
                 break;
@@ -250,7 +243,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// The present state of the set; empty unless this replica leads.
+    /// The current in-sync set; empty unless this replica is the leader.
     pub(super) fn in_sync(&self) -> InSync {
         let tracker = &self.acks.tracker;
         if tracker.term.is_none() {
@@ -269,19 +262,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         InSync { members: named(true), lagging: named(false) }
     }
 
-    /// The set of voters in sync, if it has changed since the last call.
+    /// Takes the in-sync set, if it has changed since the last call.
     pub fn take_in_sync(&mut self) -> Option<InSync> {
-        self.acks.news.take()
+        self.acks.change.take()
     }
 
     pub(super) fn acks_status(&self) -> Acknowledging {
         let tracker = &self.acks.tracker;
         let since = tracker.under_replicated_since;
-        let lasts = since.map(|since| self.now.saturating_since(since));
+        let duration = since.map(|since| self.now.saturating_since(since));
         Acknowledging {
             in_sync: self.in_sync(),
-            under_replicated_ms: lasts
-                .map(|lasts| u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX)),
+            under_replicated_ms: duration
+                .map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
             shrinks: tracker.shrinks,
             grows: tracker.grows,
             waiting: self.acks.waiting(),
@@ -289,13 +282,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Answers writes whose deadline has passed: they are committed, but not on all replicas in sync.
+    /// Fails writes whose deadline has passed. They are committed, but not on all in-sync replicas.
     pub(super) fn expire_acks(&mut self) {
         let now = self.now;
         self.refuse_where(|held| held.deadline <= now);
     }
 
-    /// Answers all waiting writes, since the replica stops.
+    /// Fails all waiting writes, because the replica is stopping.
     pub(super) fn fail_acks(&mut self, reason: &str) {
         for held in std::mem::take(&mut self.acks.on_all) {
             let error = ReplicaError::Io { reason: reason.to_owned() };
@@ -305,13 +298,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     fn answer_on_leader(&mut self) {
         while let Some(&(index, term)) = self.acks.on_leader.front() {
-            // It was applied, replaced or too late, and has been answered.
+            // The write was applied, overwritten or timed out, and has already been answered.
             let Some(operation) = self.proposed.get_mut(&(index, term)) else {
                 self.acks.on_leader.pop_front();
                 continue;
             };
             if !self.consensus.has_persisted(index, term) {
-                // If another leader has replaced the entry, this is answered when that one is committed.
+                // If a new leader overwrote the entry, the write is answered when the replacement commits.
                 if self.consensus.term() == term {
                     break;
                 }
@@ -327,18 +320,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Another leader decides now who is in sync, so writes that wait here do not reach their level.
+    /// Fails all waiting writes after a loss of leadership, since the new leader now owns the in-sync set.
     fn follow_acks(&mut self) {
         if self.acks.tracker.term.is_none() {
             return;
         }
         self.acks.tracker.follow();
-        self.acks.news = Some(InSync::default());
+        self.acks.change = Some(InSync::default());
         self.refuse_where(|_| true);
     }
 
-    /// Answers writes that need more replicas in sync than there are.
-    fn refuse_short(&mut self) {
+    /// Fails writes that require more in-sync replicas than there are.
+    fn refuse_insufficient_isr(&mut self) {
         let in_sync = self.acks.tracker.count();
         self.refuse_where(|held| in_sync < usize::from(held.min_insync));
     }

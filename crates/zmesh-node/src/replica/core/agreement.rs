@@ -1,7 +1,6 @@
-//! The feature level that the members agree on, so that none is sent anything it does not understand.
+//! Feature level negotiation, which ensures that no member receives anything it does not support.
 //!
-//! The leader raises it when all members announce a higher one. A member that is not linked, or announces
-//! nothing, counts as one of the first release.
+//! The leader raises the level when all members announce a higher one. A member that is disconnected, or announces no level, counts as running the first release.
 //!
 //! Pure.
 
@@ -13,7 +12,7 @@ use crate::member::LEVEL_MIN;
 use crate::replica::machine::{Machine, own_level};
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// The feature level that the members have agreed on, as far as this replica has applied.
+    /// The agreed feature level as of this replica's applied index.
     pub fn level(&self) -> u32 {
         self.consensus.membership().level()
     }
@@ -23,18 +22,20 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.role() == Role::Leader && self.level() < own_level()
     }
 
-    /// Takes the feature level that each linked replica announces, by raft id. A leader proposes the highest
-    /// one that all members support, unless a change of members is in progress.
+    /// Passes in the feature level that each connected replica announces, by Raft id. A leader proposes the highest level that all members support, unless a membership change is in progress.
     pub fn announced(&mut self, levels: &BTreeMap<u64, u32>) {
-        if !self.may_raise_level() || !self.has_room {
+        if !self.may_raise_level() || !self.has_space {
             return;
         }
         let me = self.raft_id();
         let others = self.consensus.membership().members().filter(|member| member.raft_id != me);
-        let understood = others.map(|it| levels.get(&it.raft_id).copied().unwrap_or(LEVEL_MIN));
-        let level = understood.fold(own_level(), u32::min);
+        let supported = others.map(|it| levels.get(&it.raft_id).copied().unwrap_or(LEVEL_MIN));
+        let level = supported.fold(own_level(), u32::min);
         if level > self.level() && self.consensus.propose_level(level).is_ok() {
-            tracing::info!(level, "all members understand a newer feature level: it is agreed on");
+            tracing::info!(
+                level,
+                "all members support a newer feature level: raising the agreed level"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Takes the outputs of the consensus piece by piece, and applies committed entries as soon as possible.
+//! Drains the consensus outputs incrementally, and applies committed entries as soon as possible.
 //!
 //! Pure.
 
@@ -12,17 +12,16 @@ use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
 use crate::wal;
 
-/// Entries that take about a tenth of a millisecond.
+/// The number of entries between two calls of the yield hook: about 0.1 ms of work.
 const PAUSE_AFTER: u64 = 128;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Applies committed entries that wait for no write; returns whether there were any. If there are many,
-    /// the rest is left for the next turn.
+    /// Applies the committed entries that are not blocked on a write, and returns whether there were any. A large backlog is spread over several turns.
     pub fn apply(&mut self) -> bool {
         self.apply_with(|| {})
     }
 
-    /// As [`apply`](Self::apply), and calls `pause` between many entries.
+    /// Like [`apply`](Self::apply), but calls `pause` periodically.
     pub(crate) fn apply_with(&mut self, pause: impl Fn()) -> bool {
         if self.failure.is_some() || !self.may_apply() {
             return false;
@@ -33,9 +32,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         while self.may_apply() {
             let Some((_, entries)) = self.to_apply.pop_front() else { break };
-            for (place, entry) in entries.iter().enumerate() {
-                if place.is_multiple_of(PREFETCHED_MAX) {
-                    let next = entries[place..].iter().take(PREFETCHED_MAX);
+            for (position, entry) in entries.iter().enumerate() {
+                if position.is_multiple_of(PREFETCHED_MAX) {
+                    let next = entries[position..].iter().take(PREFETCHED_MAX);
                     self.machine.prefetch_commands(&mut next.map(|it| it.data.clone()));
                 }
                 self.apply_entry(entry);
@@ -50,8 +49,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         true
     }
 
-    /// Takes outputs of the consensus until there are none, or there is much to apply: a replica that has
-    /// just started applies its whole log.
+    /// Drains the consensus outputs until none are left or the apply backlog is full. The limit matters at startup, when a replica replays its whole log.
     pub(super) fn drain(&mut self) {
         while self.unapplied() < APPLIED_MAX {
             self.begin_round();
@@ -78,7 +76,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Does the work that depends on the applied index, when nothing more can be applied for now.
     pub(super) fn follow_up(&mut self) {
-        self.observe_pace();
+        self.observe_disk_latency();
         if self.may_apply() && self.applied - self.applied_before < APPLIED_MAX {
             return;
         }
@@ -88,12 +86,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.expire();
     }
 
-    /// Whether there are committed entries that wait for no write.
+    /// Whether there are committed entries that are not blocked on a write.
     pub(super) fn may_apply(&self) -> bool {
         self.to_apply.front().is_some_and(|(barrier, _)| barrier.is_none())
     }
 
-    /// Committed entries that are known here and not applied yet.
+    /// The number of committed entries queued for applying.
     fn unapplied(&self) -> u64 {
         let last = self.to_apply.back().and_then(|(_, entries)| entries.last());
         last.map_or(0, |last| last.index - self.applied)
@@ -120,7 +118,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 self.machine.apply(entry.index, &entry.data, &mut self.effects)
             }
         };
-        self.alarms.take(self.now, &mut self.effects);
+        self.timers.take(self.now, &mut self.effects);
         if std::mem::take(&mut self.effects.marked) {
             self.mark(wal::Point { index: entry.index, term: entry.term });
         }
@@ -133,9 +131,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.command_bytes -= operation.size;
             let Some(ticket) = operation.ticket else { continue };
             if (index, term) == (entry.index, entry.term) {
-                // A quorum may have been faster than this disk. A caller that asked for the level `leader`
-                // gets that level anyway, since programs compare it with their request. A leader that is the
-                // only voter is itself a quorum.
+                // A quorum may have been faster than the local disk. A caller that requested `leader` still gets that level, because programs compare it with their request. A leader that is the only voter is itself a quorum.
                 let (level, response) = match operation.acks {
                     Acks::Leader if self.has_other_voters() => {
                         (AckLevel::Leader.held(self.consensus.is_synced()), Bytes::new())

@@ -1,7 +1,6 @@
-//! What a replica does when some of its own files are damaged.
+//! Handles corruption that scrubbing finds in a replica's own files.
 //!
-//! Its state in memory is right, and so is what it writes from now on, so it keeps taking part. But it may be
-//! unable to send old entries or to restart, so it leads only if nobody else can.
+//! The in-memory state and future writes are still correct, so the replica keeps participating. But it may be unable to send old entries or to restart, so it leads only if no other replica can.
 //!
 //! Pure.
 
@@ -11,7 +10,7 @@ use crate::replica::disk::scrub::Step;
 use crate::replica::machine::Machine;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Takes the result of a step of reading the files again.
+    /// Handles the result of a scrub step.
     pub(in crate::replica) fn scrubbed(&mut self, step: &Step) {
         match step {
             Step::Damaged { reason } => {
@@ -23,7 +22,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             }
             Step::Ended => self.scrub.passes += 1,
             Step::Failed { reason } => {
-                tracing::warn!(%reason, "a file of this replica cannot be read again");
+                tracing::warn!(%reason, "failed to read a file during scrubbing");
                 self.scrub.failed += 1;
             }
             Step::Read(bytes) => self.scrub.bytes += bytes,

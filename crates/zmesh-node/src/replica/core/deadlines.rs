@@ -1,4 +1,4 @@
-//! Answers operations whose deadline has passed.
+//! Times out operations whose deadline has passed.
 //!
 //! Pure.
 
@@ -13,8 +13,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.expiry = crate::time::earliest(self.expiry, Some(deadline));
     }
 
-    /// Answers operations whose deadline has passed. All waiting operations are searched, but only when the
-    /// earliest deadline has passed.
+    /// Completes operations whose deadline has passed. This scans all waiting operations, but only once the earliest deadline has passed.
     pub(super) fn expire(&mut self) {
         if self.expiry.is_none_or(|expiry| expiry > self.now) {
             return;
@@ -40,8 +39,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.read_count -= 1;
             self.answer(operation.ticket, Err(ReplicaError::NoQuorum));
         }
-        let handovers = self.handovers.extract_if(.., |(_, it)| it.deadline <= now);
-        for (_, operation) in handovers.collect::<Vec<_>>() {
+        let transfer_requests = self.transfer_requests.extract_if(.., |(_, it)| it.deadline <= now);
+        for (_, operation) in transfer_requests.collect::<Vec<_>>() {
             self.answer(operation.ticket, Err(ReplicaError::NoQuorum));
         }
         for operation in self.pending.extract_if(.., due).collect::<Vec<_>>() {
@@ -51,7 +50,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         self.expire_acks();
         let rest = self.proposed.values().chain(&self.reads).chain(&self.pending);
-        let rest = rest.chain(self.handovers.iter().map(|(_, operation)| operation));
+        let rest = rest.chain(self.transfer_requests.iter().map(|(_, operation)| operation));
         let rest = rest.chain(&self.queued).chain(self.rounds.values().flatten());
         let rest = rest.chain(self.confirmed.values().flatten());
         let expiry = rest.map(|operation| operation.deadline).min();

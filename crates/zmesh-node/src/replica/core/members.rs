@@ -1,8 +1,6 @@
-//! Adds, promotes and removes members on request.
+//! Membership changes: adding, promoting and removing members.
 //!
-//! One member and one step at a time: a new member starts as a learner and becomes a voter only when it has
-//! nearly everything; a leader that is to be removed hands the leadership over first. A change that would
-//! leave too few responsive voters is refused.
+//! Changes affect one member and one step at a time. A new member starts as a learner and is promoted only when it has nearly caught up. A leader that is to be removed transfers leadership first. A change that would leave too few responsive voters is rejected.
 //!
 //! Pure.
 
@@ -14,46 +12,42 @@ use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
 use crate::time::Time;
 
-/// A requested change of members.
+/// A requested membership change.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum MemberChange {
     /// Add a member that receives all entries but does not vote.
     AddLearner {
         /// Its name.
         node: NodeId,
-        /// The raft id of its directory.
+        /// The Raft id of its directory.
         raft_id: u64,
     },
-    /// Make a learner a voter.
+    /// Promote a learner to a voter.
     Promote(NodeId),
-    /// Remove a member for good.
+    /// Remove a member permanently.
     Remove(NodeId),
-    /// Replace a member's old raft id by that of its new directory, as a learner.
+    /// Replace a member's old Raft id by that of its new directory, as a learner.
     Replace {
         /// Its name.
         node: NodeId,
-        /// The raft id of its old directory.
+        /// The Raft id of its old directory.
         former: u64,
-        /// The raft id of its new directory.
+        /// The Raft id of its new directory.
         raft_id: u64,
     },
-    /// Make a voter the leader.
+    /// Transfer leadership to a voter.
     Transfer(NodeId),
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Accepts a change of members, or answers at once why not. A change that is already in effect is
-    /// answered as done. To remove the leader itself, the leadership is handed over first, and the answer is
-    /// [`ReplicaError::NotLeader`], so that the next leader is asked.
+    /// Accepts a membership change, or rejects it immediately. A change that is already in effect succeeds. A request to remove the leader itself starts a leadership transfer and returns [`ReplicaError::NotLeader`], so that the caller retries at the next leader.
     ///
-    /// At the deadline the answer is [`ReplicaError::QuorumFailed`], and the change may still be made. A
-    /// transfer to a voter that does not answer is refused, and one that takes longer than an election
-    /// timeout is given up; both are answered with [`ReplicaError::MemberLags`].
+    /// At the deadline the result is [`ReplicaError::QuorumFailed`], and the change may still take effect. A transfer to an unresponsive voter is rejected, and one that takes longer than an election timeout is aborted; both return [`ReplicaError::MemberLags`].
     pub fn change_member(&mut self, change: MemberChange, deadline: Time, ticket: T) {
         if let Err(error) = self.leads() {
             return self.answer(ticket, Err(error));
         }
-        // During a change both memberships count, so one name may stand for two members.
+        // A joint configuration includes both memberships, so one name may refer to two members.
         let is_joint = self.consensus.membership().is_joint();
         if is_joint && !matches!(change, MemberChange::Transfer(_)) {
             return self.answer(ticket, Err(ReplicaError::ChangePending));
@@ -69,7 +63,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             MemberChange::AddLearner { node, raft_id } => self.may_add(node, raft_id),
             MemberChange::Promote(node) => self.may_promote(&node),
             MemberChange::Remove(node) => self.may_remove(&node),
-            MemberChange::Transfer(node) => return self.hand_over(&node, deadline, ticket),
+            MemberChange::Transfer(node) => return self.request_transfer(&node, deadline, ticket),
         };
         match wanted {
             Ok(Some(change)) => self.propose_changes(&[change], deadline, ticket),
@@ -87,7 +81,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     fn may_add(&self, node: NodeId, raft_id: u64) -> Result<Option<Change>, ReplicaError> {
         let mut members = self.consensus.membership().members();
         match members.find(|member| member.node == node || member.raft_id == raft_id) {
-            // The node announced this raft id before the removal; a new directory needs a new one.
+            // The node announced this Raft id before the removal; a new directory needs a new one.
             None if self.consensus.was_removed(raft_id) => {
                 Err(ReplicaError::MemberUnknown { node })
             }
@@ -108,7 +102,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// The error for a member that lacks too many entries for its new role, or does not answer.
+    /// The error for a member that is too far behind for its new role, or is unresponsive.
     pub(super) fn lags(&self, member: Member) -> ReplicaError {
         let lag = self.lag(member.raft_id).unwrap_or_else(|| self.consensus.last_index());
         let lag_max = self.options.promote_lag_max;
@@ -120,16 +114,16 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if !member.voter {
             return Ok(Some(Change::Remove(member.raft_id)));
         }
-        self.spare(&member)?;
+        self.check_quorum_without(&member)?;
         if member.raft_id != self.raft_id() {
             return Ok(Some(Change::Remove(member.raft_id)));
         }
-        self.hand_on();
+        self.transfer_to_best_voter();
         Err(ReplicaError::NotLeader { leader: None })
     }
 
-    /// Whether the other voters can form a quorum without this one.
-    fn spare(&self, member: &Member) -> Result<(), ReplicaError> {
+    /// Checks that the other voters can form a quorum without this one.
+    fn check_quorum_without(&self, member: &Member) -> Result<(), ReplicaError> {
         let others = self.consensus.membership().members();
         let others = others.filter(|other| other.voter && other.raft_id != member.raft_id);
         let others: Vec<u64> = others.map(|other| other.raft_id).collect();
@@ -141,8 +135,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Ok(())
     }
 
-    /// The replacement is one step, so that the node is a member all the time, and a repeated request cannot
-    /// remove its new raft id.
+    /// Validates a replacement. It is a single step, so that the node remains a member throughout and a retried request cannot remove its new Raft id.
     fn may_replace(
         &self,
         node: &NodeId,
@@ -161,7 +154,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return Err(unknown());
         }
         if member.voter {
-            self.spare(&member)?;
+            self.check_quorum_without(&member)?;
         }
         let learner = Member { raft_id, node: node.clone(), voter: false };
         Ok(vec![Change::Remove(former), Change::Add(learner)])
@@ -190,7 +183,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         raft_id == self.raft_id() || self.lag(raft_id).is_some()
     }
 
-    /// Entries that a follower lacks; none if it does not answer or waits for a snapshot.
+    /// The number of entries a follower is behind; `None` if it is unresponsive or waiting for a snapshot.
     pub(super) fn lag(&self, raft_id: u64) -> Option<u64> {
         let followers = self.consensus.followers();
         let follower = followers.iter().find(|follower| follower.raft_id == raft_id)?;

@@ -1,4 +1,4 @@
-//! Accepts commands, and proposes them to the consensus.
+//! Accepts commands and proposes them to the consensus layer.
 //!
 //! Pure.
 
@@ -13,17 +13,14 @@ use crate::replica::machine::Machine;
 use crate::time::Time;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Accepts a command for the proposal of the next turn, or answers at once why not.
+    /// Queues a command for the next turn's proposal, or rejects it immediately.
     ///
-    /// An answer before `deadline` is certain: committed, refused, or replaced by another leader's entry. At
-    /// the deadline it is [`ReplicaError::QuorumFailed`], and the command may still be committed.
+    /// A result before `deadline` is definite: committed, rejected, or overwritten by another leader's entry. At the deadline the result is [`ReplicaError::QuorumFailed`], and the command may still be committed.
     pub fn propose(&mut self, command: Bytes, deadline: Time, ticket: T) {
         self.propose_with(command, Acks::Quorum, deadline, ticket);
     }
 
-    /// As [`propose`](Self::propose), but answered when `acks` is reached. For [`None`](Acks::None) that is
-    /// at once; a write for [`All`](Acks::All) that is committed but does not reach its level by the deadline
-    /// is answered with [`ReplicaError::NotOnAll`].
+    /// Like [`propose`](Self::propose), but completes when `acks` is reached, which for [`None`](Acks::None) is immediately. An [`All`](Acks::All) write that is committed but does not reach its level by the deadline fails with [`ReplicaError::NotOnAll`].
     pub fn propose_with(&mut self, command: Bytes, acks: Acks, deadline: Time, ticket: T) {
         if let Err(error) = self.may_propose(&command).and_then(|()| self.may_acknowledge(acks)) {
             return self.answer(ticket, Err(error));
@@ -49,7 +46,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if bytes > bytes_max {
             return Err(ReplicaError::CommandTooLarge { bytes, bytes_max });
         }
-        if !self.quorum_has_room() && !self.looks_for_room() {
+        if !self.quorum_has_space() && !self.awaits_voter_with_space() {
             return Err(ReplicaError::NoSpace);
         }
         let proposals = self.queued.len() + self.proposed.len();
@@ -60,12 +57,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     pub(super) fn propose_queued(&mut self) {
-        // A leader accepts no proposals during a transfer. Either the next leader does, or this one goes on.
-        if self.queued.is_empty() || self.consensus.is_transferring() || self.looks_for_room() {
+        // A leader proposes nothing during a transfer. Afterwards, either the new leader accepts the commands or this one resumes.
+        if self.queued.is_empty()
+            || self.consensus.is_transferring()
+            || self.awaits_voter_with_space()
+        {
             return;
         }
         let queued = std::mem::take(&mut self.queued);
-        if self.is_leader() && !self.has_room {
+        if self.is_leader() && !self.has_space {
             for operation in queued {
                 self.command_bytes -= operation.size;
                 self.answer(operation.ticket, Err(ReplicaError::NoSpace));
@@ -95,11 +95,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Proposes the commands of alarms that are due. No caller waits for them; lost ones are proposed again.
-    pub(super) fn propose_alarms(&mut self) {
-        while let Some(command) = self.alarms.poll(self.now) {
+    /// Proposes the commands of expired timers. No caller waits for them, and lost proposals are repeated.
+    pub(super) fn propose_due_timers(&mut self) {
+        while let Some(command) = self.timers.poll(self.now) {
             if self.may_propose(&command).is_ok() {
-                // A refused proposal is repeated like a lost one.
+                // A rejected proposal is retried like a lost one.
                 let _ = self.consensus.propose(vec![command]);
             }
         }

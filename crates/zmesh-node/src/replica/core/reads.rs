@@ -1,4 +1,4 @@
-//! Queries: confirmed by a quorum, answered from the local state, or waiting for something to happen.
+//! Queries: linearizable, stale and blocking reads.
 //!
 //! Pure.
 
@@ -16,16 +16,14 @@ use crate::replica::submission::CommandId;
 use crate::time::Time;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Accepts a query that must see every write acknowledged before now, or answers why not.
+    /// Accepts or rejects a linearizable read, which sees every write acknowledged before the call.
     ///
-    /// At the deadline the answer is [`ReplicaError::NoQuorum`].
+    /// At the deadline the result is [`ReplicaError::NoQuorum`].
     pub fn read(&mut self, query: Bytes, deadline: Time, ticket: T) {
         self.read_as(None, query, deadline, ticket);
     }
 
-    /// As [`read`](Self::read), for a client that asks these followers for their terms. If they are a majority
-    /// with this leader, the answer comes at once, with the level `leader`: it holds if they are in its term.
-    /// Otherwise it is an ordinary read.
+    /// Like [`read`](Self::read), for a client that checks the terms of `followers` itself. If they form a majority with this leader, the read completes immediately with the level `leader`, and is valid if they are in its term. Otherwise it is a regular read.
     pub(crate) fn read_in_parallel(
         &mut self,
         followers: &[u64],
@@ -33,9 +31,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         deadline: Time,
         ticket: T,
     ) {
-        // Not by waiting for entries to be applied: the term of the answer has to be that of this moment.
+        // Do not wait for entries to be applied: the response must carry the term at this instant.
         let is_current = self.failure.is_none() && self.applied == self.consensus.commit();
-        // A lease needs no messages at all, and reads that share rounds need fewer.
+        // A lease needs no messages at all, and reads that share a round need fewer.
         let is_cheaper =
             self.options.read_leases || !self.rounds.is_empty() || !self.reads.is_empty();
         if is_cheaper || !is_current || !self.consensus.leads_with(followers) {
@@ -68,9 +66,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.reads.push(Operation { id, ..Operation::new(query, deadline, ticket) });
     }
 
-    /// Accepts a query that waits for something to happen, or answers why not. This replica need not lead: it
-    /// answers when it has applied what the query waits for, see [`Machine::poll_query`]; at the deadline it
-    /// answers from its present state.
+    /// Accepts or rejects a blocking query. This replica need not be the leader. It responds once the query's condition is met (see [`Machine::poll_query`]), or at the deadline from its current state.
     pub fn wait(&mut self, query: Bytes, deadline: Time, ticket: T) {
         if let Some(reason) = &self.failure {
             let error = ReplicaError::Io { reason: reason.clone() };
@@ -87,8 +83,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.pending.push(Operation::new(query, deadline, ticket));
     }
 
-    /// Answers a query from the present state of this replica, however old that is; the index says up to
-    /// where it has applied.
+    /// Answers a query from this replica's applied state, which may be arbitrarily stale. Also returns the applied index.
     pub fn read_stale(&self, query: &Bytes) -> (u64, Bytes) {
         (self.applied, self.machine.query(query, &self.past()))
     }
@@ -99,8 +94,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         reads
     }
 
-    /// Asks a quorum whether this replica still leads, for all waiting reads. With a lease they are answered
-    /// without that, and the round only extends the lease.
+    /// Starts a read round that confirms leadership with a quorum for all waiting reads. Under a read lease they are served without it, and the round only extends the lease.
     pub(super) fn begin_round(&mut self) {
         if self.reads.is_empty() {
             return;
@@ -134,19 +128,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     fn answer_read(&mut self, operation: Operation<T>) {
         self.read_count -= 1;
         let response = match operation.id {
-            Some(id) => self.machine.inquire(id, self.is_under_way(id)),
+            Some(id) => self.machine.inquire(id, self.is_in_flight(id)),
             None => self.machine.query(&operation.bytes, &self.past()),
         };
         self.answer_query(operation.ticket, response);
     }
 
-    /// Checks the queries that wait for something to happen, if commands were applied.
+    /// Polls the blocking queries, if commands were applied since the last poll.
     pub(super) fn answer_pending(&mut self) {
         if self.pending_seen == self.applied {
             return;
         }
         let since = std::mem::replace(&mut self.pending_seen, self.applied);
-        // Many clients ask the same question, so equal queries are answered once.
+        // Many clients send the same query, so identical ones are evaluated once.
         let mut answers = BTreeMap::new();
         for operation in std::mem::take(&mut self.pending) {
             if !self.machine.may_answer(&operation.bytes, since) {

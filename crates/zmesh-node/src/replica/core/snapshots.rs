@@ -1,11 +1,8 @@
-//! Snapshots of this replica: when they are taken, what the log may drop, how one is installed.
+//! Snapshot lifecycle: when snapshots are taken, how far the log is compacted, and how a received snapshot is installed.
 //!
-//! Unless the disk is full, the log reaches back to the snapshot before the newest: a damaged newest one
-//! loses nothing, and a follower that lags a little is sent entries and no snapshot. The log also keeps what
-//! the machine refers to. See [retention](super::retention).
+//! Unless the disk is full, the log extends back to the second newest snapshot. A corrupt newest snapshot then loses no data, and a slightly lagging follower receives entries instead of a snapshot. The log also keeps the entries that the state machine refers to. See [retention](super::retention).
 //!
-//! Pure: the owner handles the files. It does [`FileWork`] at once and [`Job`]s whenever it likes. Invariant:
-//! the log drops no entry that is not in a durable snapshot.
+//! Pure: the driver handles the files. It performs [`FileWork`] immediately and [`Job`]s at any time. Invariant: the log drops only entries that are in a durable snapshot.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -26,35 +23,35 @@ use crate::replica::status::Snapshots as Status;
 use crate::time::Time;
 use crate::wal::{Entry, HardState, Point};
 
-/// Bytes of an entry in the log besides its data.
+/// The overhead of a log entry beyond its data, in bytes.
 const ENTRY_BYTES: u64 = 40;
-/// Wait before the next attempt after a snapshot could not be written.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
-/// A transfer has failed when the receiver was silent for this many election timeouts.
+/// The delay before retrying a failed snapshot write.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A transfer fails when the receiver has been silent for this many election timeouts.
 const SILENT_TIMEOUTS: u32 = 5;
 
-/// See the module.
+/// The core's snapshot state: retention, transfers and background jobs.
 pub(super) struct Snapshots {
     pub(super) transfers: Transfers,
     newest: Option<Snapshot>,
     retention: Retention,
-    /// The lowest index that the machine refers to, when it was last asked.
-    floor: Option<u64>,
-    /// The snapshot that the consensus was told to offer.
-    named: Option<Snapshot>,
-    /// The snapshot that is being checked before it is offered.
+    /// The state machine's low-water mark when it was last queried.
+    low_water: Option<u64>,
+    /// The snapshot that the consensus layer currently offers.
+    offered: Option<Snapshot>,
+    /// The snapshot that is being verified before it is offered.
     inspecting: Option<Point>,
-    /// Whether it was logged that there is no snapshot to offer.
+    /// Whether the lack of a snapshot to offer has been logged.
     warned: bool,
-    /// Bytes of the entries that were applied after the newest.
+    /// The size of the entries applied since the newest snapshot.
     bytes: u64,
-    /// The point of the one that is being written, and `bytes` at that point.
+    /// The point of the snapshot being written, and `bytes` at that point.
     writing: Option<(Point, u64)>,
     jobs: VecDeque<Job>,
     busy: bool,
     /// Whether a snapshot is needed because there is none to offer, or the newest is damaged.
     wanted: bool,
-    /// Whether the log has no room, or the last snapshot had none.
+    /// Whether the disk is too full for the log, and whether it was too full for the last snapshot.
     log_is_full: bool,
     was_refused: bool,
     not_before: Time,
@@ -68,9 +65,9 @@ impl Snapshots {
         Self {
             transfers,
             retention: Retention::new(older, newest.clone()),
-            floor: None,
-            // The consensus starts with the newest one.
-            named: newest.clone(),
+            low_water: None,
+            // The consensus layer initially offers the newest snapshot.
+            offered: newest.clone(),
             inspecting: None,
             warned: false,
             newest,
@@ -93,7 +90,7 @@ impl Snapshots {
         self.wanted = true;
     }
 
-    /// Says whether the log has no room left.
+    /// Sets whether the disk is too full for the log.
     pub(super) fn set_full(&mut self, is_full: bool) {
         self.log_is_full = is_full;
     }
@@ -120,7 +117,7 @@ impl Snapshots {
         }
     }
 
-    /// Whether it is time for a snapshot, `applied` being the last index.
+    /// Whether a snapshot is due at the applied index `applied`.
     fn is_due(&self, applied: u64, options: &Options) -> bool {
         let start = self.newest.as_ref().map_or(Bootstrap::INDEX, |newest| newest.point.index);
         let entries = applied - start;
@@ -128,20 +125,20 @@ impl Snapshots {
         if self.wanted || (self.log_is_full && entries > 0) {
             return true;
         }
-        let much = entries >= options.snapshot_entries || self.bytes >= options.snapshot_bytes;
-        // Writing a large state again and again after a few entries would wear out the disk.
-        let worth = self.bytes >= self.newest.as_ref().map_or(0, |newest| newest.bytes);
-        entries > 0 && much && worth
+        let over_threshold =
+            entries >= options.snapshot_entries || self.bytes >= options.snapshot_bytes;
+        // Rewriting a large state after only a few entries would wear out the disk.
+        let outgrew_snapshot = self.bytes >= self.newest.as_ref().map_or(0, |newest| newest.bytes);
+        entries > 0 && over_threshold && outgrew_snapshot
     }
 
     /// Drops log entries and files that are no longer needed.
     ///
-    /// A background job may already have renamed a file without having reported it. So a snapshot that is
-    /// being written or was received is kept, whether its file is there or not.
-    fn tidy(&mut self) {
+    /// A background job may have renamed a file without having reported it yet. A snapshot that is being written or received is therefore kept, whether or not its file exists.
+    fn prune(&mut self) {
         let mut keep: Vec<Point> = self.transfers.pinned().collect();
         let oldest = keep.iter().map(|point| point.index).min().unwrap_or(u64::MAX);
-        if let Some(base) = self.retention.tidy(self.floor) {
+        if let Some(base) = self.retention.prune(self.low_water) {
             let index = base.index.min(oldest);
             self.transfers.push_work(FileWork::Compact { index });
         }
@@ -158,9 +155,9 @@ impl Snapshots {
             Err(error) => {
                 tracing::warn!(%error, "no snapshot was written; the log keeps its entries");
                 self.failed += 1;
-                // If anything can make room, it will be gone by the next turn.
-                let makes_room = error.is_full() && !std::mem::replace(&mut self.was_refused, true);
-                self.not_before = if makes_room { now } else { now + TRY_AGAIN };
+                // Any space that can be freed will be free by the next turn, so retry once immediately.
+                let retry_now = error.is_full() && !std::mem::replace(&mut self.was_refused, true);
+                self.not_before = if retry_now { now } else { now + RETRY_DELAY };
                 return;
             }
         };
@@ -172,7 +169,7 @@ impl Snapshots {
             self.bytes = self.bytes.saturating_sub(bytes);
             self.wanted = false;
         }
-        self.tidy();
+        self.prune();
     }
 
     fn inspected(&mut self, point: Point, result: Result<Snapshot, SnapshotError>) {
@@ -188,63 +185,60 @@ impl Snapshots {
         }
     }
 
-    /// A follower needs a snapshot, and the consensus has none to offer.
-    fn follower_waits(&mut self) {
-        match self.retention.offered(self.floor) {
-            // One was found meanwhile.
-            Offered::Whole(_) => {}
-            Offered::Unseen(point) if self.inspecting.is_none() => {
+    /// Handles a follower that needs a snapshot while the consensus layer has none to offer.
+    fn find_snapshot_for_follower(&mut self) {
+        match self.retention.offered(self.low_water) {
+            // A snapshot has become available in the meantime.
+            Offered::Verified(_) => {}
+            Offered::Unverified(point) if self.inspecting.is_none() => {
                 self.inspecting = Some(point);
                 self.jobs.push_back(Job::Inspect { point });
             }
-            Offered::Unseen(_) => {}
-            Offered::Nothing if self.floor.is_none() => self.wanted = true,
+            Offered::Unverified(_) => {}
+            Offered::Nothing if self.low_water.is_none() => self.wanted = true,
             Offered::Nothing => {
                 if !std::mem::replace(&mut self.warned, true) {
                     tracing::warn!(
-                        floor = self.floor,
-                        "a follower waits: no snapshot is left from before what is retained"
+                        floor = self.low_water,
+                        "a follower is blocked: no snapshot precedes the retained entries"
                     );
                 }
             }
         }
     }
 
-    /// Takes the floor of the machine. Returns whether the consensus has to be told about another snapshot
-    /// for followers.
-    fn settle(&mut self, floor: Option<u64>) -> bool {
-        self.floor = floor;
-        self.retention.set_short(self.log_is_full || self.was_refused);
-        if self.retention.is_untidy(floor) {
-            self.tidy();
+    /// Updates the state machine's low-water mark. Returns whether the snapshot to offer has changed.
+    fn update_low_water_mark(&mut self, low_water: Option<u64>) -> bool {
+        self.low_water = low_water;
+        self.retention.set_low_on_space(self.log_is_full || self.was_refused);
+        if self.retention.needs_pruning(low_water) {
+            self.prune();
         }
-        let offered = match self.retention.offered(floor) {
-            Offered::Whole(snapshot) => Some(snapshot),
-            Offered::Nothing | Offered::Unseen(_) => None,
+        let offered = match self.retention.offered(low_water) {
+            Offered::Verified(snapshot) => Some(snapshot),
+            Offered::Nothing | Offered::Unverified(_) => None,
         };
-        if offered == self.named.as_ref() {
+        if offered == self.offered.as_ref() {
             return false;
         }
-        self.named = offered.cloned();
+        self.offered = offered.cloned();
         self.warned = false;
         true
     }
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// The next task for the snapshot files, to be done at once. The result of a [read](FileWork::Read) is
-    /// passed to [`Self::part_read`], the failure of a [write](FileWork::Write) to [`Self::receive_failed`].
+    /// Takes the next snapshot file task, which must be performed immediately. Pass the result of a [read](FileWork::Read) to [`Self::part_read`], and the failure of a [write](FileWork::Write) to [`Self::receive_failed`].
     pub fn take_file_work(&mut self) -> Option<FileWork> {
         self.snapshots.transfers.take_work()
     }
 
-    /// The next task for the background, unless one is running. Its result is passed to [`Self::job_done`].
+    /// Takes the next background job, unless one is running. Pass its result to [`Self::job_done`].
     pub fn take_job(&mut self) -> Option<Job> {
         if self.snapshots.busy || self.failure.is_some() {
             return None;
         }
-        // A leader may apply entries that only the others have on disk. A snapshot of that state has to wait
-        // until this log has them too, since the log must continue from there.
+        // A leader may apply entries that only its followers have persisted. A snapshot of that state must wait until the local log has them too, because the log must continue from there.
         let written = self.consensus.persisted_index();
         let may_begin =
             |job: &Job| !matches!(job, Job::Write { point, .. } if point.index > written);
@@ -253,13 +247,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.snapshots.jobs.remove(at)
     }
 
-    /// Takes the result of the last job.
+    /// Handles the result of the last job.
     pub fn job_done(&mut self, done: JobDone) {
         self.snapshots.busy = false;
         match done {
             JobDone::Checked { point, result } => {
                 if let Err(error) = &result {
-                    tracing::warn!(%error, index = point.index, "a received snapshot is of no use");
+                    tracing::warn!(%error, index = point.index, "failed to verify a received snapshot");
                 }
                 let result = result.map_err(|error| error.is_damage());
                 self.snapshots.transfers.checked(point, result, self.now);
@@ -268,40 +262,39 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             JobDone::Summed { result } => self.summed(result),
             JobDone::Written { result } => self.snapshots.written(result, self.now),
         }
-        self.name_snapshot();
+        self.update_offered_snapshot();
     }
 
-    /// The largest size that the next snapshot can have.
+    /// An upper bound on the size of the next snapshot.
     pub(in crate::replica) fn next_snapshot_bytes_max(&self) -> u64 {
-        let Snapshots { newest, bytes, floor, .. } = &self.snapshots;
+        let Snapshots { newest, bytes, low_water, .. } = &self.snapshots;
         let newest = newest.as_ref().map_or(0, |newest| newest.bytes);
-        // If a machine refers to the log, its snapshots contain little of it.
-        newest + if floor.is_some() { newest } else { *bytes }
+        // If a state machine refers to the log, its snapshots contain little of the log's data.
+        newest + if low_water.is_some() { newest } else { *bytes }
     }
 
-    /// Tells the consensus which snapshot to offer.
-    pub(super) fn name_snapshot(&mut self) {
-        if self.snapshots.settle(self.machine.log_floor()) {
-            self.consensus.set_snapshot(self.snapshots.named.clone());
+    /// Updates the snapshot that the consensus layer offers.
+    pub(super) fn update_offered_snapshot(&mut self) {
+        if self.snapshots.update_low_water_mark(self.machine.log_floor()) {
+            self.consensus.set_snapshot(self.snapshots.offered.clone());
         }
     }
 
-    /// Takes a part that was read for `to`; none if the file does not have it as it was.
+    /// Passes in a chunk that was read for `to`. `data` is `None` if it could not be read intact.
     pub fn part_read(&mut self, to: u64, point: Point, offset: u64, data: Option<bytes::Bytes>) {
         self.snapshots.transfers.part_read(to, point, offset, data);
     }
 
-    /// Says that the snapshot that is being received cannot be written.
+    /// Reports that the snapshot being received cannot be written.
     pub fn receive_failed(&mut self, error: &SnapshotError) {
         tracing::warn!(%error, "cannot receive a snapshot");
-        self.snapshots.transfers.give_up(false);
+        self.snapshots.transfers.abort(false);
     }
 
-    /// The received snapshot that is ready to be [installed](Self::install), if that is possible now: nothing
-    /// else may be in progress.
+    /// The received snapshot that is ready to be [installed](Self::install). Returns `None` while any other work is in progress.
     pub fn installable(&self) -> Option<&Snapshot> {
         let idle = self.failure.is_none()
-            && self.has_room
+            && self.has_space
             && !self.has_more
             && self.persists.is_empty()
             && self.to_apply.is_empty()
@@ -309,9 +302,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.snapshots.transfers.ready().filter(|_| idle)
     }
 
-    /// Continues from the snapshot that [`Self::installable`] returned, if that is still needed. `body` is
-    /// what its [`Image`](crate::replica::Image) wrote; `write` durably makes the log begin after its point,
-    /// and stores the hard state.
+    /// Installs the snapshot returned by [`Self::installable`], if it is still needed. `body` is the output of its [`Image`](crate::replica::Image). `write` must durably reset the log to the snapshot's point and store the hard state.
     pub fn install(
         &mut self,
         body: &mut dyn Read,
@@ -327,7 +318,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         match result {
             Err(reason) => return self.fail(reason),
             Ok(true) => self.installed(offer.snapshot.clone()),
-            Ok(false) => self.snapshots.tidy(),
+            Ok(false) => self.snapshots.prune(),
         }
         let arrived = self.consensus.commit() >= point.index;
         self.snapshots.transfers.settled(&offer, arrived);
@@ -342,14 +333,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         (self.applied, self.applied_term) = (index, term);
         self.snapshots.installed += 1;
         self.snapshots.retention.begin_with(snapshot.clone());
-        // The consensus offers what it has installed.
-        self.snapshots.named = Some(snapshot.clone());
+        // The consensus layer offers the snapshot it has installed.
+        self.snapshots.offered = Some(snapshot.clone());
         self.snapshots.newest = Some(snapshot);
         self.snapshots.bytes = 0;
-        self.snapshots.floor = self.machine.log_floor();
-        self.snapshots.tidy();
-        self.name_snapshot();
-        // It can no longer be found out whether these were committed.
+        self.snapshots.low_water = self.machine.log_floor();
+        self.snapshots.prune();
+        self.update_offered_snapshot();
+        // Whether these proposals were committed can no longer be determined.
         let later = self.proposed.split_off(&(index + 1, 0));
         for operation in std::mem::replace(&mut self.proposed, later).into_values() {
             self.command_bytes -= operation.size;
@@ -366,7 +357,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.check_sender(from)?;
         let frame = Frame::decode(frame, Envelope { cluster, from, to })?;
         if let Content::Hash { hash, bytes, format } = frame.content {
-            self.told(from, StateHash { point: frame.point, hash, bytes }, format);
+            self.handle_peer_hash(from, StateHash { point: frame.point, hash, bytes }, format);
             return Ok(());
         }
         let Snapshots { transfers, retention, .. } = &mut self.snapshots;
@@ -375,8 +366,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Ok(())
     }
 
-    /// Does the due work on transfers, before the consensus continues.
-    pub(super) fn move_snapshots(&mut self) {
+    /// Advances the snapshot transfers, before the consensus outputs are drained.
+    pub(super) fn advance_transfers(&mut self) {
         let transfers = &mut self.snapshots.transfers;
         for (to, snapshot) in self.consensus.take_offered() {
             transfers.offered(to, snapshot, self.now);
@@ -403,9 +394,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Takes a snapshot if one is due. The machine is between two commands here.
     pub(super) fn take_snapshot(&mut self) {
-        self.name_snapshot();
+        self.update_offered_snapshot();
         if self.consensus.take_snapshot_wanted() {
-            self.snapshots.follower_waits();
+            self.snapshots.find_snapshot_for_follower();
         }
         let waits = self.snapshots.writing.is_some() || self.now < self.snapshots.not_before;
         if waits || !self.snapshots.is_due(self.applied, &self.options) {
@@ -422,8 +413,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         consensus: &crate::consensus::Consensus<L>,
         options: &Options,
     ) -> Transfers {
-        let patience = options.consensus.election_timeout_min * SILENT_TIMEOUTS;
+        let timeout = options.consensus.election_timeout_min * SILENT_TIMEOUTS;
         let part_bytes = options.snapshot_part_bytes;
-        Transfers::new(consensus.cluster(), consensus.raft_id(), part_bytes, patience)
+        Transfers::new(consensus.cluster(), consensus.raft_id(), part_bytes, timeout)
     }
 }

@@ -1,11 +1,8 @@
-//! Transfers the bodies of snapshots from one replica to another.
+//! Transfers snapshot files between replicas.
 //!
-//! The receiver asks for the parts, a few at a time, and asks again for those that did not arrive. So it
-//! never gets more than it can take, a lost part costs one part, and it resumes after a lost connection, or
-//! with a new leader that has the same file. The sender only remembers how far the receiver is; if it hears
-//! nothing for a while it gives up, and the leader offers a snapshot again.
+//! The receiver requests chunks a few at a time, and requests missing ones again. It is therefore never overloaded, a lost chunk costs only that chunk, and a transfer resumes after a lost connection or with a new leader that has the same file. The sender only tracks the receiver's progress. If the receiver stays silent, the sender aborts, and the leader offers a snapshot again.
 //!
-//! Pure: time enters as `now`, work on files leaves as [`FileWork`].
+//! Pure: time enters as `now`, file operations leave as [`FileWork`].
 
 mod frame;
 
@@ -21,50 +18,50 @@ use crate::replica::status::Transfer;
 use crate::time::{Time, earliest};
 use crate::wal::Point;
 
-/// Parts that a receiver requests at a time.
+/// Maximum number of outstanding chunk requests per receiver.
 const PARTS_ASKED_MAX: usize = 4;
-/// Parts that a sender has yet to read from disk, for all receivers; others have to be requested again.
+/// Maximum number of pending disk reads on a sender, across all receivers. Excess requests are dropped and must be repeated.
 const READS_MAX: usize = 16;
-/// The most that is read for one answer.
+/// Maximum size of a chunk.
 const PART_BYTES_MAX: usize = 1024 * 1024;
-/// After this long without an answer, a part is requested again.
-const ASK_AGAIN: Duration = Duration::from_millis(400);
-/// After this long without a part, a receiver gives up.
-const RECEIVER_PATIENCE: Duration = Duration::from_secs(60);
+/// The time after which an unanswered chunk request is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(400);
+/// A receiver aborts after this long without a chunk.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Tasks for the snapshot files, to be done in order and at once: each is short.
+/// Short tasks on the snapshot files, to be performed immediately and in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FileWork {
-    /// Make room for a snapshot that will be received.
+    /// Prepare the file for an incoming snapshot.
     Begin,
-    /// Drop log entries up to this one; a durable snapshot has them.
+    /// Compact the log up to this index, which a durable snapshot covers.
     Compact {
         /// The last index to drop.
         index: u64,
     },
-    /// Delete the parts that were received.
+    /// Delete the chunks received so far.
     Discard,
     /// Delete all snapshots except these.
     Prune {
         /// The snapshots to keep.
         keep: Vec<Point>,
     },
-    /// Read a part for a receiver.
+    /// Read a chunk for a receiver.
     Read {
-        /// The raft id of the receiver.
+        /// The Raft id of the receiver.
         to: u64,
         /// The snapshot.
         snapshot: Snapshot,
-        /// Where the part begins.
+        /// The offset of the chunk.
         offset: u64,
-        /// The size of the part.
+        /// The size of the chunk.
         bytes: usize,
     },
-    /// Write a received part.
+    /// Write a received chunk.
     Write {
-        /// Where the part begins.
+        /// The offset of the chunk.
         offset: u64,
-        /// The part.
+        /// The content of the chunk.
         data: Bytes,
     },
 }
@@ -80,55 +77,55 @@ enum Stage {
 struct Incoming {
     offer: Offer,
     stage: Stage,
-    /// The first part that has not been requested.
+    /// The offset of the first chunk that has not been requested.
     next: u64,
-    /// The parts that were requested, and when.
-    asked: BTreeMap<u64, Time>,
+    /// The outstanding requests: the offset of each chunk, and when it was requested.
+    requested: BTreeMap<u64, Time>,
     received: u64,
-    /// When a part last came, and when a frame was last sent.
-    heard: Time,
-    spoke: Time,
+    /// When a chunk was last received, and when a frame was last sent.
+    last_received: Time,
+    last_sent: Time,
 }
 
 struct Outgoing {
     snapshot: Snapshot,
     sent: u64,
-    heard: Time,
+    last_received: Time,
 }
 
-/// See the module.
+/// A replica's incoming and outgoing snapshot transfers.
 pub(crate) struct Transfers {
     cluster: Uuid,
     raft_id: u64,
     part_bytes: u64,
-    /// After this long without a frame from the receiver, a transfer has failed.
-    patience: Duration,
+    /// A transfer fails after this long without a frame from the receiver.
+    timeout: Duration,
     incoming: Option<Incoming>,
     outgoing: BTreeMap<u64, Outgoing>,
     work: VecDeque<FileWork>,
     reads: usize,
     frames: Vec<(u64, Bytes)>,
-    /// Transfers that have ended: the receiver, the snapshot, and the result.
+    /// Finished transfers: the receiver, the snapshot and the result.
     ended: Vec<(u64, Point, Ended)>,
     check: Option<Snapshot>,
 }
 
-/// How a transfer has ended, for its sender.
+/// The result of a transfer, as seen by its sender.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Ended {
     Arrived,
-    /// The file was damaged, on disk or on its way.
+    /// The file was corrupted on disk or in transit.
     Damaged,
     Failed,
 }
 
 impl Transfers {
-    pub(crate) fn new(cluster: Uuid, raft_id: u64, part_bytes: usize, patience: Duration) -> Self {
+    pub(crate) fn new(cluster: Uuid, raft_id: u64, part_bytes: usize, timeout: Duration) -> Self {
         Self {
             cluster,
             raft_id,
             part_bytes: part_bytes.clamp(1, PART_BYTES_MAX) as u64,
-            patience,
+            timeout,
             incoming: None,
             outgoing: BTreeMap::new(),
             work: VecDeque::new(),
@@ -141,12 +138,12 @@ impl Transfers {
 
     // ---- sending ---------------------------------------------------------------------------
 
-    /// A follower was offered a snapshot.
+    /// Records that a follower was offered a snapshot.
     pub(crate) fn offered(&mut self, to: u64, snapshot: Snapshot, now: Time) {
-        self.outgoing.insert(to, Outgoing { snapshot, sent: 0, heard: now });
+        self.outgoing.insert(to, Outgoing { snapshot, sent: 0, last_received: now });
     }
 
-    /// This replica does not lead any more, so the results of its transfers are of no interest.
+    /// Drops all outgoing transfers, because this replica is no longer the leader.
     pub(crate) fn follow(&mut self) {
         self.outgoing.clear();
     }
@@ -156,7 +153,7 @@ impl Transfers {
         self.outgoing.values().map(|outgoing| outgoing.snapshot.point)
     }
 
-    /// A part was read, or could not be.
+    /// Handles the result of reading a chunk.
     pub(crate) fn part_read(&mut self, to: u64, point: Point, offset: u64, data: Option<Bytes>) {
         self.reads -= 1;
         let content = match data {
@@ -169,7 +166,7 @@ impl Transfers {
         self.send(to, point, content);
     }
 
-    fn asked(
+    fn handle_request(
         &mut self,
         from: u64,
         point: Point,
@@ -180,14 +177,13 @@ impl Transfers {
         let sent = self.outgoing.get_mut(&from).filter(|sent| sent.snapshot.point == point);
         let snapshot = match sent {
             Some(outgoing) => {
-                outgoing.heard = now;
+                outgoing.last_received = now;
                 outgoing.sent = outgoing.sent.max(offset);
                 Some(outgoing.snapshot.clone())
             }
             None => known.cloned(),
         };
-        // A receiver that knows the file requests only parts that exist. Others get no answer, and the file
-        // is not suspected to be damaged.
+        // A receiver with the right file only requests existing chunks. Other requests get no data, and do not mark the file as suspect.
         let is_there = |snapshot: &Snapshot| offset < snapshot.bytes && bytes > 0;
         match snapshot.filter(is_there) {
             Some(snapshot) if self.reads < READS_MAX => {
@@ -203,16 +199,16 @@ impl Transfers {
 
     // ---- receiving -------------------------------------------------------------------------
 
-    /// A leader offers a snapshot from which this replica should continue.
+    /// Handles a leader's offer of a snapshot for this replica to install.
     pub(crate) fn take_offer(&mut self, offer: Offer, now: Time) {
         if let Some(incoming) = &mut self.incoming {
             if incoming.offer.snapshot.is_same_file(&offer.snapshot) {
                 incoming.offer = offer;
-                incoming.heard = now;
-                for asked in incoming.asked.values_mut() {
-                    *asked = Time::ZERO;
+                incoming.last_received = now;
+                for requested in incoming.requested.values_mut() {
+                    *requested = Time::ZERO;
                 }
-                return self.go_on(now);
+                return self.request_parts(now);
             }
             // A snapshot that is being checked cannot be replaced; the leader will offer it again.
             if incoming.stage == Stage::Checking {
@@ -224,12 +220,12 @@ impl Transfers {
             offer,
             stage: Stage::Receiving,
             next: 0,
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             received: 0,
-            heard: now,
-            spoke: now,
+            last_received: now,
+            last_sent: now,
         });
-        self.go_on(now);
+        self.request_parts(now);
     }
 
     /// The snapshot that is being received, checked, or about to be installed.
@@ -249,32 +245,32 @@ impl Transfers {
         self.incoming.take().map(|incoming| incoming.offer)
     }
 
-    /// Tells the sender the result.
+    /// Reports the result to the sender.
     pub(crate) fn settled(&mut self, offer: &Offer, arrived: bool) {
         let content = Content::End { arrived, damaged: false };
         self.send(offer.from, offer.snapshot.point, content);
     }
 
-    /// The snapshot that is complete and has to be checked.
+    /// Takes the fully received snapshot that must be verified.
     pub(crate) fn take_check(&mut self) -> Option<Snapshot> {
         self.check.take()
     }
 
-    /// The snapshot was checked and made durable, or was not.
-    pub(crate) fn checked(&mut self, point: Point, sound: Result<(), bool>, now: Time) {
+    /// Handles the result of verifying and persisting the snapshot. `Err(true)` means that it is corrupt.
+    pub(crate) fn checked(&mut self, point: Point, result: Result<(), bool>, now: Time) {
         let Some(incoming) = &mut self.incoming else { return };
         if incoming.stage != Stage::Checking || incoming.offer.snapshot.point != point {
             return;
         }
-        incoming.heard = now;
-        match sound {
+        incoming.last_received = now;
+        match result {
             Ok(()) => incoming.stage = Stage::Ready,
-            Err(damaged) => self.give_up(damaged),
+            Err(damaged) => self.abort(damaged),
         }
     }
 
-    /// Ends the transfer to this replica without a result.
-    pub(crate) fn give_up(&mut self, damaged: bool) {
+    /// Aborts the incoming transfer.
+    pub(crate) fn abort(&mut self, damaged: bool) {
         if let Some(Incoming { offer, .. }) = self.incoming.take() {
             self.work.push_back(FileWork::Discard);
             let content = Content::End { arrived: false, damaged };
@@ -290,39 +286,41 @@ impl Transfers {
             && of.point == point
             && incoming.stage == Stage::Receiving
             && data.len() as u64 == bytes;
-        if !expected || incoming.asked.remove(&offset).is_none() {
+        if !expected || incoming.requested.remove(&offset).is_none() {
             return;
         }
         incoming.received += bytes;
-        incoming.heard = now;
+        incoming.last_received = now;
         self.work.push_back(FileWork::Write { offset, data });
-        self.go_on(now);
+        self.request_parts(now);
     }
 
-    /// Requests the next parts, or starts the check if all parts are there.
-    fn go_on(&mut self, now: Time) {
+    /// Requests the next chunks, or starts verification once all have arrived.
+    fn request_parts(&mut self, now: Time) {
         let Some(incoming) = &mut self.incoming else { return };
         if incoming.stage != Stage::Receiving {
             return;
         }
         let (from, point) = (incoming.offer.from, incoming.offer.snapshot.point);
         let bytes = incoming.offer.snapshot.bytes;
-        while incoming.asked.len() < PARTS_ASKED_MAX && incoming.next < bytes {
-            incoming.asked.insert(incoming.next, Time::ZERO);
+        while incoming.requested.len() < PARTS_ASKED_MAX && incoming.next < bytes {
+            incoming.requested.insert(incoming.next, Time::ZERO);
             incoming.next += self.part_bytes;
         }
-        if incoming.asked.is_empty() {
+        if incoming.requested.is_empty() {
             incoming.stage = Stage::Checking;
             self.check = Some(incoming.offer.snapshot.clone());
             return;
         }
-        let due = |asked: &Time| *asked == Time::ZERO || *asked + ASK_AGAIN <= now;
+        let due = |requested: &Time| *requested == Time::ZERO || *requested + RETRY_INTERVAL <= now;
         let mut again = Vec::new();
-        for (offset, asked) in incoming.asked.iter_mut().filter(|(_, asked)| due(asked)) {
-            *asked = now;
+        for (offset, requested) in
+            incoming.requested.iter_mut().filter(|(_, requested)| due(requested))
+        {
+            *requested = now;
             again.push(*offset);
         }
-        incoming.spoke = now;
+        incoming.last_sent = now;
         let part_bytes = u32::try_from(self.part_bytes).unwrap_or(u32::MAX);
         for offset in again {
             self.send(from, point, Content::Ask { offset, bytes: part_bytes });
@@ -331,20 +329,19 @@ impl Transfers {
 
     // ---- both ------------------------------------------------------------------------------
 
-    /// Handles a frame of an authenticated replica. `known`: the snapshot on disk that the frame is about, if
-    /// there is one.
+    /// Handles a frame from an authenticated replica. `known` is the local snapshot that the frame refers to, if any.
     pub(crate) fn handle(&mut self, frame: Frame, known: Option<&Snapshot>, now: Time) {
         let Frame { from, point, content, .. } = frame;
         match content {
             Content::Ask { offset, bytes } => {
-                self.asked(from, point, (offset, bytes), known, now);
+                self.handle_request(from, point, (offset, bytes), known, now);
             }
             Content::End { arrived, damaged } => self.end(from, point, arrived, damaged),
-            // It does not belong to a transfer; the core has handled it.
+            // Not part of a transfer; the core has already handled it.
             Content::Hash { .. } => {}
             Content::Hold => {
                 if let Some(outgoing) = self.outgoing.get_mut(&from) {
-                    outgoing.heard = now;
+                    outgoing.last_received = now;
                     outgoing.sent = outgoing.snapshot.bytes;
                 }
             }
@@ -373,13 +370,13 @@ impl Transfers {
         }
     }
 
-    /// Repeats requests, reports that a check is still running, and gives up on silent replicas.
+    /// Repeats requests, sends keepalives during verification, and times out silent peers.
     pub(crate) fn turn(&mut self, now: Time) {
-        let silent = |heard: Time, patience: Duration| heard + patience <= now;
+        let silent = |last_received: Time, timeout: Duration| last_received + timeout <= now;
         let late: Vec<u64> = self
             .outgoing
             .iter()
-            .filter(|(_, it)| silent(it.heard, self.patience))
+            .filter(|(_, it)| silent(it.last_received, self.timeout))
             .map(|(to, _)| *to)
             .collect();
         for to in late {
@@ -388,25 +385,27 @@ impl Transfers {
             }
         }
         let Some(incoming) = &mut self.incoming else { return };
-        if incoming.stage != Stage::Checking && silent(incoming.heard, RECEIVER_PATIENCE) {
-            return self.give_up(false);
+        if incoming.stage != Stage::Checking && silent(incoming.last_received, RECEIVE_TIMEOUT) {
+            return self.abort(false);
         }
         if incoming.stage == Stage::Receiving {
-            return self.go_on(now);
+            return self.request_parts(now);
         }
-        if silent(incoming.spoke, ASK_AGAIN) {
-            incoming.spoke = now;
+        if silent(incoming.last_sent, RETRY_INTERVAL) {
+            incoming.last_sent = now;
             let (from, point) = (incoming.offer.from, incoming.offer.snapshot.point);
             self.send(from, point, Content::Hold);
         }
     }
 
-    /// When [`Self::turn`] has something to do.
+    /// When [`Self::turn`] next has work to do.
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        let outgoing = self.outgoing.values().map(|outgoing| outgoing.heard + self.patience).min();
+        let outgoing =
+            self.outgoing.values().map(|outgoing| outgoing.last_received + self.timeout).min();
         let incoming = self.incoming.as_ref().map(|incoming| {
-            let asked = incoming.asked.values().copied().min().unwrap_or(incoming.spoke);
-            asked + ASK_AGAIN
+            let requested =
+                incoming.requested.values().copied().min().unwrap_or(incoming.last_sent);
+            requested + RETRY_INTERVAL
         });
         earliest(outgoing, incoming)
     }

@@ -1,25 +1,24 @@
-//! Marks a directory that must not be used any more, because its replica was found to be damaged.
+//! Marks a directory as unusable because its replica was found to be corrupt.
 //!
-//! Starting again would not help: the same files would lead to the same state. The file `condemned` holds the
-//! reason; `zmesh repair` puts the directory aside.
+//! A restart would not help: the same files would produce the same state. The file `condemned` holds the reason, and `zmesh repair` quarantines the directory.
 //!
-//! Pure but for the disk.
+//! Pure except for disk access.
 
 use std::io;
 use std::path::Path;
 
 use crate::wal::{Disk, OpenMode};
 
-/// The file in the directory.
+/// The name of the marker file.
 pub(crate) const FILE: &str = "condemned";
-/// Bytes of a reason.
+/// Maximum size of the stored reason, in bytes.
 const REASON_BYTES_MAX: usize = 4_096;
 
 /// Marks a directory as unusable, durably.
 ///
 /// # Errors
 ///
-/// The error of the disk; the directory may be marked or not.
+/// Any disk error; the directory may or may not be marked.
 pub(crate) fn write(disk: &dyn Disk, dir: &Path, reason: &str) -> io::Result<()> {
     let file = disk.open(&dir.join(FILE), OpenMode::CreateEmpty)?;
     let end = reason.len().min(REASON_BYTES_MAX);
@@ -28,12 +27,11 @@ pub(crate) fn write(disk: &dyn Disk, dir: &Path, reason: &str) -> io::Result<()>
     disk.sync_dir(dir)
 }
 
-/// The reason why a directory is unusable; none if it is not marked. A file without a reason counts, since
-/// the machine may have crashed while it was written.
+/// Returns the reason a directory is unusable, or `None` if it is not marked. An empty file counts as a marker, since the host may have crashed while writing it.
 ///
 /// # Errors
 ///
-/// The error of the disk.
+/// Any disk error.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<String>> {
     let file = match disk.open(&dir.join(FILE), OpenMode::Reading) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

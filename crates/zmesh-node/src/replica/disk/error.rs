@@ -1,4 +1,4 @@
-//! Why a replica's directory cannot be used.
+//! Errors from opening or writing a replica's data directory.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,44 +8,43 @@ use crate::consensus::membership::InvalidBootstrap;
 use crate::replica::machine::InvalidSnapshot;
 use crate::wal::{Identity, WalError};
 
-/// Why a store cannot be opened or written.
+/// The reason a store cannot be opened or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// The initial members in the directory are invalid; the directory is damaged.
-    #[error("the stored members cannot be: {0}")]
+    #[error("invalid stored members: {0}")]
     Bootstrap(#[from] InvalidBootstrap),
-    /// The replica was found to be damaged, and has stopped for good.
+    /// The replica was found to be corrupt, and has stopped permanently.
     #[error(
-        "{} is not to be used any more: {reason}; `zmesh repair` says how its member gets everything \
+        "{} must no longer be used: {reason}; `zmesh repair` explains how to rebuild its member \
          from the others",
         dir.display()
     )]
     Condemned {
         /// The directory.
         dir: PathBuf,
-        /// Why.
+        /// The reason recorded in the directory.
         reason: String,
     },
-    /// The log of another directory, which was to be copied, cannot be read.
+    /// The log of the directory being copied cannot be read.
     #[error("cannot read the log: {reason}")]
     Copy {
-        /// The error of that log.
+        /// The underlying log error.
         reason: String,
     },
-    /// The directory was begun but has no members yet; [`Store::create`](super::store::Store::create) with
-    /// the same raft id completes it.
+    /// The directory was partially created and has no members yet. [`Store::create`](super::store::Store::create) with the same Raft id completes it.
     #[error("the directory was not completely created")]
     Incomplete {
         /// The identity in the directory.
         identity: Identity,
     },
-    /// The mark of unsynced writes could not be read, written or removed.
+    /// The unsynced-writes marker could not be read, written or removed.
     #[error("{}: {source}", file.display())]
     Mark {
-        /// Its file.
+        /// The marker file.
         file: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The machine cannot restore an intact snapshot.
@@ -54,7 +53,7 @@ pub enum StoreError {
     /// There is no usable snapshot.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// An error of the log.
+    /// A WAL error.
     #[error(transparent)]
     Wal(#[from] WalError),
 }

@@ -1,10 +1,8 @@
-//! Remembers what a replica may have promised before a restart.
+//! Persists a replica's vote promise across restarts.
 //!
-//! A replica that answers a leader votes for nobody else for half of its election timeout, and a read lease
-//! may rely on that. The promise still holds after a restart, even if the election timeout is shorter then.
-//! So the file `promise` has the longest promise that may still hold, in milliseconds.
+//! After responding to a leader, a replica votes for no other candidate for half of its election timeout, and a read lease may rely on that. The promise must hold after a restart, even with a shorter election timeout. The file `promise` therefore stores the longest promise that may still be in force, in milliseconds.
 //!
-//! Pure but for the disk.
+//! Pure except for disk access.
 
 use std::io;
 use std::path::Path;
@@ -15,11 +13,11 @@ use crate::wal::Disk;
 
 const FILE: &str = "promise";
 
-/// Returns what may have been promised before, and stores `promise` for the next start if that is longer.
+/// Returns the previously stored promise, and stores `promise` for the next start if it is longer.
 ///
 /// # Errors
 ///
-/// The error of the disk. This start must not promise anything.
+/// Any disk error. The replica must then make no promises until it restarts.
 pub(crate) fn begin(disk: &dyn Disk, dir: &Path, promise: Duration) -> io::Result<Duration> {
     let former = read(disk, dir)?;
     if promise > former {
@@ -28,11 +26,11 @@ pub(crate) fn begin(disk: &dyn Disk, dir: &Path, promise: Duration) -> io::Resul
     Ok(former)
 }
 
-/// Stores `promise` for the next start, since what was promised before is over.
+/// Stores `promise` for the next start, once the previous promise has expired.
 ///
 /// # Errors
 ///
-/// The error of the disk. The next start may keep the former promise once more.
+/// Any disk error. The next start may then honour the previous promise again.
 pub(crate) fn end(disk: &dyn Disk, dir: &Path, promise: Duration) -> io::Result<()> {
     match read(disk, dir)? > promise {
         true => write(disk, dir, promise),
@@ -55,7 +53,7 @@ mod tests {
     use super::*;
     use crate::wal::{Keep, MemoryDisk};
 
-    /// Two starts may follow each other so soon that the promise of the first holds in the third.
+    /// Restarts may follow each other so quickly that the first run's promise still holds in the third.
     #[test]
     fn longest_promise_is_remembered_until_it_is_over() {
         let (disk, dir, ms) = (MemoryDisk::new(), Path::new("/data"), Duration::from_millis);

@@ -1,11 +1,8 @@
-//! Plans and makes repairs of a damaged directory.
+//! Plans and applies repairs to a corrupt directory.
 //!
-//! Nothing is ever deleted: files that are in the way are renamed. Data that may have been acknowledged is
-//! given up only if the caller says so explicitly. A replica that has lost some of it must not vote under its
-//! old raft id, so after most damage it has to join again as a new member. One whose log was cut does so by
-//! itself when it is started.
+//! Nothing is ever deleted: obstructing files are renamed. Data that may have been acknowledged is discarded only with the caller's explicit consent. A replica that has lost such data must not vote under its old Raft id, so most corruption requires rejoining as a new member. A replica whose WAL was truncated rejoins automatically at startup.
 //!
-//! Pure but for the disk.
+//! Pure except for disk access.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +16,7 @@ use crate::wal::{Disk, FileKind, OpenMode, Verdict};
 
 /// Bytes that are copied at a time.
 const COPY_BYTES: usize = 1 << 20;
-/// How many names are tried for a file that is set aside.
+/// Maximum number of names tried for a quarantined file.
 const NAMES_MAX: u32 = 10_000;
 
 /// One action of a repair.
@@ -31,14 +28,14 @@ pub enum Action {
     Cut {
         /// The segment.
         file: PathBuf,
-        /// Where the damage begins.
+        /// The offset at which the corruption starts.
         offset: u64,
         /// The name of the copy.
         copy: PathBuf,
         /// The reason.
         reason: String,
     },
-    /// Rename a file, so that no replica uses it.
+    /// Quarantine a file by renaming it, so that no replica uses it.
     Aside {
         /// The file.
         file: PathBuf,
@@ -47,7 +44,7 @@ pub enum Action {
         /// The reason.
         reason: String,
     },
-    /// Rename a file back to its own name.
+    /// Restore the original name of a renamed file.
     Rename {
         /// The file.
         file: PathBuf,
@@ -63,24 +60,24 @@ pub enum Action {
     },
 }
 
-/// Why nothing was repaired, or only a part.
+/// The reason a repair failed or was only partially applied.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepairError {
-    /// A replica runs on the directory.
+    /// A replica is running on the directory.
     #[error("{} is in use by another process", dir.display())]
     InUse {
         /// The directory.
         dir: PathBuf,
     },
-    /// The system refused an operation. Earlier actions stay done, and the repair can be repeated.
+    /// A file operation failed. Earlier actions remain applied, and the repair can be repeated.
     #[error("cannot {operation} {}: {source}", file.display())]
     Io {
         /// The operation.
         operation: &'static str,
         /// The file.
         file: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The directory cannot be checked.
@@ -89,14 +86,13 @@ pub enum RepairError {
 }
 
 impl Action {
-    /// Whether the action can be done.
+    /// Whether the action can be applied.
     pub const fn is_possible(&self) -> bool {
         !matches!(self, Self::Hopeless { .. })
     }
 }
 
-/// Plans a repair of the damages in `report`. `may_cut`: entries may be given up that may have been
-/// acknowledged.
+/// Plans a repair of the corruption in `report`. If `may_cut` is true, the plan may discard entries that may have been acknowledged.
 ///
 /// # Errors
 ///
@@ -106,7 +102,7 @@ pub fn plan_repair(
     report: &Report,
     may_cut: bool,
 ) -> Result<Vec<Action>, RepairError> {
-    let io = io_of("list", &report.dir);
+    let io = io_error("list", &report.dir);
     let names = disk.list(&report.dir).map_err(io)?;
     let mut plan = Plan { report, names, may_cut, actions: Vec::new() };
     for (file, offset, reason) in report.damages() {
@@ -120,39 +116,39 @@ pub fn plan_repair(
     Ok(plan.actions)
 }
 
-/// Makes the repairs of a plan, as far as they are possible, and checks the directory again.
+/// Applies the possible actions of a plan, and verifies the directory again.
 ///
 /// # Errors
 ///
-/// [`RepairError`]; to plan and apply again continues where it stopped.
+/// [`RepairError`]; planning and applying again resumes the repair.
 pub fn apply_repair(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     actions: &[Action],
 ) -> Result<Report, RepairError> {
     let lock = dir.join("lock");
-    let taken = disk.try_lock(&lock).map_err(io_of("lock", &lock))?;
+    let taken = disk.try_lock(&lock).map_err(io_error("lock", &lock))?;
     let held = taken.ok_or_else(|| RepairError::InUse { dir: dir.to_path_buf() })?;
     for action in actions {
         match action {
             Action::Cut { file, offset, copy, .. } => {
                 duplicate(disk.as_ref(), file, copy)?;
-                // Before anything is lost: if there are other members, the replica will join them again.
-                unsynced_mark::doubt(disk.as_ref(), dir).map_err(io_of("mark", dir))?;
+                // Mark the directory before discarding data, so that the replica rejoins if there are other members.
+                unsynced_mark::doubt(disk.as_ref(), dir).map_err(io_error("mark", dir))?;
                 zero(disk.as_ref(), file, *offset)?;
             }
             Action::Aside { file, to, .. } | Action::Rename { file, to } => {
-                disk.rename(file, to).map_err(io_of("rename", file))?;
+                disk.rename(file, to).map_err(io_error("rename", file))?;
             }
             Action::Hopeless { .. } => {}
         }
     }
-    disk.sync_dir(dir).map_err(io_of("sync", dir))?;
+    disk.sync_dir(dir).map_err(io_error("sync", dir))?;
     drop(held);
     Ok(verify(disk, dir)?)
 }
 
-/// A free name beside `path`: `NAME.damaged-1` and so on.
+/// An unused quarantine name in the same directory as `path`: `NAME.damaged-1`, `NAME.damaged-2` and so on.
 pub fn name_aside(path: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
     let name = |number: u32| {
         let mut name = path.file_name().unwrap_or_default().to_os_string();
@@ -175,7 +171,7 @@ impl Plan<'_> {
     fn snapshot(&self, file: &Path, reason: &str) -> Action {
         let reaches = match self.report.snapshot_index {
             Some(index) => index + 1 >= self.report.first_index,
-            None => self.report.begins_at_the_beginning(),
+            None => self.report.has_complete_log(),
         };
         if !reaches || !self.names.iter().any(|name| name == file) {
             return hopeless(file, reason);
@@ -203,7 +199,7 @@ impl Plan<'_> {
         }
         if !self.may_cut {
             let reason = format!(
-                "{reason}; it lies above what was noted as committed (entry {}), and can be cut with \
+                "{reason}; it is past the stored commit index (entry {}), and can be cut with \
                  --cut-unsynced if there is no other member: entries after {} are lost then, and may \
                  have been acknowledged",
                 self.report.commit, self.report.last_index
@@ -222,46 +218,45 @@ fn hopeless(file: &Path, reason: &str) -> Action {
 
 /// Copies a file, durably.
 fn duplicate(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), RepairError> {
-    let source = disk.open(from, OpenMode::Reading).map_err(io_of("open", from))?;
-    let target = disk.open(to, OpenMode::CreateNew).map_err(io_of("create", to))?;
-    let length = source.len().map_err(io_of("read", from))?;
+    let source = disk.open(from, OpenMode::Reading).map_err(io_error("open", from))?;
+    let target = disk.open(to, OpenMode::CreateNew).map_err(io_error("create", to))?;
+    let length = source.len().map_err(io_error("read", from))?;
     let mut offset = 0;
     while offset < length {
         let bytes = usize::try_from(length - offset).unwrap_or(usize::MAX).min(COPY_BYTES);
         let mut data = vec![0; bytes];
-        source.read_at(&mut data, offset).map_err(io_of("read", from))?;
-        target.write_at(&data, offset).map_err(io_of("write", to))?;
+        source.read_at(&mut data, offset).map_err(io_error("read", from))?;
+        target.write_at(&data, offset).map_err(io_error("write", to))?;
         offset += bytes as u64;
     }
-    target.sync_data().map_err(io_of("sync", to))
+    target.sync_data().map_err(io_error("sync", to))
 }
 
-/// Overwrites a file with zeros from `offset` on, back to front, so that at any moment the rest of the damage
-/// is still found from its beginning.
+/// Overwrites a file with zeros from `offset` on, back to front, so that after an interruption the remaining corruption is still detected at the same offset.
 fn zero(disk: &dyn Disk, path: &Path, offset: u64) -> Result<(), RepairError> {
     static ZEROS: [u8; COPY_BYTES] = [0; COPY_BYTES];
-    let file = disk.open(path, OpenMode::Existing).map_err(io_of("open", path))?;
-    let mut end = file.len().map_err(io_of("read", path))?;
+    let file = disk.open(path, OpenMode::Existing).map_err(io_error("open", path))?;
+    let mut end = file.len().map_err(io_error("read", path))?;
     while end > offset {
         let bytes = (end - offset).min(COPY_BYTES as u64);
         let zeros = &ZEROS[..usize::try_from(bytes).unwrap_or(COPY_BYTES)];
-        file.write_at(zeros, end - bytes).map_err(io_of("write", path))?;
+        file.write_at(zeros, end - bytes).map_err(io_error("write", path))?;
         end -= bytes;
     }
-    file.sync_data().map_err(io_of("sync", path))
+    file.sync_data().map_err(io_error("sync", path))
 }
 
-fn io_of(operation: &'static str, file: &Path) -> impl Fn(io::Error) -> RepairError {
+fn io_error(operation: &'static str, file: &Path) -> impl Fn(io::Error) -> RepairError {
     move |source| RepairError::Io { operation, file: file.to_path_buf(), source }
 }
 
 impl Report {
     /// Whether the log has all entries from the first one.
-    fn begins_at_the_beginning(&self) -> bool {
+    fn has_complete_log(&self) -> bool {
         self.first_index <= crate::consensus::membership::Bootstrap::INDEX + 1
     }
 
-    /// Whether the replica was stopped for good because its state was wrong.
+    /// Whether the replica was stopped permanently because its state was corrupt.
     pub fn is_condemned(&self) -> bool {
         let is_it = |file: &&crate::wal::FileReport| {
             file.file.file_name().is_some_and(|name| name == super::condemned::FILE)

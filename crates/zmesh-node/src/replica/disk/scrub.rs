@@ -1,6 +1,6 @@
-//! Slowly reads the files of a replica again, to find damage while there are other copies.
+//! Scrubbing: slowly rereads a replica's files to detect corruption while other copies still exist.
 //!
-//! Pure: time enters as `now`; a [`Scrubber`] reads the files, on whichever thread its owner likes.
+//! Pure: time enters as `now`; a [`Scrubber`] reads the files, on any thread its owner chooses.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -12,45 +12,45 @@ use crate::replica::options::Options;
 use crate::time::Time;
 use crate::wal::{Disk, Identity, SegmentScrub, WalError};
 
-/// The most bytes that are read at a time, so that other work is not delayed.
+/// Maximum bytes read per step, so that other work is not delayed.
 const STEP_BYTES_MAX: u64 = 1 << 20;
-/// The fewest.
+/// Minimum bytes read per step.
 const STEP_BYTES_MIN: u64 = 4 << 10;
 
-/// When to read, and how much.
+/// The rate limiter for scrubbing: when to read, and how much.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     bytes_per_second: u64,
     interval: Duration,
     due: Time,
 }
 
-impl Pace {
-    /// The first pass begins after one interval, since a start has just read everything.
+impl RateLimiter {
+    /// The first pass starts after one interval, since startup has just read everything.
     pub(crate) fn new(options: &Options, now: Time) -> Self {
         let (bytes_per_second, interval) = (options.scrub_bytes_per_second, options.scrub_interval);
         Self { bytes_per_second, interval, due: now + interval }
     }
 
-    /// When the next step is due; none if files are never read again.
+    /// When the next step is due; `None` if scrubbing is disabled.
     pub(crate) fn due(&self) -> Option<Time> {
         (self.bytes_per_second > 0).then_some(self.due)
     }
 
-    /// Bytes of one step.
+    /// The number of bytes to read per step.
     pub(crate) fn step_bytes(&self) -> usize {
         let bytes = self.bytes_per_second.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
-    /// A step has ended now, which read so many bytes.
+    /// Records that a step has just read `bytes`.
     pub(crate) fn stepped(&mut self, now: Time, bytes: u64) {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second.max(1));
         let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         self.due = now + pause;
     }
 
-    /// A pass over all files has ended.
+    /// Records that a pass over all files has finished.
     pub(crate) fn ended(&mut self, now: Time) {
         self.due = now + self.interval;
     }
@@ -76,9 +76,9 @@ enum Current {
 /// The result of a step.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Step {
-    /// Bytes of a file are not what was written. The pass continues with the next file.
+    /// A file is corrupt. The pass continues with the next file.
     Damaged {
-        /// File, offset and reason in words.
+        /// A description with the file, offset and reason.
         reason: String,
     },
     /// All files were read.
@@ -88,7 +88,7 @@ pub(crate) enum Step {
         /// The error.
         reason: String,
     },
-    /// So many bytes were read and intact.
+    /// This many bytes were read and found intact.
     Read(u64),
 }
 
@@ -103,7 +103,7 @@ impl Scrubber {
         Self { disk, identity, files, segments: segments.into(), snapshots, current: None }
     }
 
-    /// Continues reading, about `bytes_max` bytes.
+    /// Reads about `bytes_max` more bytes.
     pub(crate) fn step(&mut self, bytes_max: usize) -> Step {
         loop {
             let Some(current) = &mut self.current else {
@@ -131,13 +131,13 @@ impl Scrubber {
     /// Opens the next file; returns whether there is one. A missing file was deleted meanwhile.
     fn next(&mut self) -> Result<bool, Step> {
         if let Some(path) = self.segments.pop_front() {
-            let begun = SegmentScrub::begin(&self.disk, &path, &self.identity).map_err(of_log)?;
-            self.current = begun.map(|it| Current::Segment(Box::new(it)));
+            let scrub = SegmentScrub::begin(&self.disk, &path, &self.identity).map_err(of_log)?;
+            self.current = scrub.map(|it| Current::Segment(Box::new(it)));
             return Ok(true);
         }
         let Some(path) = self.snapshots.pop_front() else { return Ok(false) };
-        let begun = self.files.scrub(&path).map_err(of_snapshot)?;
-        self.current = begun.map(|it| Current::Snapshot(Box::new(it)));
+        let scrub = self.files.scrub(&path).map_err(of_snapshot)?;
+        self.current = scrub.map(|it| Current::Snapshot(Box::new(it)));
         Ok(true)
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshot files: the state of a machine at one index, with the membership there.
+//! Snapshot files: the state of a state machine and the membership at one log index.
 //!
 //! ```text
 //! file    header | chunk... | end
@@ -8,9 +8,7 @@
 //! end     0 u32 | chunks u32 | body bytes u64 | CRC32C of the whole file before u32
 //! ```
 //!
-//! A file is written under a temporary name, synced, and renamed when it is complete; the rename is synced
-//! before anybody relies on it. Nothing is used unchecked: a file is checked when it is loaded or received, a
-//! chunk when it is restored from, a part when it is sent.
+//! A file is written under a temporary name, synced, and renamed when complete; the rename is synced before the file is relied on. All data is verified before use: a whole file when it is loaded or received, each chunk during a restore, and each part when it is sent.
 //!
 //! Touches the disk only through [`wal::Disk`](crate::wal::Disk), so a simulation runs this code.
 //! Memory: one chunk, and four bytes for each 64 KiB of a file.
@@ -38,8 +36,8 @@ use crate::consensus::membership::Membership;
 use crate::replica::machine::Image;
 use crate::wal::{Disk, DiskFile, OpenMode, Point};
 
-/// The names of a file that is being written, and of one that is being received.
-const DRAFT: &str = "snapshot.new";
+/// The temporary names of a file being written and of a file being received.
+const TEMP: &str = "snapshot.new";
 const INCOMING: &str = "snapshot.part";
 
 /// The snapshot files in the directory of one replica. Clones refer to the same files.
@@ -59,12 +57,12 @@ struct Shared {
     incoming: Mutex<Option<Box<dyn DiskFile>>>,
 }
 
-/// A snapshot that is being read again, step by step.
+/// A snapshot that is being scrubbed incrementally.
 #[derive(Debug)]
 pub(crate) struct SnapshotScrub(FileReader);
 
 impl SnapshotScrub {
-    /// Continues reading, about `bytes_max` bytes of the body; returns how many were read, 0 at the end.
+    /// Reads about `bytes_max` more bytes of the body. Returns the number read, or 0 at the end.
     pub(crate) fn step(&mut self, bytes_max: usize) -> Result<usize, SnapshotError> {
         let (mut buffer, mut read) = ([0; 4096], 0);
         while read < bytes_max.max(1) {
@@ -99,7 +97,7 @@ impl SnapshotFiles {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Makes any write or check in progress end soon, without a result.
+    /// Aborts any write or verification in progress.
     pub fn cancel(&self) {
         self.shared.cancelled.store(true, Ordering::Relaxed);
     }
@@ -125,11 +123,11 @@ impl SnapshotFiles {
         membership: Membership,
         image: Image,
     ) -> Result<Snapshot, SnapshotError> {
-        let draft = self.path(DRAFT);
-        let result = self.write_draft(&draft, point, membership, image);
+        let temp = self.path(TEMP);
+        let result = self.write_temp(&temp, point, membership, image);
         if result.is_err() {
-            // This frees its space at once; otherwise the next start would remove it.
-            self.shared.disk.remove(&draft).ok();
+            // Free the space now instead of at the next start.
+            self.shared.disk.remove(&temp).ok();
         }
         result
     }
@@ -160,7 +158,7 @@ impl SnapshotFiles {
         FileReader::new(file, path, self.shared.cluster)
     }
 
-    /// The newest intact snapshot after which the log continues from `compaction`, and the older ones.
+    /// Finds the newest intact snapshot at or after the WAL's `compaction` index, and lists the older ones.
     pub(crate) fn load(&self, compaction: u64) -> Result<Loaded, SnapshotError> {
         let mut points = self.points()?;
         let mut damaged = None;
@@ -196,14 +194,13 @@ impl SnapshotFiles {
         let path = self.final_path(point);
         let (found, sums) = self.check(&path)?;
         if found.point != point {
-            return Err(SnapshotError::corrupt(&path, 0, "it is not what its name says"));
+            return Err(SnapshotError::corrupt(&path, 0, "its content does not match its name"));
         }
         self.shared.sums.lock().insert(point.index, (point, sums));
         Ok(found)
     }
 
-    /// Checks a file that claims to be a snapshot from front to back, and returns what is in it. Its name has
-    /// to match its content.
+    /// Verifies a whole snapshot file, including that its name matches its content, and returns its metadata.
     pub(crate) fn verify(&self, path: &Path) -> Result<Snapshot, SnapshotError> {
         let (snapshot, _) = self.check(path)?;
         match point_of(path) {
@@ -216,12 +213,12 @@ impl SnapshotFiles {
         }
     }
 
-    /// The files of the snapshots that are there, oldest first.
+    /// The paths of all complete snapshots, oldest first.
     pub(crate) fn finished(&self) -> Result<Vec<PathBuf>, SnapshotError> {
         Ok(self.points()?.into_iter().map(|point| self.final_path(point)).collect())
     }
 
-    /// Starts to read a file again; none if it was deleted meanwhile.
+    /// Starts scrubbing a file. Returns `None` if it has been deleted.
     pub(crate) fn scrub(&self, path: &Path) -> Result<Option<SnapshotScrub>, SnapshotError> {
         match self.open_file(path) {
             Ok(file) => {
@@ -235,7 +232,7 @@ impl SnapshotFiles {
         }
     }
 
-    /// Prepares for a snapshot that will be received.
+    /// Creates the file for an incoming snapshot.
     pub(crate) fn begin_incoming(&self) -> Result<(), SnapshotError> {
         let path = self.path(INCOMING);
         let file = self.shared.disk.open(&path, OpenMode::CreateEmpty);
@@ -255,12 +252,12 @@ impl SnapshotFiles {
     /// Deletes the parts that were received so far.
     pub(crate) fn discard_incoming(&self) {
         if self.shared.incoming.lock().take().is_some() {
-            // The next snapshot or the next start frees the space at the latest.
+            // On failure, the next snapshot or the next start frees the space.
             self.shared.disk.remove(&self.path(INCOMING)).ok();
         }
     }
 
-    /// Reads a part of a snapshot to be sent, and checks that it is as when the file was checked.
+    /// Reads a part of a snapshot for sending, and checks it against the checksums recorded at verification.
     pub(crate) fn read_part(
         &self,
         snapshot: &Snapshot,
@@ -303,10 +300,10 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Deletes the rest of an interrupted write or transfer.
+    /// Deletes the leftovers of an interrupted write or transfer.
     pub(crate) fn sweep(&self) -> Result<(), SnapshotError> {
         for path in self.list()? {
-            if [self.path(DRAFT), self.path(INCOMING)].contains(&path) {
+            if [self.path(TEMP), self.path(INCOMING)].contains(&path) {
                 self.shared.disk.remove(&path).map_err(SnapshotError::io("delete", &path))?;
             }
         }
@@ -315,20 +312,20 @@ impl SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    fn write_draft(
+    fn write_temp(
         &self,
-        draft: &Path,
+        temp: &Path,
         point: Point,
         membership: Membership,
         image: Image,
     ) -> Result<Snapshot, SnapshotError> {
-        let opened = self.shared.disk.open(draft, OpenMode::CreateEmpty);
-        let file = opened.map_err(SnapshotError::io("create", draft))?;
+        let opened = self.shared.disk.open(temp, OpenMode::CreateEmpty);
+        let file = opened.map_err(SnapshotError::io("create", temp))?;
         let head = (self.shared.cluster, point, &membership);
         let mut writer = FileWriter::new(file, head, &self.shared.cancelled);
         let written = image(&mut writer).and_then(|()| writer.end());
-        let (bytes, checksum, sums) = written.map_err(SnapshotError::io("write", draft))?;
-        self.publish(draft, point, sums)?;
+        let (bytes, checksum, sums) = written.map_err(SnapshotError::io("write", temp))?;
+        self.publish(temp, point, sums)?;
         Ok(Snapshot { point, membership, bytes, checksum })
     }
 
@@ -343,7 +340,7 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Checks a whole file, and returns what is in it.
+    /// Verifies a whole file, and returns its metadata and block checksums.
     fn check(&self, path: &Path) -> Result<(Snapshot, Sums), SnapshotError> {
         let file = self.open_file(path)?;
         let mut reader = FileReader::new(file, path.to_path_buf(), self.shared.cluster)?;

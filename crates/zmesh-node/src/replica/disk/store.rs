@@ -1,9 +1,8 @@
-//! A replica's disk: the log, the metadata and the snapshots in one directory.
+//! A replica's storage: the WAL, the metadata and the snapshots in one directory.
 //!
-//! Entries, term and vote are written by [`Store::persist`] alone; the promises of the [`Core`] rest on its
-//! order. The log is shared with the core, which reads old entries from it.
+//! Only [`Store::persist`] writes entries, term and vote, and the guarantees of the [`Core`] depend on its write order. The log is shared with the core, which reads old entries from it.
 //!
-//! Touches the disk only through [`wal::Disk`], so a simulation runs this very code.
+//! Touches the disk only through [`wal::Disk`], so simulations run the same code.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,10 +26,10 @@ use crate::time::Time;
 use crate::time::histogram::Histogram;
 use crate::wal::{self, Disk, Entry, HardState, Identity, Point, Wal, WalError};
 
-/// How often a store on a full disk retries what it could not begin.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+/// How often a store on a full disk retries setting its sync mode.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The disk of one replica.
+/// The persistent storage of one replica.
 #[derive(Debug)]
 pub struct Store {
     wal: Arc<Mutex<Wal>>,
@@ -38,7 +37,7 @@ pub struct Store {
     dir: PathBuf,
     confidence: Confidence,
     mode: SyncMode,
-    /// The requested sync mode, if there was no room for its mark, and when it is tried again.
+    /// The requested sync mode if its marker did not fit on disk, and the time of the next retry.
     wanted: Option<(SyncMode, Time)>,
     /// When [`Self::sync_due`] first found unsynced writes.
     unsynced_since: Option<Time>,
@@ -69,22 +68,21 @@ impl Store {
     ) -> Result<Self, StoreError> {
         // An interrupted attempt may have been for another cluster: the id depends on all initial members,
         // and one of them may have lost its directory since.
-        if let Some(begun) = Wal::identity(disk.as_ref(), dir)?
-            && (&begun.node, begun.raft_id) == (&node, raft_id)
-            && begun.cluster != bootstrap.cluster_id()
+        if let Some(existing) = Wal::identity(disk.as_ref(), dir)?
+            && (&existing.node, existing.raft_id) == (&node, raft_id)
+            && existing.cluster != bootstrap.cluster_id()
             && Wal::bootstrap_in(disk.as_ref(), dir)?.is_empty()
         {
-            let (wal, _) = Wal::open(Arc::clone(&disk), dir, options, begun)?;
+            let (wal, _) = Wal::open(Arc::clone(&disk), dir, options, existing)?;
             wal.discard()?;
         }
-        // The log continues after the bootstrap as if that had come with a snapshot.
+        // The log starts after the bootstrap entry, as if that had been installed from a snapshot.
         let point = Point { index: Bootstrap::INDEX, term: Bootstrap::TERM };
         let nothing = |_: &mut Wal| Ok(point);
         Self::create_with((disk, dir), options, (node, raft_id), bootstrap, (point, nothing))
     }
 
-    /// As [`Self::create`], with a log that begins after a point and is filled at once; `fill` returns its
-    /// last entry. All entries count as committed.
+    /// Like [`Self::create`], but the log starts after `base` and is populated by `fill`, which returns the last entry. All entries count as committed.
     pub(crate) fn create_with(
         (disk, dir): (Arc<dyn Disk>, &Path),
         options: wal::Options,
@@ -99,13 +97,13 @@ impl Store {
             let Point { index: commit, term } = fill(&mut wal)?;
             wal.sync()?;
             wal.store_hard_state(HardState { term, vote: 0, commit })?;
-            // The members come last: a directory that has them is complete.
+            // Store the members last: their presence marks the directory as complete.
             wal.store_bootstrap(bootstrap.encode())?;
         }
         Self::with(disk, dir, wal, identity)
     }
 
-    /// Opens the directory of a replica; `None` when there is none yet.
+    /// Opens a replica's directory. Returns `None` if it has not been created yet.
     ///
     /// # Errors
     ///
@@ -125,22 +123,19 @@ impl Store {
         Self::with(disk, dir, wal, identity).map(Some)
     }
 
-    /// Whether the writes before the directory was opened are all still there.
+    /// Whether all writes from before the directory was opened are still present.
     pub fn confidence(&self) -> Confidence {
         self.confidence
     }
 
-    /// Sets when writes are synced [default: [`SyncMode::Always`]]. All earlier writes are synced, since
-    /// opening a log does that. The caller must have checked [`Self::confidence`]: its result is lost with
-    /// this call.
+    /// Sets when writes are synced [default: [`SyncMode::Always`]]. All earlier writes are already synced, since opening a WAL syncs it. Check [`Self::confidence`] first: this call overwrites the marker it is derived from.
     ///
     /// # Errors
     ///
-    /// [`StoreError`]: the directory may not be written without syncing. A full disk is not an error: every
-    /// write is synced until there is room for a mark.
+    /// [`StoreError`]: the directory must not be written without syncing. A full disk is not an error: every write is synced until there is space for the marker.
     pub fn begin(&mut self, mode: SyncMode) -> Result<(), StoreError> {
         let (disk, dir) = (self.disk.as_ref(), self.dir.as_path());
-        // No write may stay unsynced before the mark is there.
+        // No write may be left unsynced before the marker exists.
         (self.mode, self.wanted) = (SyncMode::Always, None);
         let marked = match mode {
             SyncMode::Always => unsynced_mark::unmark(disk, dir),
@@ -159,22 +154,21 @@ impl Store {
         marked.map_err(|source| StoreError::Mark { file: unsynced_mark::file(dir), source })
     }
 
-    /// Retries once a second to set the requested sync mode, if there was no room for that. Returns whether
-    /// [`Self::mode`] has changed.
-    pub(crate) fn begin_again(&mut self, now: Time) -> bool {
+    /// Retries setting the requested sync mode once per second, if the disk was full. Returns whether [`Self::mode`] has changed.
+    pub(crate) fn retry_sync_mode(&mut self, now: Time) -> bool {
         let Some((mode, _)) = self.wanted.filter(|(_, due)| *due <= now) else { return false };
         if let Err(error) = self.begin(mode) {
-            tracing::warn!(%error, "every write is synced, though less was asked for");
+            tracing::warn!(%error, "failed to set the sync mode; syncing every write");
         }
-        self.wanted = self.wanted.map(|(mode, _)| (mode, now + TRY_AGAIN));
+        self.wanted = self.wanted.map(|(mode, _)| (mode, now + RETRY_INTERVAL));
         self.mode != SyncMode::Always
     }
 
-    /// Notes in the directory that the disk has failed, unless all confirmed writes were synced.
+    /// Records a disk failure in the directory, unless all acknowledged writes were synced.
     ///
     /// # Errors
     ///
-    /// [`StoreError`]: the disk may not even accept this note.
+    /// [`StoreError`]: the failed disk may reject this write too.
     pub(crate) fn doubt(&self) -> Result<(), StoreError> {
         if self.mode == SyncMode::Always {
             return Ok(());
@@ -207,12 +201,11 @@ impl Store {
         due
     }
 
-    /// Syncs everything and notes an orderly stop in the directory. The commit index is stored, so that the
-    /// next start applies up to it at once.
+    /// Syncs everything and records a clean shutdown in the directory. Also stores the commit index, so that the next start can apply up to it immediately.
     ///
     /// # Errors
     ///
-    /// [`StoreError`]: the next start may not recognize this as an orderly stop.
+    /// [`StoreError`]: the next start may not recognize this as a clean shutdown.
     pub fn close(&mut self, commit: u64) -> Result<(), StoreError> {
         self.wal.lock().sync()?;
         match self.store_commit(commit) {
@@ -228,8 +221,7 @@ impl Store {
         self.mode
     }
 
-    /// Writes everything in `persist`, and syncs it unless [`Self::begin`] said otherwise. After this,
-    /// [`Core::persisted`](crate::replica::Core::persisted) may be called.
+    /// Writes everything in `persist`, and syncs it unless [`Self::begin`] set another mode. Afterwards, [`Core::persisted`](crate::replica::Core::persisted) may be called.
     ///
     /// # Errors
     ///
@@ -245,19 +237,18 @@ impl Store {
         persist.hard_state.is_none_or(|it| (it.term, it.vote) == (stored.term, stored.vote))
     }
 
-    /// A writer for use in another thread.
+    /// Creates a writer for use on another thread.
     pub(crate) fn writer(&self) -> Writer {
         let (wal, syncs) = (Arc::clone(&self.wal), Arc::clone(&self.syncs));
         Writer { wal, files: self.files.clone(), mode: self.mode, syncs }
     }
 
-    /// How long its syncs take.
+    /// The sync latency histogram.
     pub(crate) fn syncs(&self) -> Arc<Histogram> {
         Arc::clone(&self.syncs)
     }
 
-    /// Stores a commit index, at most [`Core::durable_commit`](crate::replica::Core::durable_commit), so that the
-    /// next start applies up to it at once. A driver does so when it stops; it is not needed for safety.
+    /// Stores a commit index, at most [`Core::durable_commit`](crate::replica::Core::durable_commit), so that the next start can apply up to it immediately. A driver calls this at shutdown; it is not needed for safety.
     ///
     /// # Errors
     ///
@@ -271,28 +262,28 @@ impl Store {
         Ok(())
     }
 
-    /// Notes in the directory that no replica may start on it any more.
+    /// Marks the directory so that no replica can start on it again.
     ///
     /// # Errors
     ///
-    /// The error of the disk; the next start may go ahead.
+    /// Any disk error; the next start may then succeed.
     pub fn condemn(&self, reason: &str) -> io::Result<()> {
         condemned::write(self.disk.as_ref(), &self.dir, reason)
     }
 
-    /// Starts to read all files again that will not be written any more.
+    /// Starts a scrub pass over all files that are no longer written.
     pub(crate) fn scrubber(&self) -> Scrubber {
         let (disk, identity) = (Arc::clone(&self.disk), self.identity.clone());
         let sealed = self.wal.lock().sealed();
         Scrubber::new(disk, identity, self.files.clone(), sealed)
     }
 
-    /// Makes the log leave this many bytes of the disk free when it grows.
+    /// Makes the WAL leave this many bytes of disk space free when it grows.
     pub fn leave_free(&mut self, bytes: u64) {
         self.wal.lock().leave_free(bytes);
     }
 
-    /// Whether [`Self::find_room`] has something to do.
+    /// Whether [`Self::find_room`] has work to do.
     pub(crate) fn needs_room(&self) -> bool {
         self.wal.lock().needs_room()
     }
@@ -302,16 +293,16 @@ impl Store {
         Ok(self.wal.lock().prepare_reset(point)?)
     }
 
-    /// Whether there is room for more entries; if there was none, this tries to make some.
+    /// Whether there is space for more entries. If the disk was full, this tries to allocate space again.
     ///
     /// # Errors
     ///
-    /// [`StoreError`]: the disk failed for good.
+    /// [`StoreError`]: the disk failed permanently.
     pub fn find_room(&mut self) -> Result<bool, StoreError> {
         Ok(self.wal.lock().find_room()?)
     }
 
-    /// Whether there was room when it was last needed.
+    /// Whether there was free space when it was last needed.
     pub fn has_room(&self) -> bool {
         self.wal.lock().has_room()
     }
@@ -331,7 +322,7 @@ impl Store {
         &self.identity
     }
 
-    /// The members the cluster began with.
+    /// The cluster's initial members.
     pub fn bootstrap(&self) -> &Bootstrap {
         &self.bootstrap
     }
@@ -368,7 +359,7 @@ impl Store {
         Ok(self.wal.lock().require_format(level)?)
     }
 
-    /// Makes the log begin after a snapshot that is on disk.
+    /// Resets the log to start after a snapshot that is on disk.
     ///
     /// # Errors
     ///
@@ -381,7 +372,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`StoreError`]: the entries may be there or not.
+    /// [`StoreError`]: the entries may or may not have been dropped.
     pub fn compact(&mut self, index: u64) -> Result<(), StoreError> {
         self.writer().compact(index)
     }
@@ -460,7 +451,7 @@ impl Log for SharedLog {
     }
 }
 
-/// First the term, so that the log never begins after a term that the replica has not stored.
+/// Stores the term first, so that the log never starts at a term that the replica has not stored.
 fn begin_after(wal: &mut Wal, point: Point, hard_state: HardState) -> Result<(), StoreError> {
     let vote = if hard_state.term >= point.term { hard_state.vote } else { 0 };
     let term = hard_state.term.max(point.term);

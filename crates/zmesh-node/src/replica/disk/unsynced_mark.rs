@@ -1,56 +1,47 @@
-//! Whether writes are synced, and what is known about them after a restart.
+//! The unsynced-writes marker, which reveals after a restart whether acknowledged writes may have been lost.
 //!
-//! A replica that does not sync every write confirms entries that it may lose when its machine dies. If it
-//! then came back and voted, a leader could be elected that lacks committed entries. So it must know whether
-//! it may have lost something. Before the first unsynced write it leaves a mark in its directory, which
-//! identifies the system's [uptime](crate::wal::Uptime); an orderly stop syncs everything and removes the
-//! mark. If a start finds a mark, the last stop was not orderly. Nothing is lost if the uptime is still the
-//! same: the system has what was written as long as it runs and the file system stays mounted. Only a disk
-//! that failed may have lost something even so, and a replica that stops for that reason removes the uptime
-//! from its mark.
+//! A replica that does not sync every write acknowledges entries that it may lose in a host crash. If it then restarted and voted, a leader lacking committed entries could be elected, so it must detect possible loss. Before the first unsynced write, it creates a marker in its directory that identifies the system's [uptime](crate::wal::Uptime). A clean shutdown syncs everything and removes the marker, so finding one at startup means an unclean shutdown. Nothing is lost if the uptime is unchanged, because the operating system keeps written data while it runs and the file system stays mounted. The exception is a disk failure, so a replica that stops for that reason removes the uptime from its marker.
 //!
-//! Touches the disk only through [`Disk`]. Invariant: no unsynced write happens in a directory without the
-//! mark of the present uptime.
+//! Touches the disk only through [`Disk`]. Invariant: no unsynced write happens in a directory without a marker for the current uptime.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::wal::{Disk, OpenMode, Uptime};
 
-/// Whether the writes from before the last stop are all still there.
+/// Whether all writes from before the last shutdown are still present.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Confidence {
-    /// Everything that was confirmed is still there.
+    /// All acknowledged writes are still present.
     Whole,
-    /// The last stop was not orderly, and the system has restarted since, or cannot tell. Some confirmed
-    /// writes may be lost.
+    /// The last shutdown was unclean, and the system has rebooted since or cannot rule that out. Some acknowledged writes may be lost.
     Doubtful,
 }
 
-/// The name of the mark.
+/// The name of the marker file.
 const FILE: &str = "unsynced";
-/// The first line of a mark. Marks of the first version only contain the id of the boot.
+/// The first line of a marker. Version 1 markers contain only the boot id.
 const MAGIC: &str = "zmesh unsynced 2\n";
 const MAGIC_1: &str = "zmesh unsynced 1\n";
-/// The most bytes of a mark that are read.
+/// Maximum number of bytes read from a marker.
 const BYTES_MAX: u64 = 4_096;
 
-/// The file of the mark.
+/// The path of the marker file.
 pub(crate) fn file(dir: &Path) -> PathBuf {
     dir.join(FILE)
 }
 
-/// Writes the mark, durably.
+/// Writes the marker durably.
 pub(crate) fn mark(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     replace(disk, dir, FILE, encode(&disk.uptime(dir)).as_bytes())
 }
 
-/// Writes a mark without an uptime: whatever the system says, confirmed writes may be lost here.
+/// Writes a marker without an uptime, so that acknowledged writes count as possibly lost even without a reboot.
 pub(crate) fn doubt(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     replace(disk, dir, FILE, MAGIC.as_bytes())
 }
 
-/// Removes the mark, durably. Everything has to be synced before.
+/// Removes the marker durably. All writes must be synced first.
 pub(crate) fn unmark(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let there = disk.list(dir)?;
     let mut ours =
@@ -62,25 +53,25 @@ pub(crate) fn unmark(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(dir)
 }
 
-/// Evaluates the mark. An unreadable mark counts as one of an earlier boot.
+/// Evaluates the marker. An unreadable marker counts as being from an earlier boot.
 pub(crate) fn confidence(disk: &dyn Disk, dir: &Path) -> io::Result<Confidence> {
     let Some(content) = read(disk, dir, FILE)? else { return Ok(Confidence::Whole) };
     let before = std::str::from_utf8(&content).ok().and_then(decode).unwrap_or_default();
-    let goes_on = disk.uptime(dir).goes_on_from(&before);
-    Ok(if goes_on { Confidence::Whole } else { Confidence::Doubtful })
+    let is_same_uptime = disk.uptime(dir).goes_on_from(&before);
+    Ok(if is_same_uptime { Confidence::Whole } else { Confidence::Doubtful })
 }
 
-/// One line for each known fact.
+/// Encodes one line per known field.
 fn encode(uptime: &Uptime) -> String {
     let mut text = MAGIC.to_owned();
     let boot = uptime.boot.iter().map(|boot| format!("boot {boot}\n"));
     let booted = uptime.booted_micros.iter().map(|micros| format!("booted {micros}\n"));
-    let mount = uptime.mount.iter().map(|(among, id)| format!("mount {id} {among}\n"));
+    let mount = uptime.mount.iter().map(|(namespace, id)| format!("mount {id} {namespace}\n"));
     text.extend(boot.chain(booted).chain(mount));
     text
 }
 
-/// None if it is not a mark, or incomplete.
+/// Returns `None` if the text is not a complete marker.
 fn decode(text: &str) -> Option<Uptime> {
     let mut uptime = Uptime::default();
     if let Some(boot) = text.strip_prefix(MAGIC_1) {
@@ -93,8 +84,8 @@ fn decode(text: &str) -> Option<Uptime> {
             ("boot", boot) => uptime.boot = Some(boot.to_owned()),
             ("booted", micros) => uptime.booted_micros = Some(micros.parse().ok()?),
             ("mount", mount) => {
-                let (id, among) = mount.split_once(' ')?;
-                uptime.mount = Some((among.to_owned(), id.parse().ok()?));
+                let (id, namespace) = mount.split_once(' ')?;
+                uptime.mount = Some((namespace.to_owned(), id.parse().ok()?));
             }
             _ => return None,
         }
@@ -124,7 +115,7 @@ pub(crate) fn draft(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.new"))
 }
 
-/// Reads the beginning of a small file; none if there is no such file, or no directory yet.
+/// Reads the start of a small file. Returns `None` if the file or the directory does not exist.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = dir.join(name);
     match disk.list(dir) {
@@ -158,7 +149,7 @@ mod tests {
         confidence(disk, Path::new(DIR)).unwrap()
     }
 
-    /// A killed process leaves everything to the system; a machine that went down may not have it.
+    /// After a process kill the operating system still has the data; after a host crash it may not.
     #[test]
     fn mark_of_this_boot_is_harmless_and_one_of_another_is_not() {
         let disk = disk();
@@ -169,12 +160,12 @@ mod tests {
         assert_eq!(confidence_in(&disk), Confidence::Doubtful, "the mark was durable");
         unmark(&disk, Path::new(DIR)).unwrap();
         disk.crash(&mut fastrand::Rng::with_seed(1), Keep::Nothing);
-        assert_eq!(confidence_in(&disk), Confidence::Whole, "so is that it was taken away");
+        assert_eq!(confidence_in(&disk), Confidence::Whole, "its removal was durable too");
         doubt(&disk, Path::new(DIR)).unwrap();
-        assert_eq!(confidence_in(&disk), Confidence::Doubtful, "whichever boot this is");
+        assert_eq!(confidence_in(&disk), Confidence::Doubtful, "regardless of the boot");
     }
 
-    /// The build before this one wrote the boot id alone. What is written comes back as it was.
+    /// Earlier builds wrote only the boot id. The current format round-trips.
     #[test]
     fn marks_of_both_versions_are_read() {
         let disk = disk();
@@ -191,18 +182,18 @@ mod tests {
         assert_eq!(decode(&text[..text.len() - 1]), None, "cut");
     }
 
-    /// A replica looks for its marks before it has a directory.
+    /// A replica checks for markers before its directory exists.
     #[test]
-    fn directory_that_is_not_there_yet_has_no_marks() {
+    fn missing_directory_has_no_markers() {
         let disk = crate::wal::RealDisk;
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(&disk, &dir.path().join("none"), FILE).unwrap(), None);
         assert_eq!(read(&disk, dir.path(), FILE).unwrap(), None);
     }
 
-    /// What nobody can read proves nothing, and must not pass for the mark of this boot.
+    /// An unreadable marker must not be mistaken for one from the current boot.
     #[test]
-    fn mark_that_cannot_be_read_is_in_doubt() {
+    fn unreadable_marker_means_possible_loss() {
         let disk = disk();
         for content in
             [&b""[..], b"zmesh unsynced 1\n", b"zmesh unsynced 2\n", b"\0\xFF", &[b'x'; 5_000]]

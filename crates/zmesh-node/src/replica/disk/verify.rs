@@ -1,7 +1,6 @@
-//! Checks the directory of a replica without opening it: is every file intact, and do they belong together?
+//! Verifies a replica's directory without opening it: checks that every file is intact and that the files are consistent with each other.
 //!
-//! Pure but for the disk, which it only reads. It holds a shared lock on the directory, so no replica can
-//! start there meanwhile.
+//! Pure except for disk reads. It holds a shared lock on the directory, so no replica can start there meanwhile.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -18,10 +17,10 @@ use crate::wal::{
     self, Disk, FileKind, FileReport, LogReport, OpenMode, ReadOnlyDisk, Verdict, WalError,
 };
 
-/// Files that contain nothing about the state of a replica.
-const SILENT: [&str; 6] = ["lock", "reserve", "raft-id", "unsynced", "rejoin", "promise"];
-/// How the names of files begin that an interrupted write may have left.
-const DRAFTS: [&str; 6] =
+/// Files that hold no replica state, and are not reported.
+const UNREPORTED: [&str; 6] = ["lock", "reserve", "raft-id", "unsynced", "rejoin", "promise"];
+/// Temporary files that an interrupted write may have left.
+const TEMP_FILES: [&str; 6] =
     ["snapshot.new", "snapshot.part", "raft-id.new", "rejoin.new", "unsynced.new", "promise.new"];
 
 /// The result of checking a directory.
@@ -31,23 +30,23 @@ pub struct Report {
     pub dir: PathBuf,
     /// Whether the replica would start, and all files are known and intact.
     pub sound: bool,
-    /// The id of the cluster, if the metadata is readable; likewise the following fields.
+    /// The cluster id. This and the following fields are only set if the metadata is readable.
     pub cluster: Option<uuid::Uuid>,
     /// The node that the directory belongs to.
     pub node: Option<NodeId>,
-    /// The raft id of the directory, 16 hexadecimal digits.
+    /// The Raft id of the directory, 16 hexadecimal digits.
     pub raft_id: Option<String>,
     /// The newest term that the replica has seen.
     pub term: u64,
     /// The highest index that it has stored as committed; the actual one may be higher.
     pub commit: u64,
-    /// The first entry that the log still has.
+    /// The first index still in the log.
     pub first_index: u64,
     /// The last entry, as far as the log could be read.
     pub last_index: u64,
     /// The term of that entry.
     pub last_term: u64,
-    /// Up to which byte the last segment was certainly synced.
+    /// The offset up to which the last segment is known to be synced.
     pub synced_offset: u64,
     /// The last index in the newest intact snapshot.
     pub snapshot_index: Option<u64>,
@@ -55,7 +54,7 @@ pub struct Report {
     pub files: Vec<FileReport>,
 }
 
-/// Why a directory was not checked.
+/// The reason a directory could not be verified.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VerifyError {
@@ -65,12 +64,12 @@ pub enum VerifyError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The system refused to read something.
+    /// A read failed.
     #[error("cannot read {}: {source}", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// The log cannot be checked.
@@ -85,7 +84,7 @@ pub enum VerifyError {
 }
 
 impl Report {
-    /// The files that are damaged, with the place and the reason.
+    /// The corrupt files, each with the offset and the reason.
     pub fn damages(&self) -> impl Iterator<Item = (&FileReport, u64, &str)> {
         self.files.iter().filter_map(|file| match &file.verdict {
             Verdict::Damaged { offset, reason } => Some((file, *offset, reason.as_str())),
@@ -109,12 +108,12 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Report, VerifyError> {
     report.files.extend(log.files.iter().cloned());
     report.bootstrap(&log);
     let newest = report.others(disk, &log).map_err(io)?;
-    // A replica that rejoins may have no more than the note of it.
+    // A rejoining replica may have nothing but the rejoin file.
     let rejoins = disk.list(dir).map_err(io)?.contains(&dir.join("rejoin"));
     if !has_log && !rejoins && report.files.is_empty() {
         return Err(VerifyError::NothingThere { dir: dir.to_path_buf() });
     }
-    report.relations(&log, newest.as_ref());
+    report.check_consistency(&log, newest.as_ref());
     let fine = |file: &FileReport| {
         matches!(file.verdict, Verdict::Sound | Verdict::Harmless { .. })
             || file.kind == FileKind::Other
@@ -156,7 +155,7 @@ impl Report {
             },
             Err(error) => Verdict::Damaged {
                 offset: 0,
-                reason: format!("the first members cannot be read: {error}"),
+                reason: format!("the initial members cannot be read: {error}"),
             },
         };
         let (file, kind) = (self.dir.join("meta"), FileKind::Metadata);
@@ -177,7 +176,7 @@ impl Report {
             let name = file.file_name().map(|name| name.to_string_lossy().into_owned());
             let name = name.unwrap_or_default();
             if self.files.iter().any(|report| report.file == file)
-                || SILENT.contains(&name.as_str())
+                || UNREPORTED.contains(&name.as_str())
                 || name == "meta"
             {
                 continue;
@@ -206,7 +205,7 @@ impl Report {
                             }
                             (content, Verdict::Sound)
                         }
-                        Err(error) => (String::new(), judge(error)),
+                        Err(error) => (String::new(), verdict_of(error)),
                     };
                     (FileKind::Snapshot, content, verdict)
                 }
@@ -217,14 +216,14 @@ impl Report {
         Ok(newest)
     }
 
-    /// Checks that the files belong together.
-    fn relations(&mut self, log: &LogReport, newest: Option<&Snapshot>) {
+    /// Checks that the files are consistent with each other.
+    fn check_consistency(&mut self, log: &LogReport, newest: Option<&Snapshot>) {
         self.snapshot_index = newest.map(|newest| newest.point.index);
-        let forgotten = log.compaction.index;
-        let needed = log.identity.is_some() && forgotten > Bootstrap::INDEX;
-        if needed && newest.is_none_or(|newest| newest.point.index < forgotten) {
+        let compacted = log.compaction.index;
+        let needed = log.identity.is_some() && compacted > Bootstrap::INDEX;
+        if needed && newest.is_none_or(|newest| newest.point.index < compacted) {
             let reason = format!(
-                "the log begins after entry {forgotten}, and no whole snapshot holds what it had"
+                "the log begins after entry {compacted}, and no intact snapshot covers the earlier entries"
             );
             let verdict = Verdict::Damaged { offset: 0, reason };
             let (file, kind) = (self.dir.join("*.snapshot"), FileKind::Snapshot);
@@ -239,23 +238,25 @@ fn state(snapshot: &Snapshot) -> String {
     format!("state after entry {index} of term {term}, {members} members")
 }
 
-/// A file that is no part of the replica.
+/// The verdict for a file that holds no replica state.
 fn stray(name: &str) -> Verdict {
     let reason = match name {
-        "rejoin" => "the replica begins anew, since it may have lost writes",
-        "unsynced" => "writes were not synced when this was left; so it is also while it runs",
-        _ if name.ends_with(".aside") => "set aside until the replica has begun anew",
-        _ if DRAFTS.contains(&name) => "left by an interrupted write; the next start removes it",
-        _ => "not a file of a replica; it is left alone",
+        "rejoin" => "the replica is rejoining because it may have lost writes",
+        "unsynced" => "marks unsynced writes; also present while the replica runs",
+        _ if name.ends_with(".aside") => "quarantined until the replica has rejoined",
+        _ if TEMP_FILES.contains(&name) => {
+            "left by an interrupted write; the next start removes it"
+        }
+        _ => "not a replica file; ignored",
     };
     Verdict::Harmless { offset: 0, reason: reason.to_owned() }
 }
 
-fn judge(error: SnapshotError) -> Verdict {
+fn verdict_of(error: SnapshotError) -> Verdict {
     match error {
         SnapshotError::Corrupt { offset, reason, .. } => Verdict::Damaged { offset, reason },
         SnapshotError::Io { source, .. } if source.kind() == ErrorKind::UnexpectedEof => {
-            Verdict::Damaged { offset: 0, reason: "it is cut short".to_owned() }
+            Verdict::Damaged { offset: 0, reason: "it is truncated".to_owned() }
         }
         error @ (SnapshotError::Foreign { .. }
         | SnapshotError::Io { .. }

@@ -1,7 +1,6 @@
-//! Shell: Keeps a thread of the runtime's blocking pool while one write follows the other.
+//! Shell: Holds on to one thread of the runtime's blocking pool across consecutive writes.
 //!
-//! The pool wakes its threads in turns, and while it holds a lock that they need. That costs each write two
-//! more context switches than handing it to a thread that waits for just this.
+//! The pool wakes its threads round-robin, while holding a lock that they need. That costs each write two more context switches than passing it to a dedicated waiting thread.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -11,27 +10,27 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-/// The thread goes back to the pool after this long without a job, and after so many jobs: others may wait for it.
+/// The thread returns to the pool after this idle time, or after this many jobs, since other work may be waiting for it.
 const IDLE_MAX: Duration = Duration::from_millis(10);
 const JOBS_MAX: usize = 256;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Runs jobs, of which the next is given when the last has ended.
+/// Runs jobs one at a time. The next job is submitted only after the previous one has finished.
 pub(super) struct Worker {
-    /// Whether jobs may block: a disk in memory needs no thread.
+    /// Whether jobs may block. An in-memory disk needs no thread.
     blocks: bool,
     shared: Arc<(Mutex<State>, Condvar)>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Whether a thread will look for `next`.
+    /// Whether a thread will pick up `next`.
     has_thread: bool,
     next: Option<Job>,
 }
 
-/// The result of a job, once it has ended.
+/// A handle to the result of a job.
 #[derive(Debug)]
 pub(super) struct Pending<T> {
     result: oneshot::Receiver<std::thread::Result<T>>,
@@ -92,11 +91,11 @@ impl<T> Pending<T> {
         !self.result.is_empty()
     }
 
-    /// The result, as if the job had been called here. Cancel safe.
+    /// Waits for the result, propagating a panic of the job. Cancel safe.
     pub(super) async fn result(&mut self) -> T {
         match (&mut self.result).await {
             Ok(result) => result.unwrap_or_else(|panic| resume_unwind(panic)),
-            // The runtime is ending, and this task with it.
+            // The runtime is shutting down, and will drop this task.
             Err(_) => std::future::pending().await,
         }
     }

@@ -1,8 +1,8 @@
-//! Shell: Writes a replica's log without blocking anything but that replica.
+//! Shell: Writes a replica's WAL without blocking anything but that replica.
 //!
-//! Any disk may hang: a backup freezes it, a file server does not answer. To wait on the replica's own thread
-//! would block everything else there, such as the application's handlers. So another thread writes. Waking up
-//! takes as long as a fast disk needs for the write, so the replica polls for the result for a while before
+//! Any disk may hang, for example when a backup freezes it. Waiting on the replica's own thread
+//! would block everything else there, such as the application's handlers. So another thread writes. A wakeup
+//! takes as long as a write on a fast disk, so the replica briefly busy-polls for the result before
 //! it sleeps, and lets other tasks run in between.
 
 use std::sync::Arc;
@@ -22,22 +22,21 @@ use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
 use crate::wal::{Entry, EntryKind, FORMAT_VERSION, HardState, Wal};
 
-/// How long the replica polls for the end of a write before it sleeps.
-const LOOKS_FOR: Duration = Duration::from_micros(200);
-/// The average duration of a write from which on a disk counts as slow.
+/// How long the replica busy-polls for the completion of a write before it sleeps.
+const POLL_DURATION: Duration = Duration::from_micros(200);
+/// The average write latency at or above which a disk counts as slow.
 const SLOW_FROM: Duration = Duration::from_millis(5);
 
-/// The format of a directory is the feature level that its members have agreed on, so a build that does not
-/// support what is in the log refuses it with a clear error.
+/// A directory's format version is its agreed feature level, so a build that does not support the log's content rejects it with a clear error.
 const _: () = assert!(FEATURE_LEVEL == FORMAT_VERSION);
 
-/// The log of a replica, for writing.
+/// The write handle to a replica's WAL.
 #[derive(Clone, Debug)]
 pub(crate) struct Writer {
     pub(crate) wal: Arc<Mutex<Wal>>,
     pub(crate) files: SnapshotFiles,
     pub(crate) mode: SyncMode,
-    /// How long syncs take.
+    /// The sync latency histogram.
     pub(crate) syncs: Arc<Histogram>,
 }
 
@@ -65,19 +64,16 @@ impl Writer {
             return Ok(self.wal.lock().synced(&unsynced, synced)?);
         };
         let replaced = persist.entries.first().map_or(u64::MAX, |first| first.index);
-        // First the term and the vote, so that the log never has entries of a term that the replica could
-        // forget. The entries that are replaced below were never committed: until they are gone, the stored
-        // commit index must not include them.
+        // Store the term and vote first, so that the log never has entries from a term that the replica could lose. The entries overwritten below were never committed, so the stored commit index must exclude them until they are gone.
         let commit = hard_state.commit.min(replaced - 1);
         wal.sync()?;
         wal.store_hard_state(HardState { commit, ..hard_state })?;
-        // At the last attempt there may have been no room for the entries after them.
+        // The previous attempt may have written the entries and then hit a full disk.
         if !persist.entries.is_empty() && !has(&wal, &persist.entries) {
             wal.append(&persist.entries)?;
             wal.sync()?;
         }
-        // Last the commit index, if it includes new entries: a change of members that is about to be applied
-        // must not be forgotten.
+        // Store the commit index last if it covers new entries: a membership change that is about to be applied must not be lost.
         if hard_state.commit >= replaced {
             wal.store_hard_state(hard_state)?;
         }
@@ -124,8 +120,7 @@ pub(crate) type Written = (Persist, Result<(), StoreError>);
 pub(crate) enum Begun {
     /// It is done.
     Done(Written),
-    /// The disk is slow. Nothing else may be written until it is
-    /// [done](Waiting::finish).
+    /// The disk is slow. Nothing else may be written until this write [finishes](Waiting::finish).
     Syncing(Syncing),
 }
 
@@ -140,12 +135,12 @@ pub(crate) struct Syncing {
 impl Syncing {
     /// Waits until only the sync is left, and the log can be read.
     pub(crate) async fn readable(&mut self) {
-        // If the sender is dropped, the write has ended.
+        // A dropped sender means that the write has finished.
         drop((&mut self.is_readable).await);
     }
 }
 
-/// Whether the log ends with these entries, which index and term identify.
+/// Whether the log ends with these entries, compared by index and term.
 fn has(wal: &Wal, entries: &[Entry]) -> bool {
     entries.last().is_some_and(|last| last.index == wal.last_index())
         && entries.iter().all(|entry| wal.term(entry.index) == Some(entry.term))
@@ -156,7 +151,7 @@ fn has(wal: &Wal, entries: &[Entry]) -> bool {
 pub(crate) struct Waiting {
     clock: Clock,
     worker: Worker,
-    /// The average duration of a write from which on the replica sleeps instead of polling.
+    /// The average write latency at or above which the replica sleeps instead of polling.
     sleeps_from: Duration,
     average: Duration,
     contention: Contention,
@@ -168,24 +163,24 @@ impl Waiting {
         Self { clock, worker, sleeps_from, average: Duration::ZERO, contention }
     }
 
-    /// Whether recent writes took much longer than those of a sound disk.
+    /// Whether recent writes took much longer than on a healthy disk.
     pub(crate) fn is_slow(&self) -> bool {
         self.average >= SLOW_FROM
     }
 
-    /// For how long the node may poll during the next write; zero if the disk is not quick.
+    /// How long the node may busy-poll during the next write; zero unless the disk is fast.
     pub(crate) fn worth_polling(&self) -> Duration {
         let longest = self.sleeps_from.min(SLOW_FROM);
         if self.average < longest { longest } else { Duration::ZERO }
     }
 
-    /// Writes. If that takes long, this returns before the end.
+    /// Starts a write. If it is slow, this returns before it finishes.
     pub(crate) async fn write(&mut self, writer: Writer, persist: Persist) -> Begun {
         let began = self.clock.now();
         let (readable, is_readable) = tokio::sync::oneshot::channel();
         let mut job = self.worker.run(move || {
             let readable = || {
-                // If the runtime ends, the receiver is gone.
+                // The receiver is gone if the runtime is shutting down.
                 let _ = readable.send(());
             };
             let result = writer.persist(&persist, readable);
@@ -200,18 +195,18 @@ impl Waiting {
         Begun::Syncing(Syncing { job, began, is_readable })
     }
 
-    /// Waits for the end of a write.
+    /// Waits for a write to finish.
     ///
     /// # Cancel safety
     ///
-    /// May be called again.
+    /// Cancel safe: it may be called again.
     pub(crate) async fn finish(&mut self, syncing: &mut Syncing) -> Written {
         let written = syncing.job.result().await;
         self.took(syncing.began);
         written
     }
 
-    /// Runs a piece of disk work, and returns when it is done.
+    /// Runs a disk task and waits for its result.
     pub(crate) async fn until_done<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -224,13 +219,13 @@ impl Waiting {
         done
     }
 
-    /// Polls for the end of `task`, which began at `began`, for a while, and lets other tasks run in between.
+    /// Briefly busy-polls for the completion of `task`, which started at `began`, yielding to other tasks in between.
     async fn look_for_end<T>(&mut self, task: &Pending<T>, began: Time) {
         let clock = self.clock;
         let instant = |time| clock.instant(time).into_std();
         while !task.is_finished() && self.average < self.sleeps_from {
             let now = clock.now();
-            if now - began >= LOOKS_FOR || !self.contention.allows_polling(instant(now)) {
+            if now - began >= POLL_DURATION || !self.contention.allows_polling(instant(now)) {
                 return;
             }
             std::thread::yield_now();
@@ -241,15 +236,15 @@ impl Waiting {
         }
     }
 
-    /// An average of recent writes, so that a single slow one changes nothing.
+    /// Updates the moving average of the write latency, which smooths out a single slow write.
     fn took(&mut self, began: Time) {
         let took = self.clock.now().saturating_since(began);
         self.average = (self.average * 7 + took) / 8;
     }
 }
 
-/// Runs work that should not hold up a turn: on another thread if the disk may block.
-pub(crate) fn aside<T: Send + 'static>(
+/// Spawns work that must not block a turn, on another thread if the disk may block.
+pub(crate) fn spawn_background<T: Send + 'static>(
     blocks: bool,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
@@ -265,15 +260,15 @@ mod tests {
 
     use super::*;
 
-    /// The node adds it to an instant, and polls that long if the disk hangs.
+    /// The node adds this duration to an instant, and polls that long if the disk hangs.
     #[tokio::test]
-    async fn polling_during_a_write_is_short_whatever_the_option_says() {
+    async fn polling_during_a_write_is_bounded_regardless_of_the_option() {
         assert_eq!(Waiting::new(Clock::start(), true, Duration::MAX).worth_polling(), SLOW_FROM);
     }
 
-    /// However quick it was before, a disk that stands still holds up nobody else on the thread.
+    /// A hung disk does not block other tasks on the thread, however fast it was before.
     #[tokio::test]
-    async fn disk_that_stands_still_is_waited_for_elsewhere() {
+    async fn hung_disk_does_not_block_the_thread() {
         let mut waiting = Waiting::new(Clock::start(), true, Duration::from_secs(1));
         for _ in 0..20 {
             waiting.until_done(|| ()).await;

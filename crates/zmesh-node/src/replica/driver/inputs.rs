@@ -1,4 +1,4 @@
-//! Shell: Hands what has arrived to the core: operations of clients, and frames of those who may send any.
+//! Shell: Passes inputs to the core: client operations, and frames from authorized replicas.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::replica::machine::Machine;
 use crate::replica::operation::Verb;
 use crate::replica::shared::Input;
 
-/// With this many inputs in a turn, one round for all reads costs less than clients that ask followers.
+/// With at least this many inputs per turn, one shared read round is cheaper than parallel reads by clients.
 const BUSY_FROM: usize = 4;
 
 impl<M: Machine> Driver<M> {
@@ -24,7 +24,7 @@ impl<M: Machine> Driver<M> {
         let is_busy = inputs.len() >= BUSY_FROM;
         for input in inputs.drain(..) {
             match input {
-                // The caller has given up: the operation must not take effect after it was told otherwise.
+                // The caller has timed out, and the operation must not take effect after being reported as failed.
                 Input::Inquire { deadline, reply, .. }
                 | Input::Member { deadline, reply, .. }
                 | Input::Propose { deadline, reply, .. }
@@ -69,16 +69,14 @@ impl<M: Machine> Driver<M> {
     }
 
     fn frame(&mut self, from: &NodeId, frame: &Bytes) {
-        // Zero is no replica: the frame of a node that is not a member is refused and counted.
+        // No replica has the id zero, so a non-member's frame is rejected and counted.
         let raft_id = self.sender(from, frame).unwrap_or(0);
         if let Err(refusal) = self.core.handle_frame(raft_id, frame) {
             tracing::debug!(%from, %refusal, "refused a frame");
         }
     }
 
-    /// The raft id that a frame names as its sender, if it is one of this node. A node may have two: that of
-    /// a former directory, as far as the log was applied here, and that of the directory that has replaced it
-    /// since.
+    /// The sender's Raft id in a frame, if it belongs to `node`. A node may have two ids: that of an old directory, according to the locally applied log, and that of the directory that has since replaced it.
     fn sender(&mut self, node: &NodeId, frame: &Bytes) -> Option<u64> {
         let raft_id = wire::sender(frame)?;
         if self.names.get(&raft_id) != Some(node) {
@@ -90,14 +88,12 @@ impl<M: Machine> Driver<M> {
         (self.names.get(&raft_id) == Some(node)).then_some(raft_id)
     }
 
-    /// Accepts frames from a replica that is not a member yet, as far as the log was applied here, because it
-    /// has joined or replaced its directory since. Its handshake is the proof. A replica that has a leader
-    /// needs no other replica.
+    /// Admits frames from a replica that is not yet a member according to the locally applied log, because it has since joined or replaced its directory. Its handshake authenticates it. A member that has a leader does not need to admit other replicas.
     fn admit(&mut self, node: &NodeId) {
         let consensus = self.core.consensus();
-        let alone = consensus.leader().is_none();
+        let is_leaderless = consensus.leader().is_none();
         let outside = !consensus.membership().contains(self.core.raft_id());
-        if (alone || outside)
+        if (is_leaderless || outside)
             && let Some((raft_id, _)) = self.announced(node)
         {
             self.core.admit(raft_id);
@@ -105,7 +101,7 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// The raft id of a linked node's directory, if that belongs to this cluster, and the newest feature
+    /// The Raft id of a linked node's directory, if that belongs to this cluster, and the newest feature
     /// level that the node supports.
     fn announced(&self, node: &NodeId) -> Option<(u64, u32)> {
         let cluster = self.core.consensus().cluster().to_string();

@@ -1,8 +1,6 @@
-//! Commands that have a name instead of a session: a client that writes once needs no other entry of the log.
+//! Named commands: deduplication without a session, so that a single write costs only one log entry.
 //!
-//! The last ones are kept with their responses, as many as there is room for. A command whose name is not
-//! known was never applied, unless it may be one of those that are forgotten. Its client says when it began:
-//! everything that it submitted has a higher index.
+//! The most recent names are cached with their responses, up to the limits. A command with an unknown name was never applied, unless it may have been evicted. To rule that out, the client sends its start index: everything it submitted has a higher index.
 //!
 //! Pure and deterministic. Invariant: a name is applied at most once.
 
@@ -14,22 +12,21 @@ use super::SessionLimits;
 use crate::cow::Queue;
 use crate::replica::submission::{CommandId, SessionError};
 
-/// For each session that there may be, so many names are kept, and bytes for so many sessions: by default
-/// 65,536 names and 16 MiB.
+/// The number of names cached per allowed session, and the byte budget as a multiple of a session's: by default 65,536 names and 16 MiB.
 const NAMES_PER_SESSION: usize = 16;
-const SESSIONS_OF_BYTES: usize = 64;
-/// What a name counts besides its response.
+const RESULT_BYTES_FACTOR: usize = 64;
+/// The bytes charged for a name in addition to its response.
 const NAME_BYTES: usize = 100;
 
-/// See the [module](self).
+/// A bounded FIFO cache of the applied named commands and their responses.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Names {
     /// In the order in which they were applied. Shared with images that are being written.
     kept: Queue<Named>,
-    /// The log index of each.
+    /// The log index of each name.
     indexes: BTreeMap<CommandId, u64>,
     bytes: usize,
-    /// The log index of the last one that is forgotten.
+    /// The log index of the last evicted name.
     forgotten: u64,
 }
 
@@ -38,23 +35,23 @@ pub(super) struct Names {
 pub(super) struct Named {
     pub(super) id: CommandId,
     pub(super) index: u64,
-    /// When its client began, or what the command does.
+    /// The client's start index, or the content hash of an idempotency key.
     pub(super) began: u64,
     pub(super) response: Bytes,
 }
 
 impl Names {
-    /// No names that are kept, after those up to an index were forgotten.
+    /// Creates an empty cache in which names up to `forgotten` count as evicted.
     pub(super) fn forgotten_up_to(forgotten: u64) -> Self {
         Self { forgotten, ..Self::default() }
     }
 
-    /// The log index of the last name that is forgotten.
+    /// The log index of the last evicted name.
     pub(super) fn forgotten(&self) -> u64 {
         self.forgotten
     }
 
-    /// Those that are kept, in the order in which they were applied.
+    /// The cached commands, in the order in which they were applied.
     pub(super) fn kept(&self) -> Queue<Named> {
         self.kept.clone()
     }
@@ -64,7 +61,7 @@ impl Names {
         self.kept.get(self.kept.partition_point(|named| named.index < *index))
     }
 
-    /// The command as it was applied before; none if it certainly was not.
+    /// Looks up an earlier application of the command. Returns `None` if it was definitely not applied.
     pub(super) fn recall(&self, id: CommandId, began: u64) -> Result<Option<&Named>, SessionError> {
         match self.find(id) {
             Some(named) if named.began == began => Ok(Some(named)),
@@ -74,12 +71,12 @@ impl Names {
         }
     }
 
-    /// Keeps a command that was applied, after all that are kept, and forgets others if there is no room.
+    /// Appends an applied command, and evicts the oldest ones if the limits are exceeded.
     pub(super) fn keep(&mut self, named: Named, limits: &SessionLimits) {
         self.bytes += named.bytes();
         self.indexes.insert(named.id, named.index);
         self.kept.push_back(named);
-        // The last one stays, however large it is.
+        // The newest command is kept regardless of its size.
         while self.kept.len() > 1 && self.is_over(1, limits) {
             let Some(oldest) = self.kept.pop_front() else { break };
             self.bytes -= oldest.bytes();
@@ -88,17 +85,17 @@ impl Names {
         }
     }
 
-    /// Whether a client that began at an index may soon be refused, since half of the room was used after it.
+    /// Whether a client that started at `index` may soon be rejected, because later commands fill half of the cache.
     pub(super) fn is_long_ago(&self, index: u64, limits: &SessionLimits) -> bool {
         let is_middle_later =
             || self.kept.get(self.kept.len() / 2).is_some_and(|middle| middle.index > index);
         self.is_over(2, limits) && is_middle_later()
     }
 
-    /// Whether more is kept than a part of the limits.
+    /// Whether the cache exceeds `1 / part` of its limits.
     fn is_over(&self, part: usize, limits: &SessionLimits) -> bool {
         self.kept.len() > limits.sessions.saturating_mul(NAMES_PER_SESSION) / part
-            || self.bytes > limits.result_bytes.saturating_mul(SESSIONS_OF_BYTES) / part
+            || self.bytes > limits.result_bytes.saturating_mul(RESULT_BYTES_FACTOR) / part
     }
 }
 

@@ -1,16 +1,15 @@
-//! Sessions as bytes, in front of the machine's own snapshot.
+//! The snapshot encoding of sessions, which precedes the inner state machine's snapshot.
 //!
 //! ```text
 //! sessions  version u8 | lift u64, from version 2 on | names, of version 3 | count u64 | session...
 //!           | CRC32C u32 over everything before
-//! names     index of the last that is forgotten u64 | count u64 | name...
+//! names     index of the last evicted name u64 | count u64 | name...
 //! name      name [16] | index u64 | began u64 | response bytes u64 | response
 //! session   id u64 | idle ms u64 | active u64 | lowest u64 | count u64 | kept...
 //! kept      serial u64 | index u64 | body bytes u64 | body CRC32C u32 | response bytes u64 | response
 //! ```
 //!
-//! The lowest version is written that has everything, so that equal states give equal bytes in every build.
-//! Numbers are little endian. Pure; the input is checked, and reading it takes no more memory than there are bytes.
+//! The writer uses the lowest version that can represent the state, so that equal states produce equal bytes in every build. Numbers are little endian. Pure; the input is validated, and memory use is bounded by its size.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -23,8 +22,7 @@ use super::{Fingerprint, Kept, Session, SessionLimits};
 use crate::cow::Queue;
 use crate::replica::submission::{CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
-/// The version for a state whose numbers are log indexes, the one for any other, and the one for a state that
-/// has had commands with names.
+/// The format versions: for a state whose numbers equal log indexes, for one with an offset, and for one that has had named commands.
 const PLAIN: u8 = 1;
 const LIFTED: u8 = 2;
 const NAMED: u8 = 3;
@@ -38,7 +36,7 @@ pub(super) fn write(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let mut out = Summing { inner: out, checksum: 0 };
-    // Whatever is forgotten made room for another one that is there.
+    // A name is only evicted by a newer one, so the cache is never empty after an eviction.
     let version = match lift {
         _ if !names.is_empty() => NAMED,
         0 => PLAIN,
@@ -88,7 +86,7 @@ pub(super) fn read(
     }
     let lift = if version >= LIFTED { input.take_u64()? } else { 0 };
     if lift > NUMBER_MAX || (version == LIFTED && lift == 0) {
-        return Err(InvalidSnapshot::new("impossible numbers"));
+        return Err(InvalidSnapshot::new("invalid number offset"));
     }
     let names = match version {
         NAMED => read_names(&mut input, limits)?,
@@ -121,14 +119,14 @@ fn read_names(
             (input.take_u64()?, input.take_u64()?, input.take_u64()?);
         let response = input.take_bytes(response_bytes)?.into();
         if !id.is_name() || index <= last || names.find(id).is_some() {
-            return Err(InvalidSnapshot::new("impossible name of a command"));
+            return Err(InvalidSnapshot::new("invalid command name"));
         }
         last = index;
         names.keep(Named { id, index, began, response }, limits);
     }
     match names.forgotten() == forgotten {
         true => Ok(names),
-        false => Err(InvalidSnapshot::new("more names than are kept")),
+        false => Err(InvalidSnapshot::new("command names exceed the limit")),
     }
 }
 
@@ -137,7 +135,7 @@ fn read_session(input: &mut Summing<&mut dyn Read>) -> Result<(u64, Session), In
     let idle = Duration::from_millis(input.take_u64()?);
     let (active, lowest) = (input.take_u64()?, input.take_u64()?);
     if active < id || !(IDLE_MIN..=IDLE_MAX).contains(&idle) {
-        return Err(InvalidSnapshot::new("impossible session"));
+        return Err(InvalidSnapshot::new("invalid session"));
     }
     let mut session = Session { idle, active, lowest, kept: BTreeMap::new(), kept_bytes: 0 };
     for _ in 0..input.take_u64()? {
@@ -147,7 +145,7 @@ fn read_session(input: &mut Summing<&mut dyn Read>) -> Result<(u64, Session), In
         let response = input.take_bytes(response_bytes)?;
         let last = session.kept.last_key_value().map_or(0, |(last, _)| *last);
         if serial <= last || serial < lowest || index > active {
-            return Err(InvalidSnapshot::new("impossible result in a session"));
+            return Err(InvalidSnapshot::new("invalid result in a session"));
         }
         session.keep(serial, Kept { index, body, response: response.into() });
     }
@@ -187,7 +185,7 @@ impl Summing<&mut dyn Read> {
         let mut bytes = Vec::new();
         (&mut *self.inner).take(count).read_to_end(&mut bytes)?;
         if bytes.len() as u64 != count {
-            return Err(InvalidSnapshot::new("cut short"));
+            return Err(InvalidSnapshot::new("truncated"));
         }
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
         Ok(bytes)

@@ -1,4 +1,4 @@
-//! A counter in sessions: what is applied once, what is refused, what ends, and what survives.
+//! Session tests with a counter: deduplication, rejection, expiry and snapshots.
 
 use proptest::prelude::*;
 
@@ -7,11 +7,11 @@ use crate::replica::machine::image_bytes;
 
 mod names;
 
-/// A machine that notices when a command is applied twice: it adds up bytes.
+/// A state machine that sums bytes, which reveals a command that is applied twice.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 struct Counter {
     total: u64,
-    /// Commands that it was told of and did not apply.
+    /// The number of skipped commands.
     skipped: u64,
 }
 
@@ -28,7 +28,7 @@ impl Machine for Counter {
         self.skipped += 1;
     }
 
-    /// Answers with the commands that it is shown, and where to go on.
+    /// Responds with the commands in its applied log, and the next index.
     fn query(&self, _: &Bytes, past: &dyn AppliedLog) -> Bytes {
         Bytes::from(format!("{:?}", past.commands(1, 1_000)))
     }
@@ -56,7 +56,7 @@ impl Machine for Counter {
     }
 }
 
-/// Sessions, the next index, and the alarms that are set.
+/// The sessions, the last index and the active timers.
 struct World {
     sessions: Sessions<Counter>,
     index: u64,
@@ -106,14 +106,14 @@ fn small() -> SessionLimits {
     SessionLimits { sessions: 3, results: 4, result_bytes: 8 }
 }
 
-/// The promise itself: a retry gets the first answer and the first index, and changes nothing.
+/// The core guarantee: a retry returns the original response and index, and changes nothing.
 #[test]
 fn retry_gets_the_first_result_and_is_not_applied() {
     let mut world = World::new(SessionLimits::default());
     let session = world.open();
     assert_eq!(world.add(session, 1, 1, 5), done(3, "5"));
     assert_eq!(world.add(session, 2, 1, 1), done(4, "6"));
-    assert_eq!(world.add(session, 1, 1, 5), done(3, "5"), "answered anew");
+    assert_eq!(world.add(session, 1, 1, 5), done(3, "5"), "the retry got a new response");
     assert_eq!(world.sessions.inner().total, 6);
     let once = Submission::Once { command: Bytes::from_static(&[1]) }.encode();
     world.apply(&once);
@@ -121,9 +121,9 @@ fn retry_gets_the_first_result_and_is_not_applied() {
     assert_eq!(world.sessions.inner().total, 8, "without a session each submission is applied");
 }
 
-/// A machine that reads the log again finds there what its sessions did not let through.
+/// A state machine that rereads the log also finds the commands that its sessions filtered out.
 #[test]
-fn machine_hears_of_every_command_that_is_not_applied() {
+fn machine_is_notified_of_every_skipped_command() {
     let mut world = World::new(small());
     let session = world.open();
     let skipped = |world: &World| world.sessions.inner().skipped;
@@ -132,7 +132,7 @@ fn machine_hears_of_every_command_that_is_not_applied() {
     world.add(session, 1, 1, 5);
     assert_eq!(skipped(&world), 1, "a retry");
     world.add(session, 1, 1, 6);
-    assert_eq!(skipped(&world), 2, "another command with its serial");
+    assert_eq!(skipped(&world), 2, "a reused sequence number");
     world.add(session + 1, 1, 1, 5);
     assert_eq!(skipped(&world), 3, "no such session");
     world.add(session, 4, 4, 5);
@@ -142,18 +142,18 @@ fn machine_hears_of_every_command_that_is_not_applied() {
         world.add(session, serial, 4, 0);
     }
     assert!(matches!(world.add(session, 8, 4, 0), Outcome::Refused(SessionError::Full)));
-    assert_eq!(skipped(&world), 5, "too much is kept");
+    assert_eq!(skipped(&world), 5, "the session is full");
     world.apply(&Submission::End { session }.encode());
     world.apply(&Bytes::from_static(b"\x09"));
-    assert_eq!(skipped(&world), 5, "what is no command of the machine");
+    assert_eq!(skipped(&world), 5, "not commands of the inner state machine");
     world.sessions.skip(9, &numbered(session, 1, 1, b"a"));
     world.sessions.skip(9, &Submission::End { session }.encode());
-    assert_eq!(skipped(&world), 6, "sessions in sessions");
+    assert_eq!(skipped(&world), 6, "nested sessions");
 }
 
-/// A machine knows nothing of sessions, neither when it applies nor when it looks back.
+/// Session envelopes are hidden from the inner state machine, including in the applied log.
 #[test]
-fn machine_sees_its_own_commands_in_the_past() {
+fn machine_sees_unwrapped_commands_in_the_applied_log() {
     /// Submissions by index.
     struct Submissions(Vec<(u64, Bytes)>);
 
@@ -175,12 +175,12 @@ fn machine_sees_its_own_commands_in_the_past() {
     let commands = vec![(2, Bytes::from_static(b"a")), (4, Bytes::from_static(b"b"))];
     let expected = format!("{:?}", Ok::<_, AppliedLogError>(AppliedCommands { commands, next: 7 }));
     assert_eq!(seen, expected);
-    let forgotten = PastInside(&Submissions(Vec::new())).commands(0, 9);
+    let forgotten = InnerLog(&Submissions(Vec::new())).commands(0, 9);
     assert_eq!(forgotten, Err(AppliedLogError::Forgotten { first: 9 }));
     assert_eq!(sessions.log_floor(), Some(5));
 }
 
-/// A client that reuses a number has a bug that must not look like success.
+/// Reusing a sequence number is a client bug that must not appear to succeed.
 #[test]
 fn same_serial_with_another_body_is_an_error() {
     let mut world = World::new(SessionLimits::default());
@@ -192,7 +192,7 @@ fn same_serial_with_another_body_is_an_error() {
     assert_eq!(world.sessions.inner().total, 5);
 }
 
-/// What the client does not want any more is forgotten, and a late copy of it is not applied.
+/// An acknowledged result is dropped, and a late duplicate of its command is not applied.
 #[test]
 fn acknowledged_serial_is_forgotten_and_never_applied_again() {
     let mut world = World::new(SessionLimits::default());
@@ -208,7 +208,7 @@ fn acknowledged_serial_is_forgotten_and_never_applied_again() {
     assert_eq!(world.sessions.sessions[&session].kept.len(), 1);
 }
 
-/// A session that is over refuses: applying the command again is what it is there to prevent.
+/// An ended session must reject commands, or a retry could be applied twice.
 #[test]
 fn ended_session_refuses_and_its_id_is_not_used_again() {
     let mut world = World::new(SessionLimits::default());
@@ -219,35 +219,34 @@ fn ended_session_refuses_and_its_id_is_not_used_again() {
     let id = CommandId { session: first, serial: 1 };
     assert_eq!(world.sessions.inquire_into(id), Inquiry::Expired);
     assert_ne!(world.open(), first);
-    assert_eq!(world.alarms.len(), 1, "an ended session leaves an alarm");
+    assert_eq!(world.alarms.len(), 1, "an ended session left a timer");
 }
 
-/// An alarm may come late, twice, or after the session was used: only one that names the last
-/// command of the session ends it.
+/// A timer may fire late, twice, or after the session was used. Only one that refers to the session's last command ends it.
 #[test]
-fn session_ends_only_if_it_was_idle_since_the_alarm_was_set() {
+fn session_expires_only_if_idle_since_the_timer_was_set() {
     let mut world = World::new(SessionLimits::default());
     let session = world.open();
-    let early = world.alarms[&own_alarm(session)].clone();
+    let early = world.alarms[&session_timer_id(session)].clone();
     assert_eq!(early.after, IDLE_MIN);
     world.add(session, 1, 1, 5);
     world.apply(&early.command);
     world.apply(&early.command);
     assert_eq!(world.add(session, 1, 1, 5), done(3, "5"), "it was in use");
-    // The second look named the command before this last one.
-    let second = world.alarms[&own_alarm(session)].clone();
+    // The second timer refers to the command before this last one.
+    let second = world.alarms[&session_timer_id(session)].clone();
     world.apply(&second.command);
     assert_eq!(world.sessions.len(), 1);
-    let third = world.alarms[&own_alarm(session)].clone();
+    let third = world.alarms[&session_timer_id(session)].clone();
     world.apply(&third.command);
     assert!(world.sessions.is_empty() && world.alarms.is_empty());
     world.apply(&third.command);
     assert_eq!(world.add(session, 1, 1, 5), Outcome::Refused(SessionError::Expired));
 }
 
-/// Clients that never say goodbye must not lock out those that come.
+/// Clients that never close their sessions must not lock out new clients.
 #[test]
-fn longest_idle_session_makes_room() {
+fn longest_idle_session_is_evicted() {
     let mut world = World::new(small());
     let sessions = [world.open(), world.open(), world.open()];
     world.add(sessions[0], 1, 1, 1);
@@ -259,7 +258,7 @@ fn longest_idle_session_makes_room() {
     assert_eq!(world.alarms.len(), 3);
 }
 
-/// A client that acknowledges nothing is stopped, in number and in bytes, until it does.
+/// A client that acknowledges nothing is blocked by the count and byte limits until it does.
 #[test]
 fn kept_results_are_limited_until_they_are_acknowledged() {
     let mut world = World::new(small());
@@ -268,7 +267,10 @@ fn kept_results_are_limited_until_they_are_acknowledged() {
         assert!(matches!(world.add(session, serial, 1, 1), Outcome::Done { .. }));
     }
     assert_eq!(world.add(session, 5, 1, 1), Outcome::Refused(SessionError::Full));
-    assert!(matches!(world.add(session, 1, 1, 1), Outcome::Done { .. }), "a retry needs no room");
+    assert!(
+        matches!(world.add(session, 1, 1, 1), Outcome::Done { .. }),
+        "a retry needs no capacity"
+    );
     assert!(matches!(world.add(session, 5, 2, 1), Outcome::Done { .. }));
 
     let session = world.open();
@@ -283,32 +285,31 @@ fn kept_results_are_limited_until_they_are_acknowledged() {
     assert_eq!(world.sessions.sessions[&session].kept_bytes, 3);
 }
 
-/// The machine inside has its own alarms, whose ids must not meet those of sessions and whose
-/// commands come back to it.
+/// The inner state machine's timer ids must not collide with those of sessions, and its timer commands must reach it.
 #[test]
-fn alarms_of_the_machine_inside_pass_through() {
+fn timers_of_the_inner_machine_pass_through() {
     let mut world = World::new(SessionLimits::default());
     let session = world.open();
     world.apply(&Submission::Once { command: Bytes::from_static(b"alarm") }.encode());
     let set: Vec<_> = world.alarms.values().cloned().collect();
     let mut all = world.sessions.alarms();
     all.sort_by_key(|alarm| alarm.id);
-    assert_eq!(set, all, "a new leader begins with the same alarms");
-    assert!(world.alarms.contains_key(&own_alarm(session)));
+    assert_eq!(set, all, "a new leader starts with the same timers");
+    assert!(world.alarms.contains_key(&session_timer_id(session)));
     let before = world.sessions.inner().total;
-    let ring = world.alarms[&inner_alarm(3)].command.clone();
+    let ring = world.alarms[&inner_timer_id(3)].command.clone();
     world.apply(&ring);
     let rung = b"ring".iter().map(|byte| u64::from(*byte)).sum::<u64>();
     assert_eq!(world.sessions.inner().total, before + rung);
 }
 
-/// Whoever asks what became of a command hears one of five things.
+/// An inquiry has five possible results.
 #[test]
-fn inquiry_tells_what_became_of_a_command() {
+fn inquiry_reports_the_outcome_of_a_command() {
     let mut world = World::new(SessionLimits::default());
     let session = world.open();
-    let inquire = |world: &World, serial, is_under_way| {
-        let answer = world.sessions.inquire(CommandId { session, serial }, is_under_way);
+    let inquire = |world: &World, serial, is_in_flight| {
+        let answer = world.sessions.inquire(CommandId { session, serial }, is_in_flight);
         Inquiry::decode(&answer).unwrap()
     };
     assert_eq!(inquire(&world, 1, false), Inquiry::NotSeen);
@@ -322,7 +323,7 @@ fn inquiry_tells_what_became_of_a_command() {
     assert_eq!(inquire(&world, 2, true), Inquiry::Expired);
 }
 
-/// A snapshot that was cut or damaged must not make clients forget what was applied.
+/// A truncated or corrupt snapshot must not lose the record of applied commands.
 #[test]
 fn damaged_snapshot_is_refused_and_the_state_stays() {
     let mut world = World::new(SessionLimits::default());
@@ -345,10 +346,9 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
     assert_eq!(world.sessions, before);
 }
 
-/// What clients remember of another history must mean nothing in this one, and what goes on from here
-/// has to survive a snapshot.
+/// Numbers that clients hold from another cluster must not be reassigned, and the offset must survive a snapshot.
 #[test]
-fn numbers_are_above_what_was_asked_for_and_never_fall() {
+fn numbers_exceed_the_requested_minimum_and_never_decrease() {
     let mut world = World::new(SessionLimits::default());
     let early = world.open();
     let above = |number| Submission::Above { number }.encode();
@@ -366,14 +366,13 @@ fn numbers_are_above_what_was_asked_for_and_never_fall() {
         assert!((least..=least + 10).contains(&session), "{session} after {number}");
         assert_eq!(world.add(session, 1, 1, 0), done(world.index, "0"), "indexes stay");
     }
-    assert_eq!(world.add(early, 1, 1, 0), done(world.index, "0"), "earlier sessions go on");
-    let expire = world.alarms[&own_alarm(early)].command.clone();
+    assert_eq!(world.add(early, 1, 1, 0), done(world.index, "0"), "earlier sessions remain valid");
+    let expire = world.alarms[&session_timer_id(early)].command.clone();
     world.apply(&expire);
-    assert!(world.alarms.contains_key(&own_alarm(early)), "it was not idle");
+    assert!(world.alarms.contains_key(&session_timer_id(early)), "it was not idle");
 }
 
-/// An image shows the state at the moment when it was taken, whatever is applied until it is
-/// written.
+/// An image captures the state when it was taken, regardless of commands applied before it is written.
 #[test]
 fn image_is_not_changed_by_later_commands() {
     let mut world = World::new(SessionLimits::default());
@@ -408,9 +407,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Against a model that remembers everything: each serial is applied at most once, a retry is
-    /// answered as the first time, limits hold, and a replica that came from a snapshot at any
-    /// point goes on to the same state, with the same answers.
+    /// Checks against a model with unbounded history: each sequence number is applied at most once, a retry gets the original response, limits hold, and a replica restored from a snapshot at any point reaches the same state with the same responses.
     #[test]
     fn each_serial_is_applied_once_on_every_replica(
         steps in prop::collection::vec(step(), 1..80), cut in 0..80_usize,

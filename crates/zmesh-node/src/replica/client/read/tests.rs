@@ -1,4 +1,4 @@
-//! Parallel reads over real links, with replicas that say what the test wants.
+//! Parallel reads over real links, against mock replicas.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn replica(name: &str, raft_id: u64) -> Node {
     node
 }
 
-/// Answers with these bytes, or never.
+/// Responds with these bytes, or never if `None`.
 fn answer(node: &Node, subject: &str, bytes: Option<Bytes>) {
     let handler = move |_| {
         let bytes = bytes.clone();
@@ -28,9 +28,8 @@ fn answer(node: &Node, subject: &str, bytes: Option<Bytes>) {
     node.on_system(subject, Role::Client).concurrent(8).request_raw(handler).unwrap();
 }
 
-/// What a client reads if the leader answers a parallel read at this level, and its follower with this raft id
-/// and term.
-async fn read(level: Option<AckLevel>, follower_says: Option<(u64, u64)>) -> (Bytes, AckLevel) {
+/// Returns the result of a read when the leader answers a parallel read at `level` and the follower reports the given Raft id and term.
+async fn read(level: Option<AckLevel>, follower_reply: Option<(u64, u64)>) -> (Bytes, AckLevel) {
     let (leader, follower) = (replica("leader", 1), replica("follower", 2));
     leader.set_system_label(&labels::role_label("s"), Some("leader".to_owned()));
     let applied = |level, response: &'static str| {
@@ -40,14 +39,14 @@ async fn read(level: Option<AckLevel>, follower_says: Option<(u64, u64)>) -> (By
     if let Some(level) = level {
         answer(&leader, "_s.query.parallel", applied(level, "parallel"));
     }
-    let term = follower_says.map(|(id, term)| operation::encode_term(id, term).to_vec().into());
+    let term = follower_reply.map(|(id, term)| operation::encode_term(id, term).to_vec().into());
     answer(&follower, "_s.term", term);
     let node = Node::builder("client").connect(leader.address().unwrap());
     let node = node.connect(follower.address().unwrap()).start().unwrap();
     node.wait_for_peers(&Filter::any(), 2, LONG).await.unwrap();
     let client = Client::new(&node, "s").with_timeout(LONG);
-    if follower_says.is_some() {
-        // Patience for a busy machine.
+    if follower_reply.is_some() {
+        // Extend the follower timeout for a busy machine.
         client.shared.parallel.lock().note(Time::ZERO, LONG, true);
     }
     let (_, applied) = client.query("q".into()).await.unwrap();
@@ -62,11 +61,11 @@ async fn answer_counts_if_the_follower_is_in_its_term() {
     assert_eq!(unsynced, ("parallel".into(), AckLevel::QuorumUnsynced));
 }
 
-/// There may be a newer leader, who has acknowledged writes.
+/// A newer leader may have acknowledged writes.
 #[tokio::test]
-async fn answer_does_not_count_if_the_follower_has_gone_on_is_another_or_is_silent() {
-    for says in [Some((2, TERM + 1)), Some((2, 0)), Some((3, TERM)), None] {
-        assert_eq!(read(Some(AckLevel::Leader), says).await.0, "usual", "{says:?}");
+async fn answer_is_discarded_if_the_follower_has_another_term_or_id_or_is_silent() {
+    for reply in [Some((2, TERM + 1)), Some((2, 0)), Some((3, TERM)), None] {
+        assert_eq!(read(Some(AckLevel::Leader), reply).await.0, "usual", "{reply:?}");
     }
 }
 
@@ -91,9 +90,9 @@ async fn real_replicas_confirm_a_parallel_read() {
     loop {
         let route = client.route(deadline).await.unwrap();
         let read = client.read_in_parallel(&route, &query, deadline).await;
-        // Only a confirmed read is followed by no pause.
-        let goes_on = client.shared.parallel.lock().plan(client.clock.now()).is_some();
-        if matches!(read, Ok(Some(_))) && goes_on {
+        // Only a confirmed read causes no backoff.
+        let is_enabled = client.shared.parallel.lock().plan(client.clock.now()).is_some();
+        if matches!(read, Ok(Some(_))) && is_enabled {
             return;
         }
         assert!(client.clock.now() < deadline, "{read:?}");

@@ -1,14 +1,14 @@
-//! The frames in which replicas transfer snapshots and compare state hashes, as bytes.
+//! The wire format of the frames in which replicas transfer snapshots and compare state hashes.
 //!
-//! Numbers are little endian. The first byte tells these frames from those of the consensus.
+//! Numbers are little endian. The first byte distinguishes these frames from consensus frames.
 //!
 //! ```text
 //! frame  2 u8 | kind u8 | 0 u16 | cluster id [16] | from u64 | to u64 | index u64 | term u64 | rest
 //! kind   1 ask   offset u64 | bytes u32
 //!        2 part  offset u64 | CRC32C of the data u32 | data
-//!        3 hold  the body is here and is being checked
+//!        3 hold  the body was received and is being verified
 //!        4 end   flags u8: 1 the snapshot has arrived, 2 its file is damaged
-//!        5 hash  of the state after that entry u64 | bytes that were summed up u64
+//!        5 hash  of the state after that entry u64 | bytes hashed u64
 //!        6 hash  the same | format of the state u32, unless it is 0
 //! ```
 //!
@@ -21,7 +21,7 @@ use crate::consensus::wire::{Envelope, WireError};
 use crate::wal::Point;
 
 const VERSION: u8 = 2;
-/// Bytes of a frame before what its kind adds.
+/// The size of the header that all frame kinds share.
 const HEADER_BYTES: usize = 1 + 1 + 2 + 16 + 4 * 8;
 
 /// One frame.
@@ -30,7 +30,7 @@ pub(in crate::replica) struct Frame {
     pub(in crate::replica) cluster: Uuid,
     pub(in crate::replica) from: u64,
     pub(in crate::replica) to: u64,
-    /// The snapshot that it is about.
+    /// The snapshot or state that the frame refers to.
     pub(in crate::replica) point: Point,
     pub(in crate::replica) content: Content,
 }
@@ -38,20 +38,20 @@ pub(in crate::replica) struct Frame {
 /// The content of a frame.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(in crate::replica) enum Content {
-    /// Requests the part that begins at `offset`.
+    /// Requests the chunk at `offset`.
     Ask { offset: u64, bytes: u32 },
-    /// The transfer has ended, for either side.
+    /// Ends the transfer. Either side may send it.
     End { arrived: bool, damaged: bool },
     /// The hash of the sender's state after the entry.
     Hash { hash: u64, bytes: u64, format: u32 },
-    /// All parts have arrived and are being checked.
+    /// A keepalive: all chunks have arrived and are being verified.
     Hold,
-    /// The part that begins at `offset`.
+    /// The chunk at `offset`.
     Part { offset: u64, data: Bytes },
 }
 
 impl Frame {
-    /// Whether the bytes are a frame of this kind, and not of the consensus.
+    /// Whether the bytes are a transfer frame rather than a consensus frame.
     pub(in crate::replica) fn is_one(bytes: &Bytes) -> bool {
         bytes.first() == Some(&VERSION)
     }
@@ -162,9 +162,9 @@ mod tests {
         Frame { cluster: Uuid::from_u128(7), from: 2, to: 1, point, content }
     }
 
-    /// The bytes are a promise to every other version, and nothing but them is taken.
+    /// The encoding must stay compatible across versions, and anything else is rejected.
     #[test]
-    fn frames_have_these_bytes_and_every_cut_is_refused() {
+    fn frame_encoding_is_stable_and_truncation_is_rejected() {
         let head = |kind: u8| {
             let mut bytes = vec![2, kind, 0, 0];
             bytes.extend([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7]);
@@ -205,8 +205,8 @@ mod tests {
             for cut in 0..bytes.len() {
                 assert!(Frame::decode(&bytes.slice(..cut), envelope).is_err(), "cut at {cut}");
             }
-            let stranger = Envelope { from: 3, ..envelope };
-            assert_eq!(Frame::decode(&bytes, stranger), Err(WireError::WrongEnvelope));
+            let wrong_sender = Envelope { from: 3, ..envelope };
+            assert_eq!(Frame::decode(&bytes, wrong_sender), Err(WireError::WrongEnvelope));
         }
     }
 }

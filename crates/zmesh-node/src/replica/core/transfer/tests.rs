@@ -1,9 +1,9 @@
-//! A body on its way: in order, lost, doubled, interrupted, and from two leaders.
+//! Snapshot transfer tests: in order, with loss, duplication and interruption, and from two leaders.
 
 use super::*;
 use crate::consensus::membership::{Bootstrap, Member, Membership};
 
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const TIMEOUT: Duration = Duration::from_millis(1_500);
 const PART: usize = 100;
 
 fn at(ms: u64) -> Time {
@@ -17,15 +17,15 @@ fn snapshot(bytes: u64) -> Snapshot {
 }
 
 fn side(raft_id: u64) -> Transfers {
-    Transfers::new(Uuid::from_u128(7), raft_id, PART, PATIENCE)
+    Transfers::new(Uuid::from_u128(7), raft_id, PART, TIMEOUT)
 }
 
 fn offer(from: u64, bytes: u64) -> Offer {
     Offer::new(from, snapshot(bytes))
 }
 
-/// Hands everything that one side says to the other; the n-th frames of `lost` get lost.
-fn talk(from: &mut Transfers, to: &mut Transfers, now: Time, lost: &[usize]) -> usize {
+/// Delivers all frames from one side to the other, except those at the positions in `lost`.
+fn deliver(from: &mut Transfers, to: &mut Transfers, now: Time, lost: &[usize]) -> usize {
     let frames = from.take_frames();
     for (number, (_, bytes)) in frames.iter().enumerate() {
         let envelope = crate::consensus::wire::Envelope {
@@ -40,7 +40,7 @@ fn talk(from: &mut Transfers, to: &mut Transfers, now: Time, lost: &[usize]) -> 
     frames.len()
 }
 
-/// Does the sender's reading; returns how many parts were read.
+/// Performs the sender's reads, and returns the number of chunks read.
 fn serve(sender: &mut Transfers) -> usize {
     let mut parts = 0;
     while let Some(work) = sender.take_work() {
@@ -62,17 +62,17 @@ fn written(receiver: &mut Transfers) -> Vec<u64> {
     offsets
 }
 
-/// Only a few parts are under way at a time, each is written once, and the end is told.
+/// Only a few chunks are in flight at a time, each is written once, and the sender is notified at the end.
 #[test]
-fn body_arrives_in_parts_with_few_of_them_under_way() {
+fn body_arrives_in_chunks_with_few_in_flight() {
     let (mut sender, mut receiver) = (side(1), side(2));
     sender.offered(2, snapshot(1_050), at(0));
     receiver.take_offer(offer(1, 1_050), at(0));
     let mut offsets = Vec::new();
     while receiver.take_check().is_none() {
-        assert!(talk(&mut receiver, &mut sender, at(1), &[]) <= PARTS_ASKED_MAX);
+        assert!(deliver(&mut receiver, &mut sender, at(1), &[]) <= PARTS_ASKED_MAX);
         serve(&mut sender);
-        talk(&mut sender, &mut receiver, at(2), &[]);
+        deliver(&mut sender, &mut receiver, at(2), &[]);
         offsets.extend(written(&mut receiver));
     }
     assert_eq!(offsets, (0..=1_000).step_by(100).collect::<Vec<_>>());
@@ -80,50 +80,50 @@ fn body_arrives_in_parts_with_few_of_them_under_way() {
     receiver.checked(snapshot(1_050).point, Ok(()), at(3));
     let ready = receiver.take_ready().unwrap();
     receiver.settled(&ready, true);
-    talk(&mut receiver, &mut sender, at(4), &[]);
+    deliver(&mut receiver, &mut sender, at(4), &[]);
     assert_eq!(sender.take_ended(), [(2, snapshot(1_050).point, Ended::Arrived)]);
     assert_eq!(sender.pinned().count(), 0);
 }
 
-/// A lost part costs one part: it is asked for again, and nothing else is.
+/// Only the lost chunk is requested again.
 #[test]
-fn lost_part_is_asked_for_again() {
+fn lost_chunk_is_requested_again() {
     let (mut sender, mut receiver) = (side(1), side(2));
     sender.offered(2, snapshot(300), at(0));
     receiver.take_offer(offer(1, 300), at(0));
-    talk(&mut receiver, &mut sender, at(0), &[]);
+    deliver(&mut receiver, &mut sender, at(0), &[]);
     assert_eq!(serve(&mut sender), 3);
-    talk(&mut sender, &mut receiver, at(1), &[1]);
+    deliver(&mut sender, &mut receiver, at(1), &[1]);
     assert_eq!(written(&mut receiver), [0, 200]);
     receiver.turn(at(200));
     assert!(receiver.take_frames().is_empty(), "too early");
     let due = receiver.poll_timeout().unwrap();
     receiver.turn(due);
-    talk(&mut receiver, &mut sender, due, &[]);
+    deliver(&mut receiver, &mut sender, due, &[]);
     assert_eq!(serve(&mut sender), 1);
-    talk(&mut sender, &mut receiver, due, &[]);
+    deliver(&mut sender, &mut receiver, due, &[]);
     assert_eq!(written(&mut receiver), [100]);
     assert!(receiver.take_check().is_some());
 }
 
-/// A new leader that offers the same file goes on where the old one was; another file begins anew.
+/// The same file from a new leader resumes the transfer; a different file restarts it.
 #[test]
-fn same_file_of_another_leader_goes_on_and_another_file_begins_anew() {
+fn same_file_from_a_new_leader_resumes_and_another_file_restarts() {
     let (mut old, mut new, mut receiver) = (side(1), side(3), side(2));
     old.offered(2, snapshot(600), at(0));
     receiver.take_offer(offer(1, 600), at(0));
-    talk(&mut receiver, &mut old, at(0), &[]);
+    deliver(&mut receiver, &mut old, at(0), &[]);
     serve(&mut old);
-    talk(&mut old, &mut receiver, at(1), &[2, 3]);
+    deliver(&mut old, &mut receiver, at(1), &[2, 3]);
     assert_eq!(written(&mut receiver), [0, 100]);
 
     new.offered(2, snapshot(600), at(2));
     receiver.take_frames();
     receiver.take_offer(offer(3, 600), at(2));
-    talk(&mut receiver, &mut new, at(2), &[]);
-    assert_eq!(serve(&mut new), 4, "what was under way, and the rest of it");
-    talk(&mut old, &mut receiver, at(3), &[]);
-    talk(&mut new, &mut receiver, at(3), &[]);
+    deliver(&mut receiver, &mut new, at(2), &[]);
+    assert_eq!(serve(&mut new), 4, "the in-flight chunks and the remaining ones");
+    deliver(&mut old, &mut receiver, at(3), &[]);
+    deliver(&mut new, &mut receiver, at(3), &[]);
     assert_eq!(written(&mut receiver), [200, 300, 400, 500]);
 
     receiver.take_check().unwrap();
@@ -133,46 +133,46 @@ fn same_file_of_another_leader_goes_on_and_another_file_begins_anew() {
     assert_eq!(receiver.take_work(), Some(FileWork::Begin));
 }
 
-/// Whatever happens to the receiver, the leader must hear the end, or it would never send again.
+/// The leader must learn that a transfer ended, whatever happens to the receiver, or it would never send again.
 #[test]
-fn sender_gives_up_on_a_silent_receiver_and_not_on_one_that_checks() {
+fn sender_times_out_a_silent_receiver_but_not_a_verifying_one() {
     let (mut sender, mut receiver) = (side(1), side(2));
     sender.offered(2, snapshot(100), at(0));
     receiver.take_offer(offer(1, 100), at(0));
-    talk(&mut receiver, &mut sender, at(0), &[]);
+    deliver(&mut receiver, &mut sender, at(0), &[]);
     serve(&mut sender);
-    talk(&mut sender, &mut receiver, at(0), &[]);
+    deliver(&mut sender, &mut receiver, at(0), &[]);
     assert!(receiver.take_check().is_some());
     for ms in (0..6_000).step_by(100) {
         receiver.turn(at(ms));
-        talk(&mut receiver, &mut sender, at(ms), &[]);
+        deliver(&mut receiver, &mut sender, at(ms), &[]);
         sender.turn(at(ms));
-        assert!(sender.take_ended().is_empty(), "given up after {ms} ms");
+        assert!(sender.take_ended().is_empty(), "aborted after {ms} ms");
     }
-    sender.turn(at(5_900) + PATIENCE);
+    sender.turn(at(5_900) + TIMEOUT);
     assert_eq!(sender.take_ended(), [(2, snapshot(100).point, Ended::Failed)]);
 }
 
-/// A file that is damaged at either end is told as such, so that another one is made.
+/// Corruption at either end is reported, so that a new snapshot is taken.
 #[test]
-fn damage_is_told_to_both_sides() {
+fn corruption_is_reported_to_both_sides() {
     let (mut sender, mut receiver) = (side(1), side(2));
     for at_sender in [true, false] {
         sender.offered(2, snapshot(100), at(0));
         receiver.take_offer(offer(1, 100), at(0));
-        talk(&mut receiver, &mut sender, at(0), &[]);
+        deliver(&mut receiver, &mut sender, at(0), &[]);
         if at_sender {
             let Some(FileWork::Read { to, snapshot, offset, .. }) = sender.take_work() else {
-                panic!("nothing was asked for")
+                panic!("nothing was requested")
             };
             sender.part_read(to, snapshot.point, offset, None);
-            talk(&mut sender, &mut receiver, at(0), &[]);
+            deliver(&mut sender, &mut receiver, at(0), &[]);
         } else {
             serve(&mut sender);
-            talk(&mut sender, &mut receiver, at(0), &[]);
+            deliver(&mut sender, &mut receiver, at(0), &[]);
             receiver.take_check().unwrap();
             receiver.checked(snapshot(100).point, Err(true), at(0));
-            talk(&mut receiver, &mut sender, at(0), &[]);
+            deliver(&mut receiver, &mut sender, at(0), &[]);
         }
         assert_eq!(sender.take_ended(), [(2, snapshot(100).point, Ended::Damaged)]);
         assert_eq!(receiver.receiving(), None);
@@ -180,29 +180,28 @@ fn damage_is_told_to_both_sides() {
     }
 }
 
-/// Nobody gets a snapshot that is gone, and asks for ever.
+/// A receiver must not keep requesting a snapshot that no longer exists.
 #[test]
-fn snapshot_that_is_gone_is_told() {
+fn missing_snapshot_ends_the_transfer() {
     let (mut sender, mut receiver) = (side(1), side(2));
     receiver.take_offer(offer(1, 100), at(0));
-    talk(&mut receiver, &mut sender, at(0), &[]);
-    talk(&mut sender, &mut receiver, at(0), &[]);
+    deliver(&mut receiver, &mut sender, at(0), &[]);
+    deliver(&mut sender, &mut receiver, at(0), &[]);
     assert_eq!(receiver.receiving(), None);
 }
 
-/// A file is not damaged because somebody asks for what was never in it: nothing is read, written
-/// anew, or told to the leader.
+/// An out-of-range request does not mark the file as corrupt: nothing is read, rewritten or reported to the leader.
 #[test]
-fn request_for_what_is_not_in_the_file_is_answered_and_blames_nobody() {
+fn out_of_range_request_is_answered_without_reporting_corruption() {
     let (mut sender, mut receiver) = (side(1), side(2));
     sender.offered(2, snapshot(1_050), at(0));
     for (offset, bytes) in [(1_050, 100), (u64::MAX, 100), (0, 0)] {
         receiver.send(1, snapshot(1_050).point, Content::Ask { offset, bytes });
-        talk(&mut receiver, &mut sender, at(1), &[]);
+        deliver(&mut receiver, &mut sender, at(1), &[]);
         assert_eq!(sender.take_work(), None, "{offset}");
         assert_eq!(sender.take_ended(), [], "{offset}");
         let answers = sender.take_frames();
         assert_eq!(answers.len(), 1, "{offset}");
     }
-    assert_eq!(sender.pinned().count(), 1, "it may ask for something else");
+    assert_eq!(sender.pinned().count(), 1, "the receiver may still request other chunks");
 }

@@ -1,4 +1,4 @@
-//! Damage that is found, and reading that holds nobody up.
+//! Scrub tests: corruption is detected, and reads are rate limited.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ fn filled() -> (MemoryDisk, Store) {
     let dir = std::path::Path::new(DIR);
     let mut store = Store::create(shared, dir, options, member.node, 1, &bootstrap).unwrap();
     for index in 2..100 {
-        // One that is larger than a step.
+        // One entry is larger than a step.
         let data = Bytes::from(vec![7; if index == 50 { 9_000 } else { 200 }]);
         let entries = vec![Entry { term: 1, index, kind: EntryKind::Normal, data }];
         let persist = Persist { number: index, entries, hard_state: None };
@@ -36,7 +36,7 @@ fn scrubber(store: &Store) -> Scrubber {
     store.scrubber()
 }
 
-/// Everything that a pass says, with the bytes of the steps that went well.
+/// Runs a full pass, and returns the intact bytes and all steps that reported a problem.
 fn pass(store: &Store, bytes_max: usize) -> (u64, Vec<Step>) {
     let (mut scrubber, mut bytes, mut others) = (scrubber(store), 0, Vec::new());
     loop {
@@ -48,7 +48,7 @@ fn pass(store: &Store, bytes_max: usize) -> (u64, Vec<Step>) {
     }
 }
 
-/// Whatever the size of a step, all sealed segments and the snapshot are read once.
+/// For any step size, all sealed segments and the snapshot are read once.
 #[test]
 fn pass_reads_everything_once_and_finds_it_sound() {
     let (_, store) = filled();
@@ -60,7 +60,7 @@ fn pass_reads_everything_once_and_finds_it_sound() {
     }
 }
 
-/// Every file is damaged once; each is named with its place, and the others are read on.
+/// Each file is corrupted in turn. The report names the file, and the pass continues with the others.
 #[test]
 fn damage_anywhere_is_found_and_named() {
     let (disk, store) = filled();
@@ -88,9 +88,9 @@ fn damage_anywhere_is_found_and_named() {
     }
 }
 
-/// The log forgets and snapshots are pruned while a pass is under way.
+/// The WAL is compacted and snapshots are pruned while a pass is in progress.
 #[test]
-fn files_that_are_forgotten_meanwhile_are_no_damage() {
+fn files_deleted_during_a_pass_are_not_corruption() {
     let (disk, store) = filled();
     let mut scrubber = scrubber(&store);
     assert!(matches!(scrubber.step(500), Step::Read(_)));
@@ -106,9 +106,9 @@ fn files_that_are_forgotten_meanwhile_are_no_damage() {
     }
 }
 
-/// The rate is what was asked for, whatever a step has read; between passes it is quiet.
+/// The configured rate holds for any step size, and nothing is read between passes.
 #[test]
-fn pace_keeps_the_rate() {
+fn limiter_keeps_the_rate() {
     let second = Duration::from_secs(1);
     let options = Options {
         scrub_bytes_per_second: 5 << 20,
@@ -116,15 +116,15 @@ fn pace_keeps_the_rate() {
         ..Options::default()
     };
     let start = Time::from_start(second);
-    let mut pace = Pace::new(&options, start);
-    assert_eq!((pace.due(), pace.step_bytes()), (Some(start + 10 * second), 1 << 20));
-    pace.stepped(start, 5 << 20);
-    assert_eq!(pace.due(), Some(start + second));
-    pace.ended(start + second);
-    assert_eq!(pace.due(), Some(start + 11 * second));
+    let mut limiter = RateLimiter::new(&options, start);
+    assert_eq!((limiter.due(), limiter.step_bytes()), (Some(start + 10 * second), 1 << 20));
+    limiter.stepped(start, 5 << 20);
+    assert_eq!(limiter.due(), Some(start + second));
+    limiter.ended(start + second);
+    assert_eq!(limiter.due(), Some(start + 11 * second));
 
     let never = Options { scrub_bytes_per_second: 0, ..options };
-    let mut pace = Pace::new(&never, start);
-    pace.stepped(start, 1);
-    assert_eq!(pace.due(), None);
+    let mut limiter = RateLimiter::new(&never, start);
+    limiter.stepped(start, 1);
+    assert_eq!(limiter.due(), None);
 }

@@ -1,6 +1,6 @@
-//! The format of a snapshot file; the only module that knows it.
+//! Encodes and decodes snapshot files. No other module depends on the format.
 //!
-//! Pure but for the file it is given.
+//! Pure except for access to the given file.
 
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
@@ -18,16 +18,15 @@ const MAGIC: &[u8; 4] = b"ZMSN";
 const VERSION: u16 = 1;
 /// Bytes of a header before the membership.
 const HEAD_BYTES: usize = 4 + 2 + 2 + 16 + 8 + 8 + 4;
-/// More than any membership needs.
+/// An upper bound on the size of an encoded membership.
 const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of data in one chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// After this many chunks, a file that is being written is synced, so that a sync of the log never has to
-/// wait for all of it.
+/// A file being written is synced after this many chunks, so that a WAL sync never waits for the whole file.
 const CHUNKS_UNSYNCED_MAX: u32 = 64;
 /// The size of the blocks that are checked when a file is sent.
 pub(crate) const BLOCK_BYTES: usize = 64 * 1024;
-/// Bytes of the end after its first four.
+/// The size of the trailer after its first four bytes.
 const END_BYTES: usize = 4 + 8 + 4;
 
 /// The checksums of a file's blocks, computed while it is read or written.
@@ -187,11 +186,11 @@ pub(crate) struct FileReader {
     point: Point,
     membership: Membership,
     chunk: Vec<u8>,
-    /// How many bytes of the chunk were returned.
-    given: usize,
+    /// The number of bytes of the chunk already returned.
+    consumed: usize,
     chunks: u32,
     body_bytes: u64,
-    /// The checksum at the end of the file, once it was reached and is right.
+    /// The file's final checksum, once it has been reached and verified.
     ended: Option<u32>,
 }
 
@@ -210,7 +209,7 @@ impl FileReader {
             point: Point::default(),
             membership: Membership::none(),
             chunk: Vec::new(),
-            given: 0,
+            consumed: 0,
             chunks: 0,
             body_bytes: 0,
             ended: None,
@@ -224,7 +223,7 @@ impl FileReader {
         let word = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
         let version = u16::from_le_bytes([head[4], head[5]]);
         if head[..4] != *MAGIC {
-            return Err(self.corrupt(0, "it does not begin as a snapshot does"));
+            return Err(self.corrupt(0, "it has no snapshot header"));
         }
         if version != VERSION {
             return Err(SnapshotError::NewerFormat { file: self.path.clone(), found: version });
@@ -259,19 +258,19 @@ impl FileReader {
         Ok(())
     }
 
-    /// Returns some of the body; nothing at its end, when the whole file was found to be intact.
+    /// Reads from the body. Returns 0 at the end, once the whole file has been verified.
     pub(crate) fn read_checked(&mut self, buffer: &mut [u8]) -> Result<usize, SnapshotError> {
-        while self.given == self.chunk.len() && self.ended.is_none() {
+        while self.consumed == self.chunk.len() && self.ended.is_none() {
             self.next_chunk()?;
         }
-        let rest = &self.chunk[self.given..];
+        let rest = &self.chunk[self.consumed..];
         let taken = rest.len().min(buffer.len());
         buffer[..taken].copy_from_slice(&rest[..taken]);
-        self.given += taken;
+        self.consumed += taken;
         Ok(taken)
     }
 
-    /// What is in the file; to be called at its end.
+    /// Returns the file's metadata and block checksums. The file must have been read to the end.
     pub(crate) fn into_snapshot(mut self) -> Result<(Snapshot, Sums), SnapshotError> {
         let (Some(checksum), Some(mut sums)) = (self.ended, self.sums.take()) else {
             return Err(self.corrupt(self.offset, "it was not read to its end"));
@@ -297,7 +296,7 @@ impl FileReader {
         }
         self.chunks += 1;
         self.body_bytes += data.len() as u64;
-        (self.chunk, self.given) = (data, 0);
+        (self.chunk, self.consumed) = (data, 0);
         Ok(())
     }
 
@@ -308,12 +307,12 @@ impl FileReader {
         let mut expected = self.chunks.to_le_bytes().to_vec();
         expected.extend(self.body_bytes.to_le_bytes());
         if counts != expected || found != checksum.to_le_bytes() {
-            return Err(self.corrupt(start, "its end does not fit the rest"));
+            return Err(self.corrupt(start, "its trailer does not match its content"));
         }
         if self.file.len().map_err(SnapshotError::io("read", &self.path))? != self.offset {
-            return Err(self.corrupt(self.offset, "something follows after its end"));
+            return Err(self.corrupt(self.offset, "there are bytes after its trailer"));
         }
-        (self.chunk, self.given, self.ended) = (Vec::new(), 0, Some(checksum));
+        (self.chunk, self.consumed, self.ended) = (Vec::new(), 0, Some(checksum));
         Ok(())
     }
 

@@ -1,15 +1,15 @@
-//! What can be wrong with snapshot files.
+//! Errors from reading and writing snapshot files.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::wal;
 
-/// Why a snapshot cannot be written or used.
+/// The reason a snapshot cannot be written or used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// Bytes are not what was written. Nothing was changed on disk.
+    /// The file is corrupt. Nothing was changed on disk.
     #[error(
         "{} is corrupt at byte {offset}: {reason}; restore the directory, or remove this member and \
          add it again",
@@ -18,9 +18,9 @@ pub enum SnapshotError {
     Corrupt {
         /// The damaged file.
         file: PathBuf,
-        /// Where in it the damage begins.
+        /// The offset at which the corruption starts.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         reason: String,
     },
     /// The file belongs to another cluster. Nothing was changed on disk.
@@ -29,17 +29,17 @@ pub enum SnapshotError {
         /// The file.
         file: PathBuf,
     },
-    /// The system refused an operation.
+    /// A file operation failed.
     #[error("cannot {operation} {}: {source}", file.display())]
     Io {
         /// The operation.
         operation: &'static str,
         /// The file.
         file: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The log lacks old entries, and no snapshot contains them. Nothing was changed on disk.
+    /// The log is compacted, and no snapshot covers the dropped entries. Nothing was changed on disk.
     #[error(
         "{} has no snapshot, and the log begins after entry {compaction}; restore the directory, or \
          remove this member and add it again",
@@ -48,7 +48,7 @@ pub enum SnapshotError {
     Missing {
         /// The directory.
         dir: PathBuf,
-        /// The last entry that the log has dropped.
+        /// The last compacted index.
         compaction: u64,
     },
     /// A newer zmesh wrote the file. Nothing was changed on disk.
@@ -62,7 +62,7 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
-    /// Adds the operation and the file to an error of the system.
+    /// Adds the operation and the file to an I/O error.
     pub(crate) fn io(operation: &'static str, file: &Path) -> impl Fn(io::Error) -> Self {
         move |source| Self::Io { operation, file: file.to_path_buf(), source }
     }
@@ -70,7 +70,7 @@ impl SnapshotError {
     /// The error for a failed read; a file that ends too early is damaged.
     pub(crate) fn read(file: &Path, offset: u64) -> impl Fn(io::Error) -> Self {
         move |source| match source.kind() == io::ErrorKind::UnexpectedEof {
-            true => Self::corrupt(file, offset, "it is cut short"),
+            true => Self::corrupt(file, offset, "it is truncated"),
             false => Self::io("read", file)(source),
         }
     }
@@ -90,7 +90,7 @@ impl SnapshotError {
         }
     }
 
-    /// Whether the disk has no room for it.
+    /// Whether the error was caused by a full disk.
     pub(in crate::replica) fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if wal::is_full(source))
     }

@@ -1,6 +1,6 @@
 //! Slow work on snapshot files, done in the background.
 //!
-//! Pure but for the files.
+//! Pure except for file access.
 
 use super::{SnapshotError, SnapshotFiles};
 use crate::consensus::Snapshot;
@@ -9,7 +9,7 @@ use crate::replica::hashes::{self, StateHash};
 use crate::replica::machine::Image;
 use crate::wal::Point;
 
-/// A job for the background. Only one runs at a time.
+/// A background job. Only one runs at a time.
 pub enum Job {
     /// Check a received snapshot, and make it durable.
     Check {
@@ -34,7 +34,7 @@ pub enum Job {
         point: Point,
         /// The members after that entry.
         membership: Membership,
-        /// The machine after that entry.
+        /// The state after that entry.
         image: Image,
     },
 }
@@ -46,7 +46,7 @@ pub enum JobDone {
     Checked {
         /// Which snapshot.
         point: Point,
-        /// Whether it is durable, and the one that was offered.
+        /// `Ok` if the file is durable and matches the offer.
         result: Result<(), SnapshotError>,
     },
     /// The result of [`Job::Inspect`].
@@ -69,7 +69,7 @@ pub enum JobDone {
 }
 
 impl Job {
-    /// The same job, with an image that `change` has wrapped.
+    /// Wraps the job's image, if it has one, with `change`.
     pub(in crate::replica) fn with_image(self, change: impl FnOnce(Image) -> Image) -> Self {
         match self {
             Self::Sum { point, image } => Self::Sum { point, image: change(image) },

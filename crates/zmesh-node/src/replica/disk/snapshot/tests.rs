@@ -1,4 +1,4 @@
-//! Snapshot files over a disk in memory: whole, damaged at every byte, cut, and interrupted.
+//! Snapshot file tests on an in-memory disk: intact, corrupted at every byte, truncated and interrupted.
 
 use super::*;
 use crate::consensus::membership::{Bootstrap, Member};
@@ -31,9 +31,9 @@ fn read(files: &SnapshotFiles, index: u64) -> io::Result<Vec<u8>> {
     Ok(read)
 }
 
-/// The bytes are a promise to every later version.
+/// The file format must stay readable by every later version.
 #[test]
-fn file_has_these_bytes() {
+fn file_format_is_stable() {
     let (disk, point) = (MemoryDisk::new(), Point { index: 40, term: 3 });
     let files = files(&disk);
     write(&files, 40, b"abc".to_vec()).unwrap();
@@ -54,9 +54,9 @@ fn file_has_these_bytes() {
     assert_eq!(found, expected);
 }
 
-/// A body of any size comes back, and the file is found again with everything about it.
+/// A body of any size round-trips, and the file is reloaded with all its metadata.
 #[test]
-fn bodies_of_every_size_come_back() {
+fn bodies_of_every_size_round_trip() {
     for bytes in [0, 1, 65_535, 65_536, 65_537, 200_000] {
         let disk = MemoryDisk::new();
         let written = write(&files(&disk), 40, body(bytes)).unwrap();
@@ -76,8 +76,7 @@ fn bodies_of_every_size_come_back() {
     }
 }
 
-/// Whatever byte is damaged, the file is not used: the one before is, if the log reaches back to it,
-/// and else nothing is, with file and offset.
+/// A file with any corrupt byte is not used. The previous snapshot is loaded if the log extends back to it; otherwise loading fails with the file and offset.
 #[test]
 fn damaged_newest_falls_back_to_the_one_before_or_refuses() {
     let disk = MemoryDisk::new();
@@ -91,11 +90,11 @@ fn damaged_newest_falls_back_to_the_one_before_or_refuses() {
         file.read_at(&mut byte, at).unwrap();
         file.write_at(&[byte[0] ^ 0x10], at).unwrap();
         match files.load(30) {
-            // A version or a cluster that is not ours is not ours to judge.
+            // An unknown version is reported as a newer format, not as corruption.
             Err(SnapshotError::NewerFormat { .. }) if (4..6).contains(&at) => {}
             loaded => assert_eq!(loaded.unwrap().newest, Some(older.clone()), "byte {at}"),
         }
-        assert!(files.load(31).is_err(), "byte {at}, and the log begins behind the older one");
+        assert!(files.load(31).is_err(), "byte {at}, and the log starts after the older snapshot");
         assert!(files.read_part(&newest, 0, 300).is_err(), "byte {at} would be sent");
         file.write_at(&byte, at).unwrap();
     }
@@ -107,9 +106,9 @@ fn damaged_newest_falls_back_to_the_one_before_or_refuses() {
     assert!(error.contains(".snapshot is corrupt at byte 61: chunk 0 is damaged"), "{error}");
 }
 
-/// A file that ends at any byte before its end, or goes on behind it, is damaged.
+/// A truncated file, or one with trailing bytes, is corrupt.
 #[test]
-fn cut_or_lengthened_file_is_refused() {
+fn truncated_or_extended_file_is_rejected() {
     let disk = MemoryDisk::new();
     let files = files(&disk);
     let snapshot = write(&files, 40, body(300)).unwrap();
@@ -123,7 +122,7 @@ fn cut_or_lengthened_file_is_refused() {
     }
 }
 
-/// The log is compacted on the word of a snapshot; without one the entries are nowhere.
+/// Compaction relies on a snapshot; without one, the compacted entries are lost.
 #[test]
 fn compacted_log_without_a_snapshot_is_refused_and_a_whole_log_needs_none() {
     let files = files(&MemoryDisk::new());
@@ -131,7 +130,7 @@ fn compacted_log_without_a_snapshot_is_refused_and_a_whole_log_needs_none() {
     assert!(matches!(files.load(7), Err(SnapshotError::Missing { compaction: 7, .. })));
 }
 
-/// Power may fail between any two steps: then there is the old snapshot or the new one, never half.
+/// A power failure between any two steps leaves the old snapshot or the new one, never a partial one.
 #[test]
 fn interrupted_write_leaves_the_old_snapshot() {
     for operation in [Operation::Write, Operation::Sync, Operation::Rename, Operation::SyncDir] {
@@ -151,7 +150,7 @@ fn interrupted_write_leaves_the_old_snapshot() {
     }
 }
 
-/// A full disk costs the new snapshot and nothing else, and gives back what the attempt took.
+/// A full disk fails only the new snapshot, and the attempt's space is released.
 #[test]
 fn full_disk_costs_only_the_new_snapshot() {
     let disk = MemoryDisk::new();
@@ -161,10 +160,10 @@ fn full_disk_costs_only_the_new_snapshot() {
     assert!(write(&files, 40, body(200_000)).is_err());
     disk.heal();
     assert_eq!(files.load(30).unwrap().newest, Some(before));
-    assert_eq!(disk.list(Path::new("/data")).unwrap().len(), 1, "the draft is gone");
+    assert_eq!(disk.list(Path::new("/data")).unwrap().len(), 1, "the temporary file is gone");
 }
 
-/// What is received is believed only if it is what was offered, to the bit.
+/// A received file is accepted only if it matches the offer exactly.
 #[test]
 fn received_file_that_is_not_the_offered_one_is_refused() {
     let (here, there) = (MemoryDisk::new(), MemoryDisk::new());
@@ -180,19 +179,18 @@ fn received_file_that_is_not_the_offered_one_is_refused() {
         receiver.finish(offered)
     };
     let other = Snapshot { checksum: offered.checksum ^ 1, ..offered.clone() };
-    assert!(receive(&bytes, &other).is_err(), "whole, but another one");
+    assert!(receive(&bytes, &other).is_err(), "intact, but not the offered file");
     bytes[200] ^= 1;
-    assert!(receive(&bytes, &offered).is_err(), "damaged on its way");
+    assert!(receive(&bytes, &offered).is_err(), "corrupted in transit");
     bytes[200] ^= 1;
     receive(&bytes, &offered).unwrap();
     let foreign = SnapshotFiles::new(Arc::new(here.clone()), Path::new("/data"), Uuid::nil());
     assert!(matches!(foreign.load(40), Err(SnapshotError::Foreign { .. })));
 }
 
-/// What else lies in the directory has no say in which snapshots there are: a copy under a similar
-/// name, or one of the same entry, must not keep a replica from starting.
+/// Unrelated files must not count as snapshots. A copy with a similar name, or for the same entry, must not prevent startup.
 #[test]
-fn files_of_other_names_are_no_snapshots() {
+fn files_with_other_names_are_ignored() {
     let disk = MemoryDisk::new();
     let files = files(&disk);
     for index in [40, 50] {

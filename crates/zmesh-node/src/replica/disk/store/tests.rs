@@ -1,4 +1,4 @@
-//! What is on disk when the power fails in the middle of a write.
+//! Tests of the on-disk state after a power failure during a write.
 
 use bytes::Bytes;
 
@@ -16,8 +16,7 @@ fn options() -> wal::Options {
     wal::Options { segment_bytes: 1 << 14, reserve_bytes: 0, ..wal::Options::default() }
 }
 
-/// Entries of a lost leader are replaced by a write that also brings the commit index. If only a
-/// part of it survives, what was to be replaced must not count as committed.
+/// A deposed leader's entries are overwritten by a write that also carries the commit index. If only part of that write survives, the old entries must not count as committed.
 #[test]
 fn commit_index_never_covers_entries_that_are_about_to_be_replaced() {
     let member = Member { raft_id: 7, node: "a".parse().unwrap(), voter: true };
@@ -56,7 +55,7 @@ fn commit_index_never_covers_entries_that_are_about_to_be_replaced() {
             }
         }
     }
-    assert!((4..28).contains(&completed), "{completed} of 32 came to their end");
+    assert!((4..28).contains(&completed), "{completed} of 32 writes completed");
 }
 
 fn lone_store(disk: &MemoryDisk) -> Store {
@@ -66,16 +65,15 @@ fn lone_store(disk: &MemoryDisk) -> Store {
     Store::create(shared, Path::new("/data"), options(), node, 7, &bootstrap).unwrap()
 }
 
-/// The members of a cluster in which `b` has this raft id.
+/// The members of a cluster in which `b` has this Raft id.
 fn pair(raft_id: u64) -> Bootstrap {
     let member = |raft_id, node: &str| Member { raft_id, node: node.parse().unwrap(), voter: true };
     Bootstrap::new(vec![member(7, "a"), member(raft_id, "b")]).unwrap()
 }
 
-/// While a cluster forms, `a` fails to create its directory, and `b` comes back with an empty one. Both
-/// happen twice. Only a directory that was completed stays with its cluster.
+/// While a cluster forms, `a` fails to create its directory and `b` returns with an empty one, twice. Only a completed directory stays bound to its cluster.
 #[test]
-fn interrupted_creation_is_done_again_for_another_cluster() {
+fn interrupted_creation_is_redone_for_another_cluster() {
     let dir = Path::new("/data");
     let operations = [Operation::Write, Operation::Sync, Operation::Remove, Operation::SyncDir];
     let faults = || operations.into_iter().flat_map(|it| (0..16).map(move |before| (it, before)));
@@ -106,10 +104,9 @@ fn interrupted_creation_is_done_again_for_another_cluster() {
     assert!(incomplete > 0, "no creation was interrupted after the log was there");
 }
 
-/// Whatever part of a write finds no room, the same write is done again, and then it is as if there had
-/// always been some.
+/// If any part of a write hits a full disk, retrying the write gives the same result as if it had succeeded.
 #[test]
-fn write_that_found_no_room_is_done_again() {
+fn write_to_a_full_disk_can_be_retried() {
     let mut refused = 0;
     for before in 0..8 {
         let disk = MemoryDisk::new();
@@ -135,19 +132,19 @@ fn write_that_found_no_room_is_done_again() {
     assert!(refused >= 3, "{refused} refusals are too few to prove anything");
 }
 
-/// A full disk has no room for the mark of unsynced writes. So they are synced, until it has.
+/// A full disk has no space for the unsynced-writes marker, so writes are synced until it does.
 #[test]
-fn full_disk_syncs_until_there_is_room_for_the_mark() {
+fn full_disk_syncs_until_the_marker_fits() {
     let disk = MemoryDisk::new();
     let mut store = lone_store(&disk);
     disk.set_capacity(Some(0));
     store.begin(SyncMode::Never).unwrap();
     assert_eq!(store.mode(), SyncMode::Always);
     let after = |seconds| Time::from_start(Duration::from_secs(seconds));
-    assert!(!store.begin_again(after(1)));
+    assert!(!store.retry_sync_mode(after(1)));
     disk.set_capacity(None);
-    assert!(!store.begin_again(after(1)), "it was just tried");
-    assert!(store.begin_again(after(2)));
+    assert!(!store.retry_sync_mode(after(1)), "it was just tried");
+    assert!(store.retry_sync_mode(after(2)));
     assert_eq!(store.mode(), SyncMode::Never);
     drop(store);
     disk.crash(&mut fastrand::Rng::with_seed(1), Keep::Nothing);
@@ -155,15 +152,15 @@ fn full_disk_syncs_until_there_is_room_for_the_mark() {
     assert_eq!(store.confidence(), Confidence::Doubtful, "the mark is there");
 }
 
-/// Without its mark a replica would take itself for whole after a power cut, and vote.
+/// Without the marker, a replica would assume after a power cut that it had lost nothing, and vote.
 #[test]
-fn disk_that_does_not_take_the_mark_goes_on_being_synced() {
+fn writes_stay_synced_if_the_marker_cannot_be_written() {
     let disk = MemoryDisk::new();
     let mut store = lone_store(&disk);
     disk.set_capacity(Some(0));
     store.begin(SyncMode::Never).unwrap();
     disk.set_capacity(None);
     disk.fail(Operation::Write, 0, Fault::Broken);
-    assert!(!store.begin_again(Time::from_start(Duration::from_secs(1))));
+    assert!(!store.retry_sync_mode(Time::from_start(Duration::from_secs(1))));
     assert_eq!(store.mode(), SyncMode::Always);
 }

@@ -1,9 +1,9 @@
-//! Commands with a name: what is applied once without a session, and what is refused because too much is forgotten.
+//! Tests of named commands: deduplication without a session, and rejection after eviction.
 
 use super::*;
 use crate::replica::session::IdempotencyKey;
 
-/// With these limits so many names are kept.
+/// The number of names cached with the test limits.
 const KEPT: u64 = 5;
 
 impl World {
@@ -11,18 +11,18 @@ impl World {
         Self { level, ..Self::new(small()) }
     }
 
-    /// A command of a client that began at an index.
+    /// Submits a named command from a client with the start index `began`.
     fn add_named(&mut self, name: u128, began: u64, amount: u8) -> Outcome {
         let CommandId { session, serial } = CommandId::named(name);
         self.add(session, serial, began, amount)
     }
 
-    fn inquire(&self, name: u128, began: u64, is_under_way: bool) -> Inquiry {
+    fn inquire(&self, name: u128, began: u64, is_in_flight: bool) -> Inquiry {
         let id = CommandId::named(name);
-        Inquiry::decode_about(id, &self.sessions.inquire(id, is_under_way), began).unwrap()
+        Inquiry::decode_about(id, &self.sessions.inquire(id, is_in_flight), began).unwrap()
     }
 
-    /// The same state on a replica that began with a snapshot.
+    /// The same state, restored from a snapshot.
     fn restored(&self) -> Sessions<Counter> {
         let image = image_bytes(self.sessions.snapshot());
         let mut restored = Sessions::with_limits(Counter::default(), small());
@@ -31,18 +31,18 @@ impl World {
     }
 }
 
-/// One entry of the log is enough for a write that is safe to retry.
+/// A write that is safe to retry needs only one log entry.
 #[test]
 fn named_command_is_applied_once_without_a_session() {
     let mut world = World::of_level(NAMES_LEVEL);
     assert_eq!(world.add_named(7, 0, 5), done(2, "5"));
     assert_eq!(world.add_named(8, 0, 1), done(3, "6"));
-    assert_eq!(world.add_named(7, 0, 5), done(2, "5"), "answered anew");
+    assert_eq!(world.add_named(7, 0, 5), done(2, "5"), "the retry got a new response");
     assert_eq!((world.sessions.inner().total, world.sessions.inner().skipped), (6, 1));
     assert!(world.sessions.is_empty() && world.alarms.is_empty());
 }
 
-/// Members that know no names refuse such a command for its session, and all members have to do the same.
+/// Builds without named commands reject them as an unknown session, and all members must behave alike.
 #[test]
 fn name_is_an_unknown_session_below_its_feature_level() {
     for level in [1, NAMES_LEVEL - 1] {
@@ -54,7 +54,7 @@ fn name_is_an_unknown_session_below_its_feature_level() {
     }
 }
 
-/// What may have been applied and is forgotten must not be applied again; what certainly was not, may.
+/// A command that may have been applied and evicted is rejected; one that definitely was not applied is accepted.
 #[test]
 fn command_is_refused_only_if_it_may_have_been_forgotten() {
     let mut world = World::of_level(NAMES_LEVEL);
@@ -70,16 +70,16 @@ fn command_is_refused_only_if_it_may_have_been_forgotten() {
     assert_eq!(world.sessions.inner().total, 7);
 }
 
-/// A key tells no time: it is for whoever comes, as long as it is kept.
+/// An idempotency key has no start index: it is valid for any client while it is cached.
 #[test]
-fn key_is_known_to_everybody_and_belongs_to_one_command() {
+fn key_is_shared_by_all_clients_and_bound_to_one_command() {
     let mut world = World::of_level(NAMES_LEVEL);
     let add = |world: &mut World, key: IdempotencyKey, amount| {
         world.add(key.id().session, key.id().serial, key.began(), amount)
     };
     let key = IdempotencyKey::new(7, 1);
     assert_eq!(add(&mut world, key, 5), done(2, "5"));
-    // The bytes of the command may differ, such as by a time in them.
+    // The command bytes may differ, for example by a timestamp.
     assert_eq!(add(&mut world, key, 6), done(2, "5"));
     let other = add(&mut world, IdempotencyKey::new(7, 2), 5);
     assert_eq!(other, Outcome::Refused(SessionError::Mismatch));
@@ -89,9 +89,9 @@ fn key_is_known_to_everybody_and_belongs_to_one_command() {
     assert_eq!(add(&mut world, key, 5), done(world.index, "15"), "it was forgotten");
 }
 
-/// Clients are told of a later index before what they begin would be refused.
+/// Clients receive a newer index before their new commands would be rejected.
 #[test]
-fn index_is_long_ago_before_names_after_it_are_forgotten() {
+fn index_is_stale_before_later_names_are_evicted() {
     let mut world = World::of_level(NAMES_LEVEL);
     let mut heard = 0;
     for name in 1..50 {
@@ -105,7 +105,7 @@ fn index_is_long_ago_before_names_after_it_are_forgotten() {
 }
 
 #[test]
-fn inquiry_about_a_name_says_what_is_known() {
+fn inquiry_reports_the_outcome_of_a_named_command() {
     let mut world = World::of_level(NAMES_LEVEL);
     assert_eq!(world.inquire(1, 0, false), Inquiry::NotSeen);
     assert_eq!(world.inquire(1, 0, true), Inquiry::InProgress);
@@ -119,12 +119,12 @@ fn inquiry_about_a_name_says_what_is_known() {
     assert_eq!(world.inquire(100, 2, false), Inquiry::NotSeen);
 }
 
-/// A replica that comes from a snapshot must refuse and forget the same as all others.
+/// A replica restored from a snapshot must reject and evict exactly as the others do.
 #[test]
 fn names_survive_snapshots() {
     let mut world = World::of_level(NAMES_LEVEL);
     let old = image_bytes(world.sessions.snapshot());
-    assert_eq!(old[0], 1, "builds that know no names read a state without any");
+    assert_eq!(old[0], 1, "older builds can read a state without names");
     for name in 1..20 {
         world.add_named(name, 100, 1);
         assert_eq!(world.restored(), world.sessions, "after {name}");

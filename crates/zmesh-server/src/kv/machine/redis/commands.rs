@@ -27,7 +27,7 @@ use bytes::Bytes;
 
 use super::args::Args;
 use super::reply::{Answer, Error, shown};
-pub(crate) use command::Command;
+pub use command::Command;
 
 /// Every command. Those whose name begins with `_` are the port's own.
 #[doc(hidden)]

@@ -1,12 +1,10 @@
-//! Which cluster a client belongs to, and through which replicas it reaches it.
+//! Cluster binding: which cluster a client is bound to, and through which replicas it reaches it.
 //!
-//! Every cluster numbers its sessions, revisions and leases itself, so such a number must never be sent to
-//! another cluster. A client starts with the cluster whose replicas are linked, and then:
+//! Each cluster numbers its sessions, revisions and leases independently, so such a number must never be sent to another cluster. A client binds to the cluster whose replicas are connected, and then:
 //!
-//! - It stays there as long as one of these replicas is linked, whatever other replicas announce.
-//! - If another cluster announces that it replaced this one, the client follows at once.
-//! - If only replicas of another cluster are linked, it moves there once that cluster runs on all nodes that
-//!   had replicas of the old one, or none of those nodes has been linked for a moment.
+//! - It stays bound as long as one of these replicas is connected, regardless of what other replicas announce.
+//! - If another cluster announces that it superseded this one, the client switches immediately.
+//! - If only replicas of another cluster are connected, it switches once that cluster runs on all nodes that had replicas of the old one, or after a grace period in which none of those nodes was connected.
 //! - It never returns to a cluster that it has left.
 //!
 //! Pure: time enters as `now`, and the linked peers are passed in.
@@ -26,9 +24,8 @@ use crate::replica::error::ClientError;
 use crate::replica::{labels, levels, successor};
 use crate::time::Time;
 
-/// How long links may be gone before their cluster counts as gone. After short interruptions they come back
-/// sooner.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a cluster's replicas may be disconnected before the cluster is considered gone. Links recover sooner from brief interruptions.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The labels by which replicas of one service are recognized.
 #[derive(Debug)]
@@ -40,67 +37,67 @@ pub(super) struct LabelNames {
     role: String,
 }
 
-/// A linked replica with what it announces.
+/// A connected replica and the values it announces.
 #[derive(Clone, Debug)]
-pub(super) struct Sighting {
+pub(super) struct ReplicaInfo {
     node: NodeId,
     raft_id: u64,
-    /// None as long as its cluster has not begun.
+    /// `None` until its cluster has formed.
     cluster: Option<Uuid>,
-    /// The clusters that its own has replaced.
+    /// The clusters that its cluster superseded.
     former: Vec<Uuid>,
     leads: bool,
     /// The feature level that its cluster has agreed on.
     level: u32,
-    /// The newest feature level that its build understands.
-    understood: u32,
+    /// The newest feature level that its build supports.
+    supported: u32,
     /// A log index that it has applied.
     applied: u64,
 }
 
-/// See the [module](self).
+/// The cluster that a client is bound to, and the cached route to its replicas.
 #[derive(Debug, Default)]
-pub(super) struct Home {
-    present: Option<Present>,
+pub(super) struct ClusterBinding {
+    current: Option<Current>,
     left: Vec<Uuid>,
-    /// When it was first and last found that the cluster cannot be decided.
+    /// When the cluster was first and last found to be undecidable.
     undecided: Option<(Time, Time)>,
-    /// The replicas to ask, for a revision of the peer table.
+    /// The cached route, with the peer table revision it is valid for.
     route: Option<(u64, Arc<Route>)>,
 }
 
 #[derive(Debug)]
-struct Present {
+struct Current {
     cluster: Uuid,
-    /// All nodes that have had a replica of it.
+    /// All nodes that have hosted a replica of the cluster.
     nodes: BTreeSet<NodeId>,
 }
 
-/// The replicas that may be asked.
+/// The replicas that requests may be sent to.
 #[derive(Debug)]
 pub(super) struct Route {
-    /// Their cluster; none if it has not begun, which their answers will say.
+    /// Their cluster. `None` if it has not formed, which their responses will report.
     pub(super) cluster: Option<Uuid>,
-    /// The label that a replica must have to be sent anything.
+    /// The label that a replica must have to receive a request.
     pub(super) announced: Option<Announced>,
     /// The highest feature level that one of them announces as agreed.
     pub(super) level: u32,
-    /// The newest feature level that all of them understand. Others may still have to agree.
-    pub(super) understood: u32,
+    /// The newest feature level that all of them support. Other members may not support it.
+    pub(super) supported: u32,
     /// The highest log index that one of them announces as applied.
     pub(super) applied: u64,
     pub(super) replicas: Vec<NodeId>,
     leaders: Vec<NodeId>,
-    /// The others, with their raft ids.
+    /// The replicas that do not claim leadership, with their Raft ids.
     followers: Vec<(NodeId, u64)>,
     turn: AtomicUsize,
 }
 
-/// It cannot be decided to which cluster operations should go.
+/// The target cluster cannot be determined.
 #[derive(Debug)]
 pub(super) struct Undecided {
     pub(super) error: ClientError,
-    /// It is worth trying again until then.
+    /// Retrying may succeed until this time.
     pub(super) until: Time,
 }
 
@@ -126,8 +123,8 @@ impl LabelNames {
     }
 
     /// What a peer announces about its replica, if it runs one.
-    pub(super) fn read(&self, node: &NodeId, labels: &Labels) -> Option<Sighting> {
-        Some(Sighting {
+    pub(super) fn read(&self, node: &NodeId, labels: &Labels) -> Option<ReplicaInfo> {
+        Some(ReplicaInfo {
             raft_id: u64::from_str_radix(labels.get(&self.raft_id)?, 16).unwrap_or(0),
             node: node.clone(),
             cluster: self.cluster(labels),
@@ -137,51 +134,51 @@ impl LabelNames {
                 .unwrap_or_default(),
             leads: labels.get(&self.role).is_some_and(|role| role == "leader"),
             level: levels::agreed(labels, &self.service),
-            understood: levels::understood(labels),
+            supported: levels::understood(labels),
             applied: levels::applied(labels, &self.service),
         })
     }
 }
 
-impl Home {
-    /// For something that already belongs to a cluster.
+impl ClusterBinding {
+    /// Creates a binding to a known cluster.
     pub(super) fn in_cluster(cluster: Uuid) -> Self {
-        let present = Present { cluster, nodes: BTreeSet::new() };
-        Self { present: Some(present), ..Self::default() }
+        let current = Current { cluster, nodes: BTreeSet::new() };
+        Self { current: Some(current), ..Self::default() }
     }
 
-    /// The cluster that it belongs to, once it does.
+    /// The bound cluster, if any.
     pub(super) fn cluster(&self) -> Option<Uuid> {
-        self.present.as_ref().map(|present| present.cluster)
+        self.current.as_ref().map(|current| current.cluster)
     }
 
-    /// The replicas to ask, if the peer table still has this revision.
+    /// The cached route, if the peer table still has this revision.
     pub(super) fn route(&self, revision: u64) -> Option<Arc<Route>> {
         let (seen_at, route) = self.route.as_ref()?;
         (*seen_at == revision).then(|| Arc::clone(route))
     }
 
-    /// Decides which replicas to ask, by those that are linked at a revision of the peer table.
+    /// Computes the route from the replicas connected at a given peer table revision.
     pub(super) fn decide(
         &mut self,
         now: Time,
-        (revision, seen): (u64, &[Sighting]),
+        (revision, seen): (u64, &[ReplicaInfo]),
         names: &LabelNames,
     ) -> Result<Arc<Route>, Undecided> {
-        let cluster = self.settle(now, seen)?;
+        let cluster = self.select_cluster(now, seen)?;
         self.undecided = None;
-        let is_of = |it: &&Sighting| it.cluster == cluster;
+        let is_of = |it: &&ReplicaInfo| it.cluster == cluster;
         let replicas: Vec<_> = seen.iter().filter(is_of).map(|it| it.node.clone()).collect();
         let level = seen.iter().filter(is_of).map(|it| it.level).max().unwrap_or(LEVEL_MIN);
-        let understood = seen.iter().filter(is_of).map(|it| it.understood).min();
-        let understood = understood.unwrap_or(LEVEL_MIN);
+        let supported = seen.iter().filter(is_of).map(|it| it.supported).min();
+        let supported = supported.unwrap_or(LEVEL_MIN);
         let applied = seen.iter().filter(is_of).map(|it| it.applied).max().unwrap_or(0);
         let leaders = seen.iter().filter(is_of).filter(|it| it.leads);
         let leaders = leaders.map(|it| it.node.clone()).collect();
         let followers = seen.iter().filter(is_of).filter(|it| !it.leads);
         let followers = followers.map(|it| (it.node.clone(), it.raft_id)).collect();
-        if let (Some(present), Some(_)) = (&mut self.present, cluster) {
-            present.nodes.extend(replicas.iter().cloned());
+        if let (Some(current), Some(_)) = (&mut self.current, cluster) {
+            current.nodes.extend(replicas.iter().cloned());
         }
         if replicas.is_empty() {
             return Err(Undecided { error: ClientError::NoReplica, until: now });
@@ -192,7 +189,7 @@ impl Home {
             cluster,
             announced,
             level,
-            understood,
+            supported,
             applied,
             replicas,
             leaders,
@@ -204,8 +201,12 @@ impl Home {
         Ok(route)
     }
 
-    /// The cluster to which operations go; none if no linked replica has one.
-    fn settle(&mut self, now: Time, seen: &[Sighting]) -> Result<Option<Uuid>, Undecided> {
+    /// Selects the target cluster. Returns `None` if no connected replica has one.
+    fn select_cluster(
+        &mut self,
+        now: Time,
+        seen: &[ReplicaInfo],
+    ) -> Result<Option<Uuid>, Undecided> {
         let successor =
             |of| seen.iter().find(|it| it.former.contains(&of)).and_then(|it| it.cluster);
         while let Some(next) = self.cluster().and_then(successor) {
@@ -215,27 +216,27 @@ impl Home {
             self.move_to(next);
         }
         let clusters: BTreeSet<Uuid> = seen.iter().filter_map(|it| it.cluster).collect();
-        if let Some(present) = self.cluster().filter(|present| clusters.contains(present)) {
-            return Ok(Some(present));
+        if let Some(current) = self.cluster().filter(|current| clusters.contains(current)) {
+            return Ok(Some(current));
         }
-        let mut current = clusters.into_iter().filter(|cluster| successor(*cluster).is_none());
-        let Some(found) = current.next() else { return Ok(None) };
-        // If the last look was long ago, nobody knows what happened in between.
-        let since = self.undecided.filter(|(_, last)| now - *last < PATIENCE);
+        let mut candidates = clusters.into_iter().filter(|cluster| successor(*cluster).is_none());
+        let Some(found) = candidates.next() else { return Ok(None) };
+        // After a long gap between checks, restart the grace period: the replicas may have been connected meanwhile.
+        let since = self.undecided.filter(|(_, last)| now - *last < GRACE_PERIOD);
         let since = since.map_or(now, |(first, _)| first);
         self.undecided = Some((since, now));
-        let until = since + PATIENCE;
-        if let Some(other) = current.next() {
+        let until = since + GRACE_PERIOD;
+        if let Some(other) = candidates.next() {
             return Err(Undecided { error: ClientError::TwoClusters { one: found, other }, until });
         }
-        if let Some(present) = &self.present {
-            let error = ClientError::OtherCluster { was: present.cluster, is: found };
+        if let Some(current) = &self.current {
+            let error = ClientError::OtherCluster { was: current.cluster, is: found };
             if self.left.contains(&found) {
                 return Err(Undecided { error, until: now });
             }
-            let has_come =
+            let has_switched =
                 |node: &NodeId| seen.iter().any(|it| it.node == *node && it.cluster == Some(found));
-            let all_have = !present.nodes.is_empty() && present.nodes.iter().all(has_come);
+            let all_have = !current.nodes.is_empty() && current.nodes.iter().all(has_switched);
             if !all_have && now < until {
                 return Err(Undecided { error, until });
             }
@@ -245,22 +246,22 @@ impl Home {
     }
 
     fn move_to(&mut self, cluster: Uuid) {
-        let present = Present { cluster, nodes: BTreeSet::new() };
-        if let Some(former) = self.present.replace(present) {
-            tracing::info!(was = %former.cluster, is = %cluster, "the cluster is another one");
+        let current = Current { cluster, nodes: BTreeSet::new() };
+        if let Some(former) = self.current.replace(current) {
+            tracing::info!(was = %former.cluster, is = %cluster, "switched to a different cluster");
             self.left.push(former.cluster);
         }
     }
 }
 
 impl Route {
-    /// The one replica that announces that it leads, and the others with their raft ids, if there are any.
+    /// The leader and the followers with their Raft ids, if exactly one replica claims leadership and there are followers.
     pub(super) fn leader_and_followers(&self) -> Option<(&NodeId, &[(NodeId, u64)])> {
         let [leader] = &self.leaders[..] else { return None };
         (!self.followers.is_empty()).then_some((leader, &self.followers))
     }
 
-    /// The next replica to ask: one that announces that it leads, else each in turn.
+    /// Picks the next replica, round-robin among those that claim leadership or, if none does, among all.
     pub(super) fn choose(&self) -> Option<&NodeId> {
         let nodes = if self.leaders.is_empty() { &self.replicas } else { &self.leaders };
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Shell: Asks one replica after the other, but only those of the cluster that the request belongs to.
+//! Shell: Sends a request to one replica after another, within the cluster the request is bound to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::attempts::{Attempts, PAUSE_MIN};
-use super::home::{Route, Undecided};
+use super::binding::{Route, Undecided};
 use super::{Client, answered};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
@@ -16,8 +16,7 @@ use crate::replica::error::ClientError;
 use crate::replica::operation::Operation;
 use crate::time::{Clock, Time};
 
-/// The share of the timeout that has to be left for another attempt (one in 5), and the most that is needed:
-/// twice what a replica keeps for the answer's way back.
+/// The fraction of the timeout that must remain for another attempt (one fifth), and its upper bound: twice what a replica reserves for delivering the response.
 const ATTEMPT_SHARE: u32 = 5;
 const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
 
@@ -31,7 +30,7 @@ pub(super) struct Answer {
 }
 
 impl Client {
-    /// Asks one replica after the other until one answers, one fails for good, or time is up.
+    /// Tries one replica after another until one responds, a failure is permanent, or the deadline passes.
     pub(super) async fn repeat(
         &self,
         operation: Operation,
@@ -39,16 +38,16 @@ impl Client {
         deadline: Time,
         attempts: &mut Attempts,
     ) -> Result<Answer, ClientError> {
-        let (cluster, until) = (attempts.cluster, self.until(deadline));
+        let (cluster, until) = (attempts.cluster, self.budget(deadline));
         let attempt = |limit| self.attempt(operation, bytes.clone(), limit, cluster);
         until.repeat(attempts, attempt).await
     }
 
-    fn until(&self, deadline: Time) -> Until {
-        Until { clock: self.clock, deadline, timeout: self.timeout }
+    fn budget(&self, deadline: Time) -> TimeBudget {
+        TimeBudget { clock: self.clock, deadline, timeout: self.timeout }
     }
 
-    /// Asks the replica of this node, or the leader, or any replica.
+    /// Makes one attempt through the local replica, the leader or any replica.
     async fn attempt(
         &self,
         operation: Operation,
@@ -69,13 +68,13 @@ impl Client {
         ClientError::check(belongs_to, route.cluster)?;
         let (node, applied) = match operation == Operation::Query {
             true => self.read(&route, bytes, deadline).await?,
-            false => self.ask(&route, operation, bytes, deadline).await?,
+            false => self.request_leader(&route, operation, bytes, deadline).await?,
         };
         Ok(Answer { node, cluster: route.cluster, applied })
     }
 
-    /// Asks the leader, or any replica while none leads.
-    pub(super) async fn ask(
+    /// Sends a request to the leader, or to any replica while there is no leader.
+    pub(super) async fn request_leader(
         &self,
         route: &Route,
         operation: Operation,
@@ -88,10 +87,10 @@ impl Client {
         answered(replica.clone(), request.provided(route.announced.clone()).timeout(left).await?)
     }
 
-    /// The replicas to ask. Waits a moment while it is not known which cluster they should belong to.
+    /// Returns the route to the replicas, waiting briefly while their cluster is undecided.
     pub(super) async fn route(&self, deadline: Time) -> Result<Arc<Route>, ClientError> {
         loop {
-            let Undecided { error, until } = match self.look() {
+            let Undecided { error, until } = match self.current_route() {
                 Ok(route) => return Ok(route),
                 Err(undecided) => undecided,
             };
@@ -103,22 +102,20 @@ impl Client {
         }
     }
 
-    /// The replicas to ask according to the peers that are linked now. The peers are only read again if one
-    /// of them has changed.
-    pub(super) fn look(&self) -> Result<Arc<Route>, Undecided> {
-        let mut home = self.shared.home.lock();
-        if let Some(route) = home.route(self.node.peers_revision()) {
+    /// Returns the route given the currently connected peers. It is cached until the peer table changes.
+    pub(super) fn current_route(&self) -> Result<Arc<Route>, Undecided> {
+        let mut binding = self.shared.binding.lock();
+        if let Some(route) = binding.route(self.node.peers_revision()) {
             return Ok(route);
         }
         let mut seen = Vec::new();
         let revision =
             self.node.look_at_peers(|node, labels| seen.extend(self.labels.read(node, labels)));
-        home.decide(self.clock.now(), (revision, &seen), &self.labels)
+        binding.decide(self.clock.now(), (revision, &seen), &self.labels)
     }
 
-    /// Asks the replica that the caller names. It has to be of this client's cluster, if it has one; where
-    /// replicas of two clusters are linked, the caller's choice decides.
-    pub(super) async fn ask_one(
+    /// Sends a request to the given replica, which must belong to this client's cluster if it has one. If replicas of two clusters are connected, the caller's choice decides.
+    pub(super) async fn request_replica(
         &self,
         replica: &NodeId,
         subject: &str,
@@ -159,25 +156,25 @@ impl Client {
     }
 
     pub(super) fn has_time(&self, deadline: Time) -> bool {
-        self.until(deadline).has_time()
+        self.budget(deadline).has_time()
     }
 
     pub(super) async fn pause(&self, attempts: &mut Attempts, deadline: Time) {
-        self.until(deadline).pause(attempts).await;
+        self.budget(deadline).pause(attempts).await;
     }
 }
 
-/// The time that an operation has.
+/// The time budget of an operation.
 #[derive(Clone, Copy)]
-pub(in crate::replica) struct Until {
+pub(in crate::replica) struct TimeBudget {
     pub(in crate::replica) clock: Clock,
     pub(in crate::replica) deadline: Time,
-    /// How much it was in the beginning.
+    /// The initial length of the budget.
     pub(in crate::replica) timeout: Duration,
 }
 
-impl Until {
-    /// Asks until there is an answer, a failure is final, or time is up. `ask` gets the time that it may take.
+impl TimeBudget {
+    /// Retries until there is a response, a failure is permanent, or the deadline passes. `ask` receives the timeout of its attempt.
     pub(in crate::replica) async fn repeat<T, F>(
         self,
         attempts: &mut Attempts,
@@ -199,14 +196,13 @@ impl Until {
         }
     }
 
-    /// Whether there is time for another attempt. With less time, its answer might come too late, and a
-    /// certain failure would become an unknown outcome.
+    /// Whether there is time for another attempt. With less time, the response might arrive too late and turn a definite failure into an unknown outcome.
     fn has_time(self) -> bool {
         let least = (self.timeout / ATTEMPT_SHARE).min(ATTEMPT_MIN_MAX).max(PAUSE_MIN);
         self.deadline.saturating_since(self.clock.now()) >= least
     }
 
-    /// The pause is random, so that clients that failed at the same time do not return at the same time.
+    /// Sleeps with jitter, so that clients that failed together do not retry together.
     async fn pause(self, attempts: &mut Attempts) {
         let until = self.deadline.min(self.clock.now() + attempts.pause(fastrand::f64()));
         tokio::time::sleep_until(self.clock.instant(until)).await;

@@ -1,4 +1,4 @@
-//! Machines that refer to the log: what is kept for them, and how a new replica comes by it.
+//! Tests of state machines that refer to the log: which entries are retained, and how a new replica obtains them.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ fn elected(voters: u64) -> (Journals, u64) {
 }
 
 impl Journals {
-    /// How many messages a replica can read, which must be all that it refers to.
+    /// The number of messages a replica can read, which must be all that it refers to.
     fn readable(&mut self, raft_id: u64) -> Result<usize, String> {
         let core = &self.at(raft_id).core;
         core.machine().read(&core.past())
@@ -51,9 +51,9 @@ impl Journals {
     }
 }
 
-/// The log is kept for what is retained, however many snapshots there are since, and no longer.
+/// The log keeps the retained entries regardless of later snapshots, and releases them afterwards.
 #[test]
-fn log_is_kept_from_the_floor_on_and_no_longer() {
+fn log_is_kept_only_from_the_low_water_mark() {
     let (mut cluster, leader) = elected(1);
     cluster.write(leader, 300, 100);
     let (first, floor) = (cluster.first_index(leader), cluster.floor(leader));
@@ -69,15 +69,14 @@ fn log_is_kept_from_the_floor_on_and_no_longer() {
     assert!(before > 2 && cluster.snapshots(leader).len() == 2, "{before} before");
 }
 
-/// A new replica begins with an old snapshot, so that the log behind it has all that is retained; it
-/// is in none of the snapshots that it could be offered. It votes, leads, and the old ones go.
+/// A new replica starts from an old snapshot, so that the log after it covers all retained entries, which no snapshot contains. It is then promoted, becomes the leader, and the old members are removed.
 #[test]
 fn new_member_has_everything_that_is_retained_when_it_has_caught_up() {
     let (mut cluster, leader) = elected(3);
     cluster.write(leader, 100, 100);
     let new = cluster.add(leader, 3);
     let installed = cluster.at(new).core.status().snapshots.installed;
-    assert_eq!(installed, 1, "the log was whole, so this shows nothing");
+    assert_eq!(installed, 1, "the log was not compacted, so the test is vacuous");
     assert_eq!(cluster.readable(new), Ok(RETAINED));
     let expected = cluster.at(leader).core.machine().clone();
     assert_eq!(cluster.at(new).core.machine(), &expected);
@@ -89,17 +88,16 @@ fn new_member_has_everything_that_is_retained_when_it_has_caught_up() {
     }
     cluster.write(new, 20, 500);
     cluster.pass(SECOND);
-    // The newest replica of all gets it from one that got it itself.
+    // The newest replica gets the entries from a replica that itself started from a snapshot.
     let newest = cluster.add(new, 3);
     for replica in [leader, new, newest] {
         assert_eq!(cluster.readable(replica), Ok(RETAINED), "replica {replica}");
     }
 }
 
-/// A replica that began with an old snapshot and stops before it has the rest goes on after the
-/// start: it is in none of its own snapshots yet.
+/// A replica that installed an old snapshot and restarts before catching up resumes, although none of its snapshots lists it as a member yet.
 #[test]
-fn new_member_that_restarts_on_its_way_goes_on() {
+fn new_member_resumes_catching_up_after_a_restart() {
     let (mut cluster, leader) = elected(3);
     cluster.write(leader, 100, 100);
     let new = cluster.join(3);
@@ -107,7 +105,7 @@ fn new_member_that_restarts_on_its_way_goes_on() {
     let add = MemberChange::AddLearner { node: name(new), raft_id: new };
     cluster.at(leader).core.change_member(add, deadline, 1);
     while cluster.at(new).core.status().snapshots.installed == 0 {
-        // One turn of everybody, so that the entries do not come at once with the snapshot.
+        // Run one turn per replica, so that the entries do not arrive together with the snapshot.
         cluster.now = cluster.now + Duration::from_millis(1);
         let now = cluster.now;
         let mut frames = Vec::new();
@@ -137,10 +135,9 @@ fn new_member_that_restarts_on_its_way_goes_on() {
     assert_eq!(cluster.readable(new), Ok(RETAINED));
 }
 
-/// What is offered is looked at before, since it may have lain on the disk for long. A newer one in
-/// its place would leave out what is retained, so the follower has to wait for retention instead.
+/// A snapshot is verified before it is offered, since it may have been on disk for a long time. A newer one would omit retained entries, so the follower must wait for the low-water mark to advance.
 #[test]
-fn damaged_snapshot_before_the_floor_is_not_replaced_by_one_that_lacks_messages() {
+fn corrupt_base_snapshot_is_not_replaced_by_one_that_lacks_messages() {
     let (mut cluster, leader) = elected(1);
     cluster.write(leader, 100, 100);
     let offered = cluster.snapshots(leader)[0].clone();
@@ -158,7 +155,7 @@ fn damaged_snapshot_before_the_floor_is_not_replaced_by_one_that_lacks_messages(
     let new = cluster.add(leader, 1);
     cluster.pass(2 * SECOND);
     assert_eq!(cluster.at(new).core.status().snapshots.installed, 0);
-    assert_eq!(cluster.readable(leader), Ok(RETAINED), "the log is what it was");
+    assert_eq!(cluster.readable(leader), Ok(RETAINED), "the log is unchanged");
     let mut ticket = 1_000;
     while cluster.at(new).core.status().snapshots.installed == 0 {
         cluster.write(leader, 1, ticket);
@@ -170,8 +167,7 @@ fn damaged_snapshot_before_the_floor_is_not_replaced_by_one_that_lacks_messages(
     assert_eq!(cluster.readable(new), Ok(RETAINED));
 }
 
-/// What a machine left in the log is worth as much as its state: it goes over into another cluster,
-/// and to whoever joins that.
+/// Retained entries are part of the state: they carry over to a recovered cluster, and to members that join it.
 #[test]
 fn recovered_directory_has_what_is_retained_and_passes_it_on() {
     let (mut cluster, leader) = elected(3);
@@ -212,8 +208,7 @@ fn recovered_directory_has_what_is_retained_and_passes_it_on() {
     assert_eq!(members.len(), 2, "members of the old cluster: {members:?}");
 }
 
-/// A snapshot has its name before this replica is told that it is written. If the floor rises in
-/// between, old ones are deleted, and this one must not be among them: soon the log begins after it.
+/// A snapshot gets its final name before the core is notified. If the low-water mark advances in between, pruning must not delete it, because the log will soon be compacted up to it.
 #[test]
 fn snapshot_that_is_about_to_be_reported_is_not_deleted_with_the_old_ones() {
     let (mut cluster, leader) = elected(1);
@@ -222,7 +217,7 @@ fn snapshot_that_is_about_to_be_reported_is_not_deleted_with_the_old_ones() {
     let node = cluster.at(leader);
     let turn = |node: &mut NodeOf<Journal>, command: &'static [u8], ticket| {
         node.core.propose(Bytes::from_static(command), deadline, ticket);
-        // The second one sees what was applied with the end of the first.
+        // The second turn sees what was applied at the end of the first.
         for _ in 0..2 {
             node.core.turn(now);
             settle(&mut node.core, &mut node.store, &mut node.unwritten, |_, _| ());
@@ -242,10 +237,9 @@ fn snapshot_that_is_about_to_be_reported_is_not_deleted_with_the_old_ones() {
     assert_eq!(node.store.files().inspect(point).map(|found| found.point).unwrap(), point);
 }
 
-/// A file that somebody has deleted is worth no more than a damaged one: it is not looked for again
-/// and again, and the log is not cut as if it was there.
+/// A deleted file is treated like a corrupt one: it is not retried forever, and compaction does not rely on it.
 #[test]
-fn deleted_snapshot_counts_no_more_than_a_damaged_one() {
+fn deleted_snapshot_is_treated_like_a_corrupt_one() {
     let (mut cluster, leader) = elected(1);
     cluster.write(leader, 100, 100);
     let kept = cluster.at(leader).core.status().snapshots.kept;

@@ -1,4 +1,4 @@
-//! Tests of where a client belongs: replicas are shown to it, and time is arithmetic.
+//! Tests of cluster binding, with simulated peers and time.
 
 use super::*;
 use crate::error::ErrorCode;
@@ -6,19 +6,19 @@ use crate::error::ErrorCode;
 const OLD: Uuid = Uuid::from_u128(1);
 const NEW: Uuid = Uuid::from_u128(2);
 
-/// A client that is shown the peers, each time at another revision of their table.
-struct Shown {
-    home: Home,
+/// A binding that is given a new revision of the peer table on each call.
+struct Harness {
+    binding: ClusterBinding,
     names: LabelNames,
     revision: u64,
 }
 
-impl Shown {
+impl Harness {
     fn new() -> Self {
-        Self { home: Home::default(), names: LabelNames::new("kv"), revision: 0 }
+        Self { binding: ClusterBinding::default(), names: LabelNames::new("kv"), revision: 0 }
     }
 
-    /// The cluster to which an operation goes that begins at `ms`, by what peers announce.
+    /// The target cluster of an operation that starts at `ms`, given the peers' labels.
     fn at(
         &mut self,
         ms: u64,
@@ -26,12 +26,12 @@ impl Shown {
     ) -> Result<Option<Uuid>, ErrorCode> {
         let now = Time::from_start(Duration::from_millis(ms));
         self.revision += 1;
-        let sightings = peers.iter().filter_map(|(node, labels)| {
+        let replicas = peers.iter().filter_map(|(node, labels)| {
             let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
             self.names.read(&node.parse().unwrap(), &labels.collect())
         });
-        let seen: Vec<_> = sightings.collect();
-        let decided = self.home.decide(now, (self.revision, &seen), &self.names);
+        let seen: Vec<_> = replicas.collect();
+        let decided = self.binding.decide(now, (self.revision, &seen), &self.names);
         decided.map(|route| route.cluster).map_err(|undecided| undecided.error.code())
     }
 }
@@ -40,14 +40,22 @@ fn of(cluster: Uuid) -> [(&'static str, String); 2] {
     [("_kv.raft", "1".to_owned()), ("_kv.cluster", cluster.to_string())]
 }
 
-/// After a moment without its replicas, and not before: links that are lost come back.
+/// The client switches only after the grace period, because lost links may recover.
 #[test]
 fn client_leaves_a_cluster_that_stays_away_and_never_returns() {
     let (old, new) = (of(OLD), of(NEW));
-    let mut client = Shown::new();
+    let mut client = Harness::new();
     assert_eq!(client.at(0, &[("a", &old), ("b", &old)]), Ok(Some(OLD)));
-    assert_eq!(client.at(100, &[("a", &old), ("c", &new)]), Ok(Some(OLD)), "it is still there");
-    assert_eq!(client.at(200, &[("c", &new)]), Err(ErrorCode::OtherCluster), "a link may be short");
+    assert_eq!(
+        client.at(100, &[("a", &old), ("c", &new)]),
+        Ok(Some(OLD)),
+        "the old cluster is still connected"
+    );
+    assert_eq!(
+        client.at(200, &[("c", &new)]),
+        Err(ErrorCode::OtherCluster),
+        "the outage may be brief"
+    );
     assert_eq!(client.at(900, &[("b", &old), ("c", &new)]), Ok(Some(OLD)));
     assert_eq!(client.at(1_000, &[("c", &new)]), Err(ErrorCode::OtherCluster));
     assert_eq!(client.at(1_999, &[("c", &new)]), Err(ErrorCode::OtherCluster));
@@ -57,79 +65,78 @@ fn client_leaves_a_cluster_that_stays_away_and_never_returns() {
         assert_eq!(
             client.at(ms, &[("a", &old)]),
             Err(ErrorCode::OtherCluster),
-            "two truths by turns"
+            "the client must not alternate between clusters"
         );
     }
 }
 
-/// What was between two looks nobody knows: a long silence of the program is none of the cluster.
+/// An idle client has not observed the peers, so its idle time does not count towards the grace period.
 #[test]
-fn time_without_looking_does_not_count_as_time_without_replicas() {
+fn idle_time_does_not_count_towards_the_grace_period() {
     let (old, new) = (of(OLD), of(NEW));
-    let mut client = Shown::new();
+    let mut client = Harness::new();
     assert_eq!(client.at(0, &[("a", &old)]), Ok(Some(OLD)));
     assert_eq!(client.at(10, &[("c", &new)]), Err(ErrorCode::OtherCluster));
     assert_eq!(client.at(60_000, &[("c", &new)]), Err(ErrorCode::OtherCluster));
 }
 
-/// Begun anew on the same nodes, it is there at once.
+/// A cluster recreated on the same nodes is adopted immediately.
 #[test]
-fn client_follows_at_once_when_all_nodes_have_the_other_cluster() {
+fn client_switches_immediately_when_all_nodes_have_the_new_cluster() {
     let (old, new) = (of(OLD), of(NEW));
-    let mut client = Shown::new();
+    let mut client = Harness::new();
     assert_eq!(client.at(0, &[("a", &old), ("b", &old)]), Ok(Some(OLD)));
     assert_eq!(client.at(10, &[("a", &new)]), Err(ErrorCode::OtherCluster));
     assert_eq!(client.at(20, &[("a", &new), ("b", &new)]), Ok(Some(NEW)));
 }
 
-/// An operator has said which of the two counts, however many members the other has.
+/// A forced recovery determines the current cluster, however many members the old one has.
 #[test]
-fn cluster_that_took_the_place_of_another_wins() {
+fn superseding_cluster_wins() {
     let old = of(OLD);
     let [raft, cluster] = of(NEW);
     let new = [raft, cluster, ("_kv.former", format!("{} {OLD}", Uuid::from_u128(9)))];
     let both: [(&str, &[_]); 3] = [("a", &old), ("b", &old), ("c", &new)];
-    let mut early = Shown::new();
+    let mut early = Harness::new();
     assert_eq!(early.at(0, &[("a", &old)]), Ok(Some(OLD)));
     assert_eq!(early.at(1, &both), Ok(Some(NEW)));
     assert_eq!(early.at(2, &[("a", &old), ("b", &old)]), Err(ErrorCode::OtherCluster));
-    assert_eq!(Shown::new().at(0, &both), Ok(Some(NEW)));
+    assert_eq!(Harness::new().at(0, &both), Ok(Some(NEW)));
 }
 
-/// Whoever begins between two clusters would have to guess, and guess otherwise the next time.
+/// An unbound client would have to guess, and might guess differently next time.
 #[test]
 fn new_client_between_two_clusters_names_both() {
     let (old, new) = (of(OLD), of(NEW));
-    let mut client = Shown::new();
+    let mut client = Harness::new();
     for ms in [0, 500, 5_000] {
-        let told = client.at(ms, &[("a", &old), ("c", &new)]);
-        assert_eq!(told, Err(ErrorCode::OtherCluster));
+        let result = client.at(ms, &[("a", &old), ("c", &new)]);
+        assert_eq!(result, Err(ErrorCode::OtherCluster));
     }
     assert_eq!(client.at(5_100, &[("a", &old)]), Ok(Some(OLD)));
 }
 
-/// A replica that waits for its cluster can say why, and belongs to none.
+/// A replica waiting for its cluster to form belongs to none, but can report the reason.
 #[test]
 fn replica_without_a_cluster_is_asked_while_there_is_no_other() {
     let old = of(OLD);
-    let mut client = Shown::new();
+    let mut client = Harness::new();
     assert_eq!(client.at(0, &[("a", &[])]), Err(ErrorCode::NoReplica));
     assert_eq!(client.at(1, &[("a", &old[..1])]), Ok(None));
     assert_eq!(client.at(2, &[("a", &old[..1]), ("b", &old)]), Ok(Some(OLD)));
-    assert_eq!(client.home.route(3).unwrap().choose().unwrap().as_str(), "b");
+    assert_eq!(client.binding.route(3).unwrap().choose().unwrap().as_str(), "b");
 }
 
-/// The leader is asked, and another that takes itself for one is asked as often: one of them may be
-/// cut off.
+/// Requests alternate between replicas that claim leadership, because one of them may be partitioned.
 #[test]
-fn leaders_are_asked_by_turns() {
+fn leaders_are_chosen_round_robin() {
     let follower = of(OLD);
     let [raft, cluster] = of(OLD);
     let leader = [raft, cluster, ("_kv.role", "leader".to_owned())];
-    let mut client = Shown::new();
+    let mut client = Harness::new();
     client.at(0, &[("a", &follower), ("b", &leader), ("c", &leader)]).unwrap();
-    let route = client.home.route(1).unwrap();
+    let route = client.binding.route(1).unwrap();
     let asked: Vec<_> = (0..4).filter_map(|_| route.choose()).map(NodeId::as_str).collect();
     assert_eq!(asked, ["b", "c", "b", "c"]);
-    assert!(client.home.route(2).is_none(), "the peers have changed");
+    assert!(client.binding.route(2).is_none(), "the peers have changed");
 }

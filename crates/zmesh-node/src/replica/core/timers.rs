@@ -1,4 +1,4 @@
-//! A machine's alarms on the replica that leads: which command to propose, and when.
+//! The state machine's timers on the leader: which command to propose, and when.
 //!
 //! Pure: time enters as `now`. Invariant: each id has at most one due time.
 
@@ -10,20 +10,19 @@ use bytes::Bytes;
 use crate::replica::machine::{Alarm, Effects};
 use crate::time::Time;
 
-/// When an alarm is proposed again if its command has not cleared it: the proposal may have been lost with a
-/// leadership, or refused because too many were waiting.
-const AGAIN: Duration = Duration::from_secs(1);
+/// The delay before a timer's command is proposed again if the timer was not cleared. The proposal may have been lost in a leader change, or rejected because too many were pending.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The alarms that are set, while this replica leads.
+/// The active timers, while this replica is the leader.
 #[derive(Debug, Default)]
-pub(crate) struct Alarms {
+pub(crate) struct Timers {
     leads: bool,
     set: BTreeMap<u64, (Time, Bytes)>,
     due: BTreeSet<(Time, u64)>,
 }
 
-impl Alarms {
-    /// Starts all alarms, because this replica has become the leader.
+impl Timers {
+    /// Starts all timers, because this replica has become the leader.
     pub(crate) fn lead(&mut self, now: Time, alarms: Vec<Alarm>) {
         self.follow();
         self.leads = true;
@@ -32,14 +31,14 @@ impl Alarms {
         }
     }
 
-    /// Stops all alarms, because this replica does not lead any more.
+    /// Stops all timers, because this replica is no longer the leader.
     pub(crate) fn follow(&mut self) {
         self.leads = false;
         self.set.clear();
         self.due.clear();
     }
 
-    /// Takes the changes of alarms from a command that was applied.
+    /// Applies the timer changes requested by an applied command.
     pub(crate) fn take(&mut self, now: Time, effects: &mut Effects) {
         for (id, alarm) in effects.alarms.drain(..) {
             if !self.leads {
@@ -52,15 +51,15 @@ impl Alarms {
         }
     }
 
-    /// The command of an alarm that is due; none if there is none left.
+    /// Returns the command of a timer that is due, if any.
     pub(crate) fn poll(&mut self, now: Time) -> Option<Bytes> {
         let &(_, id) = self.due.first().filter(|(due, _)| *due <= now)?;
         let (_, command) = self.remove(id)?;
-        self.insert(id, now + AGAIN, command.clone());
+        self.insert(id, now + RETRY_INTERVAL, command.clone());
         Some(command)
     }
 
-    /// When [`Self::poll`] has something.
+    /// When the next timer is due.
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         self.due.first().map(|(due, _)| *due)
     }
@@ -90,49 +89,49 @@ mod tests {
         Alarm { id, after: Duration::from_secs(seconds), command }
     }
 
-    fn set(alarms: &mut Alarms, now: Time, alarm: Alarm) {
+    fn set(timers: &mut Timers, now: Time, alarm: Alarm) {
         let mut effects = Effects::default();
         effects.set_alarm(alarm);
-        alarms.take(now, &mut effects);
+        timers.take(now, &mut effects);
     }
 
-    /// An alarm that is set again counts anew, one that is cleared never goes off.
+    /// Setting a timer again restarts it, and a cleared timer never fires.
     #[test]
-    fn alarm_goes_off_when_its_last_setting_says() {
-        let mut alarms = Alarms::default();
-        alarms.lead(at(0), vec![alarm(1, 3), alarm(2, 3)]);
-        set(&mut alarms, at(2), alarm(1, 4));
+    fn timer_fires_according_to_its_last_setting() {
+        let mut timers = Timers::default();
+        timers.lead(at(0), vec![alarm(1, 3), alarm(2, 3)]);
+        set(&mut timers, at(2), alarm(1, 4));
         let mut effects = Effects::default();
         effects.clear_alarm(2);
-        alarms.take(at(2), &mut effects);
-        assert_eq!(alarms.poll_timeout(), Some(at(6)));
-        assert_eq!(alarms.poll(at(5)), None, "early");
-        assert_eq!(alarms.poll(at(6)).unwrap(), "1 after 4");
-        assert_eq!(alarms.poll(at(6)), None, "twice at once");
+        timers.take(at(2), &mut effects);
+        assert_eq!(timers.poll_timeout(), Some(at(6)));
+        assert_eq!(timers.poll(at(5)), None, "early");
+        assert_eq!(timers.poll(at(6)).unwrap(), "1 after 4");
+        assert_eq!(timers.poll(at(6)), None, "fired twice");
     }
 
-    /// A proposal may be lost; what was not applied is proposed again.
+    /// A proposal may be lost, so it is repeated until the timer is cleared.
     #[test]
-    fn alarm_is_repeated_until_it_is_gone() {
-        let mut alarms = Alarms::default();
-        alarms.lead(at(0), vec![alarm(1, 1)]);
-        assert!(alarms.poll(at(1)).is_some());
-        assert!(alarms.poll(at(2)).is_some(), "not repeated");
+    fn timer_repeats_until_it_is_cleared() {
+        let mut timers = Timers::default();
+        timers.lead(at(0), vec![alarm(1, 1)]);
+        assert!(timers.poll(at(1)).is_some());
+        assert!(timers.poll(at(2)).is_some(), "not repeated");
         let mut effects = Effects::default();
         effects.clear_alarm(1);
-        alarms.take(at(2), &mut effects);
-        assert_eq!(alarms.poll_timeout(), None);
+        timers.take(at(2), &mut effects);
+        assert_eq!(timers.poll_timeout(), None);
     }
 
-    /// Only the leader counts, and a new leader counts from its beginning: late, never early.
+    /// Only the leader runs timers, and a new leader restarts them: they fire late, never early.
     #[test]
-    fn follower_has_no_alarms_and_a_new_leader_counts_anew() {
-        let mut alarms = Alarms::default();
-        set(&mut alarms, at(0), alarm(1, 1));
-        assert_eq!(alarms.poll_timeout(), None, "a follower counts");
-        alarms.lead(at(10), vec![alarm(1, 1)]);
-        assert_eq!(alarms.poll_timeout(), Some(at(11)));
-        alarms.follow();
-        assert_eq!(alarms.poll(at(20)), None);
+    fn follower_has_no_timers_and_a_new_leader_restarts_them() {
+        let mut timers = Timers::default();
+        set(&mut timers, at(0), alarm(1, 1));
+        assert_eq!(timers.poll_timeout(), None, "a follower runs a timer");
+        timers.lead(at(10), vec![alarm(1, 1)]);
+        assert_eq!(timers.poll_timeout(), Some(at(11)));
+        timers.follow();
+        assert_eq!(timers.poll(at(20)), None);
     }
 }

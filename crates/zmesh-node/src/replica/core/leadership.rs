@@ -1,0 +1,222 @@
+//! Leadership transfer: when a leader transfers leadership, and to which replica.
+//!
+//! No writes are accepted during a transfer. Leadership therefore goes only to a replica that can take over immediately, an attempt is aborted after an election timeout, as in the Raft dissertation (section 3.10), and the next attempt follows a long cooldown.
+//!
+//! Pure.
+
+use std::time::Duration;
+
+use super::{Core, Operation};
+use crate::consensus::{Log, Role};
+use crate::id::NodeId;
+use crate::replica::error::ReplicaError;
+use crate::replica::machine::Machine;
+use crate::time::Time;
+
+/// The cooldown, in election timeouts, between two automatic transfers and after a failed one.
+const COOLDOWN_ELECTIONS: u32 = 20;
+
+/// The state of leadership transfers.
+#[derive(Debug)]
+pub(super) struct LeadershipTransfer {
+    /// The target of the transfer in progress.
+    target: Option<u64>,
+    /// The replica that failed to take over, and the time until which transfers to it are rejected.
+    declined: Option<(u64, Time)>,
+    /// When this replica may start the next automatic transfer.
+    due: Time,
+    /// The time until which a leader with a full disk waits for the followers to report their free space.
+    space_reports_deadline: Time,
+}
+
+impl LeadershipTransfer {
+    pub(super) const fn new() -> Self {
+        Self { target: None, declined: None, due: Time::ZERO, space_reports_deadline: Time::ZERO }
+    }
+}
+
+impl<M: Machine, T, L: Log> Core<M, T, L> {
+    /// Starts a leadership transfer in preparation for shutdown, if this replica is the leader.
+    pub fn resign(&mut self) {
+        if self.is_leader() {
+            self.transfer_to_best_voter();
+        }
+    }
+
+    /// Whether a replica that has resigned can stop: no transfer is in progress, and all waiting operations have completed.
+    pub fn may_leave(&self) -> bool {
+        let writes = self.queued.len() + self.proposed.len();
+        let reads = self.reads.len() + self.rounds.len() + self.confirmed.len();
+        !self.consensus.is_transferring() && writes + reads == 0
+    }
+
+    /// Starts a leadership transfer to the requested voter, or rejects the request.
+    pub(super) fn request_transfer(&mut self, node: &NodeId, deadline: Time, ticket: T) {
+        match self.may_transfer_to(node) {
+            Ok(to) => {
+                self.expire_at(deadline);
+                self.transfer_requests
+                    .push((to, Operation::new(bytes::Bytes::new(), deadline, ticket)));
+                self.begin_transfer(to);
+                self.answer_transfer_requests();
+            }
+            Err(error) => self.answer(ticket, Err(error)),
+        }
+    }
+
+    fn may_transfer_to(&self, node: &NodeId) -> Result<u64, ReplicaError> {
+        let member = self.member(node)?;
+        if !member.voter {
+            return Err(ReplicaError::NotVoter { node: node.clone() });
+        }
+        let (to, lag_max) = (member.raft_id, self.options.promote_lag_max);
+        if self.consensus.transferee().is_some_and(|other| other != to) {
+            return Err(ReplicaError::ChangePending);
+        }
+        let declined = self
+            .leadership_transfer
+            .declined
+            .is_some_and(|(replica, until)| replica == to && self.now < until);
+        let is_near = self.lag(to).is_some_and(|lag| lag <= lag_max);
+        if to != self.raft_id() && (declined || !is_near) {
+            return Err(self.lags(member));
+        }
+        Ok(to)
+    }
+
+    /// Responds to the callers of finished transfers.
+    pub(super) fn answer_transfer_requests(&mut self) {
+        let transferee = self.consensus.transferee();
+        if let Some(to) = self.leadership_transfer.target.take_if(|to| transferee != Some(*to))
+            && self.is_leader()
+        {
+            self.leadership_transfer.declined = Some((to, self.now + self.transfer_cooldown()));
+        }
+        for (to, operation) in std::mem::take(&mut self.transfer_requests) {
+            match self.consensus.leader() {
+                Some(leader) if leader == to => self.answer_done(operation.ticket),
+                Some(leader) if leader != self.raft_id() => {
+                    self.answer(operation.ticket, Err(self.not_leader()));
+                }
+                // Raft aborts a transfer after an election timeout.
+                Some(_) if transferee != Some(to) => {
+                    let member = self.consensus.membership().members().find(|it| it.raft_id == to);
+                    let error = member.map_or(ReplicaError::ChangePending, |it| self.lags(it));
+                    self.answer(operation.ticket, Err(error));
+                }
+                Some(_) | None => self.transfer_requests.push((to, operation)),
+            }
+        }
+    }
+
+    /// Transfers leadership if this replica's disk is corrupt, full or slow.
+    pub(super) fn transfer_if_unfit(&mut self) {
+        if !self.may_start_transfer() {
+            return;
+        }
+        let reason = if self.scrub.damage.is_some() {
+            "files of this replica are damaged"
+        } else if !self.has_space && self.quorum_has_space() {
+            "the disk is full, and other members have free space"
+        } else if self.slow_disk.is_slow(self.now) {
+            "the disk is much slower than those of the others"
+        } else {
+            return;
+        };
+        self.leadership_transfer.due = self.now + self.transfer_cooldown();
+        self.transfer_to_best_voter();
+        if self.consensus.is_transferring() {
+            tracing::warn!(reason, "transferring leadership");
+        }
+    }
+
+    /// Transfers leadership to one of these nodes, if any can take over immediately.
+    pub(in crate::replica) fn prefer_as_leader(&mut self, nodes: &[NodeId]) {
+        if !self.may_start_transfer() {
+            return;
+        }
+        let eligible = nodes.iter().filter_map(|node| self.may_transfer_to(node).ok());
+        let eligible = eligible.filter(|to| self.consensus.has_room(*to) != Some(false));
+        if let Some(successor) = eligible.min_by_key(|to| self.lag(*to)) {
+            tracing::info!("transferring leadership to a member in the preferred leader zone");
+            self.leadership_transfer.due = self.now + self.transfer_cooldown();
+            self.begin_transfer(successor);
+            self.has_more = true;
+        }
+    }
+
+    fn may_start_transfer(&self) -> bool {
+        self.is_leader()
+            && self.leadership_transfer.due <= self.now
+            && !self.consensus.is_transferring()
+    }
+
+    /// Feeds the leader's log state to the slow-disk detector.
+    pub(super) fn observe_disk_latency(&mut self) {
+        let consensus = &self.consensus;
+        match consensus.role() == Role::Leader {
+            true => self.slow_disk.observe(
+                self.now,
+                consensus.last_index(),
+                consensus.commit(),
+                consensus.persisted_index(),
+            ),
+            false => self.slow_disk.follow(),
+        }
+    }
+
+    /// Requests free-space reports from the followers, because the local disk is full.
+    pub(super) fn request_space_reports(&mut self) {
+        if !self.consensus.followers().is_empty() {
+            self.consensus.ask_for_reports();
+            self.leadership_transfer.space_reports_deadline =
+                self.now + self.options.consensus.heartbeat_interval;
+            // The request is sent in the next turn, so schedule one immediately.
+            self.has_more = true;
+        }
+    }
+
+    /// Whether leadership may still move to a replica with free space. Writes wait meanwhile.
+    pub(super) fn awaits_voter_with_space(&self) -> bool {
+        !self.has_space
+            && (self.consensus.is_transferring()
+                || self.now < self.leadership_transfer.space_reports_deadline)
+    }
+
+    /// Whether enough voters have free space to commit more entries. A leader with free space assumes the same of its followers unless they report otherwise. A leader without it needs a successor, and so requires a positive report.
+    pub(super) fn quorum_has_space(&self) -> bool {
+        if self.has_space && !self.consensus.is_any_full() {
+            return true;
+        }
+        let has_space = |raft_id| match (self.has_space, self.consensus.has_room(raft_id)) {
+            (own, _) if raft_id == self.raft_id() => own,
+            (true, reported) => reported != Some(false),
+            (false, reported) => reported == Some(true) && self.is_active(raft_id),
+        };
+        let voters = self.consensus.membership().members().filter(|member| member.voter);
+        let voters: Vec<bool> = voters.map(|voter| has_space(voter.raft_id)).collect();
+        voters.iter().filter(|has_space| **has_space).count() > voters.len() / 2
+    }
+
+    /// Starts a leadership transfer to the most up-to-date responsive voter, preferring voters known to have free space.
+    pub(super) fn transfer_to_best_voter(&mut self) {
+        let voters = self.consensus.membership().members().filter(|member| member.voter);
+        let others = voters.map(|member| member.raft_id).filter(|other| *other != self.raft_id());
+        let others = others.filter_map(|other| {
+            let has_space = self.consensus.has_room(other) == Some(true);
+            Some((!has_space, self.lag(other)?, other))
+        });
+        if let Some((_, _, successor)) = others.min() {
+            self.begin_transfer(successor);
+        }
+    }
+
+    fn transfer_cooldown(&self) -> Duration {
+        self.options.consensus.election_timeout_max * COOLDOWN_ELECTIONS
+    }
+
+    fn begin_transfer(&mut self, to: u64) {
+        self.consensus.transfer(to);
+        self.leadership_transfer.target = self.consensus.transferee();
+    }
+}
