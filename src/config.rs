@@ -1,11 +1,8 @@
-//! Configuration: from what a person wrote to what the code uses.
+//! Configuration: loading, merging and validating settings.
 //!
-//! [`Settings`] is what was written: in a file, in `ZMESH_` variables, in flags; every field is
-//! optional. Merged, with flags over environment over file, it is [`Written`], which still knows
-//! where each value comes from. [`Written::resolve`] fills in defaults and checks each value and
-//! the relations between values; what comes out is a [`Config`], which nobody needs to check again.
+//! [`Settings`] holds the raw values from a file, `ZMESH_` environment variables or flags; every field is optional. [`Written`] merges these sources (flags override the environment, which overrides the file) and tracks the origin of each value. [`Written::resolve`] fills in defaults and validates each value and the constraints between values. The resulting [`Config`] needs no further validation.
 //!
-//! Only [`Written::read`] and [`Config::check_disk`] touch the disk.
+//! Only [`Written::read`] and [`Config::check_disk`] access the disk.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,105 +40,104 @@ pub use settings::{
 pub use size::{InvalidSize, Size};
 pub use values::{InvalidLabel, InvalidSync, Label, LogFormat, Preset, Sync};
 
-/// Checked configuration of one node.
+/// The validated configuration of one node.
 ///
-/// The fields are what was there first. A setting that is new needs none: [`settings`](Self::settings) has it.
+/// Not every setting has a field here. [`settings`](Self::settings) gives access to all of them.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Config {
-    /// Who this node is and whom it knows.
+    /// Node identity, addresses and peers.
     pub node: NodeConfig,
-    /// How the loss of a peer is noticed.
+    /// Peer failure detection.
     pub heartbeat: HeartbeatConfig,
-    /// How much this node may use.
+    /// Resource limits.
     pub limits: LimitsConfig,
-    /// The replicated log and key-value store; `None` if this node is no replica.
+    /// The replicated log and key-value store; `None` if this node is not a replica.
     pub replica: Option<ReplicaConfig>,
-    /// What is served over HTTP; `None` if nothing is.
+    /// The HTTP gateway; `None` if it is disabled.
     pub gateway: Option<GatewayConfig>,
-    /// Diagnostics.
+    /// Log output.
     pub log: LogConfig,
-    /// What is allowed and probably not wanted, in sentences.
+    /// Warnings about settings that are valid but probably unintended.
     pub warnings: Vec<String>,
     settings: Settings,
     origins: Origins,
 }
 
-/// Who this node is and whom it knows.
+/// Node identity, addresses and peers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeConfig {
-    /// The name; `None` asks for a random one. Always there if the node is a replica.
+    /// The node name; `None` selects a random one. Always set for a replica.
     pub id: Option<NodeId>,
     /// Name of the mesh, 1 to 64 bytes.
     pub cluster: String,
-    /// Where to listen.
+    /// The listen address.
     pub bind: Address,
-    /// Where its keys are; `None` for a node without.
+    /// Locations of the key file and the allow-list; `None` if the node uses no keys.
     pub keys: Option<KeysConfig>,
-    /// Whether a node without keys may reach other machines and be reached by them.
+    /// Whether a node without keys may connect to, and accept connections from, other machines.
     pub insecure: bool,
-    /// What moves messages; one that can serve `bind` and all `peers`.
+    /// The transport. It supports `bind` and all `peers`.
     pub transport: Kind,
-    /// The longest that it looks for more before it sleeps; zero for never.
+    /// Maximum time to busy-poll before sleeping; zero disables busy polling.
     pub busy_poll: Duration,
-    /// Where peers reach this node, dialable; `None` stands for the bound address.
+    /// The dialable address announced to peers; `None` means the bound address.
     pub advertise: Option<Address>,
-    /// Nodes to join: dialable, each once, none of them this node.
+    /// Nodes to join. The addresses are dialable and unique.
     pub peers: Vec<PeerAddress>,
-    /// Facts to announce.
+    /// Labels announced to peers.
     pub labels: BTreeMap<String, String>,
 }
 
-/// Where the keys of a node are, and those of others.
+/// Locations of a node's key file and allow-list.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct KeysConfig {
-    /// The file of its own; made at the first start if nobody named it.
+    /// The node's key file. Generated on first start unless the path was set explicitly.
     pub file: PathBuf,
-    /// Whether somebody named the file.
+    /// Whether the path of the key file was set explicitly.
     pub is_named: bool,
-    /// The file that says whose keys may come in. It may be missing.
+    /// The allow-list file. It need not exist.
     pub allow_list: PathBuf,
 }
 
-/// How the loss of a peer is noticed. No value is zero or longer than a day.
+/// Peer failure detection. Every duration is greater than zero and at most one day.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct HeartbeatConfig {
-    /// What the single values default to.
+    /// The preset that provides defaults for the individual values.
     pub preset: Preset,
-    /// Time between two pings to a peer.
+    /// Interval between pings to a peer.
     pub ping_interval: Duration,
-    /// Longest time between two looks for silent peers; at most the ghost timeout.
+    /// Maximum interval between checks for unresponsive peers; at most the ghost timeout.
     pub health_check_interval: Duration,
-    /// Silence after which a peer has left; at least two ping intervals.
+    /// Inactivity after which a peer is considered dead; at least two ping intervals.
     pub ghost_timeout: Duration,
-    /// Time a peer may take to answer our handshake.
+    /// Time to wait for a peer's handshake reply.
     pub handshake_timeout: Duration,
-    /// Deadline of a request that names none.
+    /// Timeout of requests that do not set their own.
     pub request_timeout: Duration,
 }
 
-/// How much this node may use. No value is zero.
+/// Resource limits. No value is zero.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LimitsConfig {
-    /// Bytes one payload may have; at most 1 GiB.
+    /// Maximum payload size in bytes; at most 1 GiB.
     pub payload_bytes_max: usize,
-    /// Messages that may wait for one peer, and as many of its for handlers here. So with what follows.
+    /// Maximum messages queued per peer. Like the byte limits, it applies separately to outgoing messages and to incoming messages waiting for handlers.
     pub queue_messages_max: u32,
-    /// Bytes that may wait for one peer; at least one payload.
+    /// Maximum bytes queued per peer; at least the maximum payload size.
     pub queue_bytes_max: u64,
-    /// Bytes that may wait for all peers together; at least those for one.
+    /// Maximum bytes queued across all peers; at least the per-peer limit.
     pub queue_total_max: u64,
-    /// Peers that may be joined at once.
+    /// Maximum number of connected peers.
     pub peers_max: u32,
-    /// Requests that may wait for their replies at once.
+    /// Maximum number of in-flight requests.
     pub in_flight_max: u32,
-    /// Messages that a peer may send in a second; none for no limit.
+    /// Maximum messages per second from one peer; `None` means unlimited.
     pub peer_rate: Option<NonZeroU32>,
 }
 
 impl LimitsConfig {
-    /// The most bytes that all queues together can hold: what waits to be sent, and what waits for
-    /// handlers here.
+    /// Returns the maximum number of bytes in all queues together, outgoing and incoming.
     pub fn queue_bytes_total_max(&self) -> u64 {
         let all = self.queue_bytes_max.saturating_mul(u64::from(self.peers_max));
         all.min(self.queue_total_max).saturating_mul(2)
@@ -151,67 +147,67 @@ impl LimitsConfig {
 /// The replicated log and key-value store.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReplicaConfig {
-    /// Directory with those of the replicas.
+    /// The data directory, with one subdirectory per replica.
     pub data_dir: PathBuf,
-    /// Names of the initial members, each once, in alphabetical order; none if it joins.
+    /// Names of the initial members, unique and sorted; empty if the node joins an existing cluster.
     pub members: Vec<NodeId>,
-    /// Groups of the log; 0 for none, at most 16.
+    /// Number of Raft groups for the log, at most 16; 0 disables the log.
     pub log_groups: u16,
-    /// Whether an empty directory becomes that of a new member of a cluster that has begun.
+    /// Whether a node with an empty data directory joins an existing cluster as a new member.
     pub join: bool,
-    /// Time between two heartbeats; at most a third of the election timeout.
+    /// Interval between leader heartbeats; at most a third of the election timeout.
     pub heartbeat_interval: Duration,
-    /// Each wait for the leader is drawn between this and twice this.
+    /// Minimum election timeout. Each timeout is randomized between this value and twice this value.
     pub election_timeout: Duration,
-    /// How long ago a voter may have had everything and still be in sync.
+    /// Maximum time since a voter was last fully caught up for it to count as in sync.
     pub in_sync_lag_max: Duration,
-    /// Whether a leader may answer reads alone for a time.
+    /// Whether the leader may serve reads locally while it holds a read lease.
     pub read_leases: bool,
-    /// When writes reach the disk.
+    /// When writes are synced to disk.
     pub sync: Sync,
-    /// Time between two syncs with [`Sync::Interval`].
+    /// Interval between syncs with [`Sync::Interval`].
     pub sync_interval: Duration,
-    /// Size at which a new file of the log is begun; 1 MiB to 2 GiB.
+    /// Size in bytes at which a new WAL segment is started; 1 MiB to 2 GiB.
     pub segment_bytes: u64,
-    /// Entries after which the next snapshot is taken; not 0.
+    /// Number of entries that triggers the next snapshot; not 0.
     pub snapshot_entries: u64,
-    /// Bytes of log after which the next snapshot is taken; not 0.
+    /// Log growth in bytes that triggers the next snapshot; not 0.
     pub snapshot_bytes: u64,
-    /// Bytes of a part of a snapshot on its way; 4 KiB to 1 MiB.
+    /// Chunk size in bytes for snapshot transfers; 4 KiB to 1 MiB.
     pub snapshot_part_bytes: usize,
-    /// Entries that a learner may lack when it is made a voter.
+    /// Maximum lag, in entries, at which a learner can be promoted to voter.
     pub promote_lag_max: u64,
-    /// Bytes of files that are read again per second; 0 for none.
+    /// Scrub rate in bytes per second; 0 disables scrubbing.
     pub scrub_bytes_per_second: u64,
-    /// Time between two readings of all files; not 0.
+    /// Interval between scrub passes; not 0.
     pub scrub_interval: Duration,
-    /// Time between two comparisons of the replicas' states; 0 for none.
+    /// Interval between state hash comparisons across replicas; 0 disables them.
     pub hash_interval: Duration,
 }
 
-/// What is served over HTTP. Whoever can reach the address without a token may already join the mesh.
+/// The HTTP gateway. It works without a token only where every client that can reach it could also join the mesh.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GatewayConfig {
-    /// Where to listen; always TCP.
+    /// The listen address; always TCP.
     pub address: Address,
-    /// The file with the tokens; `None` if none is asked for.
+    /// The token file; `None` disables authentication.
     pub token_file: Option<PathBuf>,
-    /// The files with the certificate and with its secret key; `None` for no TLS.
+    /// The certificate file and its private key file; `None` disables TLS.
     pub tls: Option<(PathBuf, PathBuf)>,
-    /// Whether other machines may use it without TLS.
+    /// Whether other machines may connect without TLS.
     pub without_tls: bool,
 }
 
-/// Diagnostics.
+/// Log output.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogConfig {
-    /// A filter as `tracing-subscriber` reads it.
+    /// A filter in `tracing-subscriber` syntax.
     pub level: String,
-    /// How a line looks.
+    /// The format of log lines.
     pub format: LogFormat,
 }
 
-/// Settings of one or more sources, and where each of them was written.
+/// Settings from one or more sources, with the origin of each value.
 #[derive(Clone, Debug, Default)]
 pub struct Written {
     settings: Settings,
@@ -219,7 +215,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Settings from the command line, `args` being the matches of the command they belong to.
+    /// Wraps settings from the command line. `args` are the matches of the command they belong to.
     pub fn from_args(settings: Settings, args: &clap::ArgMatches) -> Self {
         let mut origins = Origins::default();
         let command = clap::Command::new("zmesh");
@@ -250,61 +246,60 @@ impl Written {
     ///
     /// # Errors
     ///
-    /// [`ConfigError`] names file, line and key. A file over [`FILE_BYTES_MAX`] is not read.
+    /// [`ConfigError`] names the file, line and key. A file larger than [`FILE_BYTES_MAX`] is not read.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         file::read(path)
     }
 
-    /// Takes the text of a configuration file, which is called `path` in errors.
+    /// Parses the text of a configuration file. `path` is used in error messages.
     ///
     /// # Errors
     ///
-    /// As [`read`](Self::read).
+    /// The same as for [`read`](Self::read).
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         file::parse(path, text)
     }
 
-    /// Takes what `self` says, and what it leaves open from `other`.
+    /// Merges two sources: values set in `self` take precedence over those in `other`.
     pub fn or(self, other: Self) -> Self {
         let mut origins = other.origins;
         origins.0.extend(self.origins.0);
         Self { settings: self.settings.or(other.settings), origins }
     }
 
-    /// Fills in defaults and checks each value and the relations between values.
+    /// Fills in defaults, and validates each value and the constraints between values.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Value`] names the first key that is wrong and where it was written.
+    /// [`ConfigError::Value`] names the first invalid key and where it was set.
     pub fn resolve(self) -> Result<Config, ConfigError> {
         resolve::resolve(self.settings, self.origins)
     }
 }
 
 impl From<Settings> for Written {
-    /// Settings made in code: their origin is the program.
+    /// Wraps settings built in code. No origins are recorded.
     fn from(settings: Settings) -> Self {
         Self { settings, origins: Origins::default() }
     }
 }
 
 impl Config {
-    /// The name to run under: the configured one, or a new random one at each call.
+    /// Returns the configured node name or, if there is none, a new random name on each call.
     pub fn node_id(&self) -> NodeId {
         self.node.id.clone().unwrap_or_else(random_node_id)
     }
 
-    /// All settings as they hold: what was written, or the default. `None` is left where a setting has no
-    /// value, and in the groups of what this node does not have.
+    /// Returns the effective settings: the configured values or their defaults. A field is `None` if the setting has no value or belongs to a feature that is disabled on this node.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Checks what only the disk can tell: whether the data directory is, or can be, one.
+    /// Checks that the data directory is a directory or does not exist yet.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Value`]: it is a file, or cannot be looked at.
+    /// [`ConfigError::Value`]: the path is not a directory or cannot be accessed.
     pub fn check_disk(&self) -> Result<(), ConfigError> {
         let Some(replica) = &self.replica else { return Ok(()) };
         let refuse = |reason: String| Err(self.origins.refuse("replica.data_dir", reason));
@@ -313,17 +308,16 @@ impl Config {
             Ok(found) if found.is_dir() => Ok(()),
             Ok(_) => refuse(format!("{shown} is not a directory")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => refuse(format!("cannot look at {shown}: {error}")),
+            Err(error) => refuse(format!("cannot access {shown}: {error}")),
         }
     }
 
-    /// The configuration as a file that [`Written::read`] accepts, each value with its origin as a
-    /// comment.
+    /// Renders the configuration as a file that [`Written::read`] accepts, with the origin of each value as a comment.
     pub fn to_toml(&self) -> String {
         print::toml(self)
     }
 
-    /// The configuration as JSON: group, key, then `value` and `origin`.
+    /// Renders the configuration as JSON, nested by group and key, with `value` and `origin` for each key.
     pub fn to_json(&self) -> serde_json::Value {
         print::json(self)
     }
@@ -331,34 +325,35 @@ impl Config {
 
 fn random_node_id() -> NodeId {
     let random = uuid::Uuid::new_v4().simple().to_string();
-    NodeId::new(&format!("node-{random}")).expect("a short word and hex digits make a node id")
+    NodeId::new(&format!("node-{random}"))
+        .expect("a short prefix and hex digits form a valid node id")
 }
 
-/// Where a value was written.
+/// Where a value was set.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Origin {
-    /// In no source.
+    /// Not set in any source.
     Default,
-    /// In a variable of the environment.
+    /// Set in an environment variable.
     Environment {
-        /// Its name.
+        /// The variable name.
         name: String,
     },
-    /// In a file.
+    /// Set in a configuration file.
     File {
-        /// Its path.
+        /// The file path.
         path: Arc<Path>,
-        /// The line of the key, from 1.
+        /// The line number of the key, starting at 1.
         line: usize,
     },
-    /// In a flag.
+    /// Set by a command-line flag.
     Flag {
-        /// Its long name, without dashes.
+        /// The long flag name, without the leading dashes.
         name: String,
     },
     /// Implied by the preset.
     Preset {
-        /// Which one.
+        /// The preset.
         preset: Preset,
     },
 }
@@ -375,7 +370,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Where each value was written, by `group.key`; what is missing is a default.
+/// The origin of each value, by `group.key`. Keys without an entry have their default.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Origins(BTreeMap<String, Origin>);
 
@@ -393,16 +388,16 @@ impl Origins {
     }
 }
 
-/// Why there is no configuration.
+/// An error in loading or validating a configuration.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The file is binary, or text in another encoding.
+    /// The file is binary or uses an unsupported encoding.
     #[error("{}: not UTF-8 text (byte {offset})", path.display())]
     NotText {
         /// The file.
         path: PathBuf,
-        /// The first byte that is wrong, from 0.
+        /// The offset of the first invalid byte, starting at 0.
         offset: usize,
     },
     /// The file cannot be opened or read.
@@ -410,47 +405,47 @@ pub enum ConfigError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A line is no TOML, has a key twice, or has a value of the wrong type.
+    /// The file has invalid TOML, a duplicate key, or a value of the wrong type.
     #[error("{}:{line}: {}{reason}", path.display(), prefix(key.as_deref()))]
     Syntax {
         /// The file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The key, if it is one key's value that is wrong.
+        /// The key, if the error is in the value of one key.
         key: Option<String>,
-        /// What is wrong.
+        /// A description of the error.
         reason: String,
     },
-    /// The file is larger than any configuration. It was not read.
-    #[error("{}: larger than {}, so it is no configuration", path.display(), Size(FILE_BYTES_MAX))]
+    /// The file exceeds [`FILE_BYTES_MAX`] and was not parsed.
+    #[error("{}: exceeds the {} configuration size limit", path.display(), Size(FILE_BYTES_MAX))]
     TooLarge {
         /// The file.
         path: PathBuf,
     },
-    /// A key that does not exist, probably a misspelt one.
-    #[error("{}:{line}: unknown key `{key}`{}", path.display(), proposal(nearest.as_deref()))]
+    /// An unknown key, probably misspelt.
+    #[error("{}:{line}: unknown key `{key}`{}", path.display(), suggestion(nearest.as_deref()))]
     UnknownKey {
         /// The file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
         /// The key as written.
         key: String,
-        /// What it was probably meant to be.
+        /// The most similar known key, if any.
         nearest: Option<String>,
     },
-    /// A value is impossible, or does not go with another one.
+    /// A value is invalid or conflicts with another value.
     #[error("{key} ({origin}): {reason}")]
     Value {
         /// `group.key`.
         key: &'static str,
-        /// Where the value was written.
+        /// Where the value was set.
         origin: Origin,
-        /// What is wrong.
+        /// A description of the error.
         reason: String,
     },
 }
@@ -459,6 +454,6 @@ fn prefix(key: Option<&str>) -> String {
     key.map(|key| format!("{key}: ")).unwrap_or_default()
 }
 
-fn proposal(nearest: Option<&str>) -> String {
+fn suggestion(nearest: Option<&str>) -> String {
     nearest.map(|nearest| format!(", did you mean `{nearest}`?")).unwrap_or_default()
 }

@@ -1,5 +1,4 @@
-//! What `settings.rs` is written in: makes of each group a struct with an optional field for each
-//! setting, and of each default a method with the same name.
+//! The macro behind `settings.rs`. For each group of settings it generates a struct with one optional field per setting, and for each setting with a default an accessor of the same name.
 
 /// Declares all groups of settings.
 macro_rules! settings {
@@ -13,11 +12,11 @@ macro_rules! settings {
         }
     )+) => {
         impl Settings {
-            /// Every group with its keys, in the order of the documentation.
+            /// Every group with its keys, in documentation order.
             pub const KEYS: &[(&str, &[&str])] =
                 &[$((stringify!($group), &[$(stringify!($key)),+]),)+];
 
-            /// Takes what `self` says, and what it leaves open from `other`.
+            /// Merges two sources: values set in `self` take precedence over those in `other`.
             pub fn or(self, other: Self) -> Self {
                 Self { $($group: self.$group.or(other.$group),)+ }
             }
@@ -41,7 +40,7 @@ macro_rules! settings {
 
             impl $name {
                 $($(
-                    #[doc = concat!("What `", stringify!($key), "` says, or else its default.")]
+                    #[doc = concat!("Returns `", stringify!($key), "`, or its default if unset.")]
                     pub fn $key(&self) -> $type {
                         self.$key.clone().unwrap_or_else(|| $default)
                     }
@@ -51,7 +50,7 @@ macro_rules! settings {
                     Self { $($key: self.$key.or(other.$key),)+ }
                 }
 
-                /// Checks each value by itself, and fills in the defaults.
+                /// Validates each value individually and fills in the defaults.
                 #[allow(unused_variables, reason = "a group may have no rules")]
                 pub(super) fn complete(&mut self, origins: &Origins) -> Result<(), ConfigError> {
                     $($(

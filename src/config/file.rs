@@ -1,7 +1,6 @@
-//! Shell: Reads a configuration file, and knows on which line each key stands.
+//! Shell: Reads a configuration file and records the line number of each key.
 //!
-//! A file is at most 1 MiB, so that a wrong path (a disk image, a log) is refused before it is
-//! read into memory. Every error names file, line and key where there is one.
+//! Files are limited to 1 MiB, so that a wrong path (a disk image, a log file) is rejected before it is read into memory. Errors name the file, and the line and key where applicable.
 
 use std::fs::File;
 use std::io::Read;
@@ -15,11 +14,11 @@ use toml::de::{DeTable, DeValue};
 use super::{ConfigError, Origin, Origins, Settings, Written};
 use crate::text::{self, NotText};
 
-/// The most bytes a configuration file may have.
+/// Maximum size of a configuration file in bytes.
 pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// How alike two keys must be, from 0 to 1, for one to be proposed in place of the other.
-const LIKENESS_MIN: f64 = 0.75;
+/// Minimum similarity, from 0 to 1, for a known key to be suggested for an unknown one.
+const SIMILARITY_MIN: f64 = 0.75;
 
 /// Reads the file at `path`.
 pub(super) fn read(path: &Path) -> Result<Written, ConfigError> {
@@ -42,28 +41,28 @@ pub(super) fn read(path: &Path) -> Result<Written, ConfigError> {
 
 /// Parses the text of the file at `path`.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Written, ConfigError> {
-    // Some editors put a byte order mark in front, which means nothing in UTF-8.
+    // Some editors prepend a byte order mark, which has no meaning in UTF-8.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let path: Arc<Path> = path.into();
-    let place = Place { path: &path, text };
-    let table = DeTable::parse(text).map_err(|error| place.refuse(&error, None))?;
+    let file = Source { path: &path, text };
+    let table = DeTable::parse(text).map_err(|error| file.refuse(&error, None))?;
     let mut origins = Origins::default();
-    place.note_keys(table.get_ref(), &mut origins)?;
+    file.record_keys(table.get_ref(), &mut origins)?;
     let settings = toml::Deserializer::parse(text)
         .and_then(Settings::deserialize)
-        .map_err(|error| place.refuse(&error, Some(table.get_ref())))?;
+        .map_err(|error| file.refuse(&error, Some(table.get_ref())))?;
     Ok(Written { settings, origins })
 }
 
-/// Where we are, for errors.
-struct Place<'a> {
+/// The file being parsed, for error messages.
+struct Source<'a> {
     path: &'a Arc<Path>,
     text: &'a str,
 }
 
-impl Place<'_> {
-    /// Checks every key of the file against those we know, and notes its line.
-    fn note_keys(&self, table: &DeTable<'_>, origins: &mut Origins) -> Result<(), ConfigError> {
+impl Source<'_> {
+    /// Checks that every key in the file is known, and records its line number.
+    fn record_keys(&self, table: &DeTable<'_>, origins: &mut Origins) -> Result<(), ConfigError> {
         for (group, value) in table.iter() {
             let line = self.line(&group.span());
             let Some((_, keys)) = Settings::KEYS.iter().find(|(name, _)| name == group.get_ref())
@@ -91,16 +90,16 @@ impl Place<'_> {
         Ok(())
     }
 
-    /// A key at the top of the file is a misspelt table or a key outside its table.
+    /// An unknown top-level key is either a misspelt table or a key outside its table.
     fn unknown_group(&self, name: &str, line: usize) -> ConfigError {
         let groups = Settings::KEYS.iter().map(|(group, _)| *group);
-        let proposal = nearest(name, groups).map(|group| format!("[{group}]")).or_else(|| {
+        let suggestion = nearest(name, groups).map(|group| format!("[{group}]")).or_else(|| {
             let keys = Settings::KEYS
                 .iter()
                 .flat_map(|(group, keys)| keys.iter().map(move |key| (*group, *key)));
             keys.filter(|(_, key)| *key == name).map(|(group, key)| format!("{group}.{key}")).next()
         });
-        self.unknown_key(name.to_owned(), line, proposal)
+        self.unknown_key(name.to_owned(), line, suggestion)
     }
 
     fn unknown_key(&self, key: String, line: usize, nearest: Option<String>) -> ConfigError {
@@ -132,11 +131,11 @@ fn key_at(table: &DeTable<'_>, span: &Range<usize>) -> Option<String> {
     })
 }
 
-/// The known name that `name` was probably meant to be.
+/// Returns the known name most similar to `name`, if one is similar enough.
 fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     known
         .map(|known| (strsim::jaro_winkler(name, known), known))
-        .filter(|(likeness, _)| *likeness >= LIKENESS_MIN)
+        .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
         .max_by(|(a, _), (b, _)| a.total_cmp(b))
         .map(|(_, known)| known)
 }

@@ -1,4 +1,4 @@
-//! Peers as a person writes them.
+//! Peer addresses as they are written in the configuration.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,9 +7,9 @@ use serde::de::{Deserialize, Deserializer};
 
 use crate::{Address, NodeId};
 
-/// A node to join: an address, and perhaps who is there: `[NAME@]ADDRESS`.
+/// The address of a node to join, optionally with its name: `[NAME@]ADDRESS`.
 ///
-/// The name of an address with a key says whose key it is, which puts it on the allow-list.
+/// If the address includes a key, the name identifies the key's owner and the key is added to the allow-list.
 ///
 /// # Examples
 ///
@@ -21,9 +21,9 @@ use crate::{Address, NodeId};
 /// ```
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct PeerAddress {
-    /// Who is there; not checked unless the address has a key.
+    /// The node name; only verified if the address includes a key.
     pub node: Option<NodeId>,
-    /// Where.
+    /// The node's address.
     pub address: Address,
 }
 

@@ -1,4 +1,4 @@
-//! A length of time as people write it: `250ms`, `2s`, `1m 30s`.
+//! Human-readable durations: `250ms`, `2s`, `1m 30s`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::{ValueParser, ValueParserFactory};
 use serde::de::{Deserialize, Deserializer, Visitor};
 
-/// A length of time. Zero parses; whether it makes sense is for the option to say.
+/// A duration. Zero parses; each option decides whether to accept it.
 ///
 /// # Examples
 ///
@@ -20,20 +20,19 @@ use serde::de::{Deserialize, Deserializer, Visitor};
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Period(pub Duration);
 
-/// What a text must look like, as the end of a sentence that begins with "expected".
+/// The accepted format, worded to follow "expected" in error messages.
 const EXPECTED: &str = "a duration such as `250ms`, `2s` or `1m 30s`";
 
 impl Period {
-    /// Reads a length of time in any usual spelling: `90s`, `1h30m`, `1.5 h`, `7D`, `2 Weeks`.
+    /// Parses a duration in any common notation: `90s`, `1h30m`, `1.5 h`, `7D`, `2 Weeks`.
     ///
     /// # Errors
     ///
-    /// What is wrong, and what to write instead. `5M` is refused: to some these are minutes, and to others
-    /// months.
+    /// A message that shows the accepted format. `5M` is rejected because it can mean minutes or months.
     pub fn read(text: &str) -> Result<Self, String> {
         if let Some(number) = number_before_m(text) {
             return Err(format!(
-                "`{number}M` may be minutes or months: say `{number}min` or `{number}months`"
+                "`{number}M` may be minutes or months: use `{number}min` or `{number}months`"
             ));
         }
         let text = text.to_lowercase().replace('\u{3bc}', "\u{b5}");
@@ -42,11 +41,11 @@ impl Period {
     }
 }
 
-/// The number before a unit `M`, if there is one.
+/// Returns the number in front of the unit `M`, if there is one.
 fn number_before_m(text: &str) -> Option<&str> {
     let is_unit = |(at, _): &(usize, &str)| {
-        let (before, behind) = (&text[..*at], &text[at + 1..]);
-        !before.ends_with(char::is_alphabetic) && !behind.starts_with(char::is_alphabetic)
+        let (before, after) = (&text[..*at], &text[at + 1..]);
+        !before.ends_with(char::is_alphabetic) && !after.starts_with(char::is_alphabetic)
     };
     let (at, _) = text.match_indices('M').find(is_unit)?;
     let is_other = |character: char| !character.is_ascii_digit() && character != '.';
@@ -61,7 +60,7 @@ impl FromStr for Period {
     }
 }
 
-/// On the command line a mistake is explained.
+/// Uses [`Period::read`], so that command-line errors are specific.
 impl ValueParserFactory for Period {
     type Parser = ValueParser;
 
@@ -70,7 +69,7 @@ impl ValueParserFactory for Period {
     }
 }
 
-/// In a file as well.
+/// Uses [`Period::read`], so that errors in files are specific.
 impl<'de> Deserialize<'de> for Period {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct Text;
@@ -95,7 +94,7 @@ impl fmt::Display for Period {
     }
 }
 
-/// A text that is no length of time.
+/// The text is not a valid duration.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("expected {EXPECTED}")]
 pub struct InvalidPeriod;
@@ -114,7 +113,7 @@ mod tests {
         }
     }
 
-    /// People write units as they say them.
+    /// Common unit spellings are accepted in any case.
     #[test]
     fn usual_spellings_mean_the_same() {
         for (texts, seconds) in [
@@ -131,7 +130,7 @@ mod tests {
         }
     }
 
-    /// A topic that keeps its records for minutes where months were meant has lost them.
+    /// Reading months as minutes would make a topic's retention delete records far too early.
     #[test]
     fn minutes_that_may_be_months_are_refused_with_both_spellings() {
         for (text, minutes, months) in [

@@ -1,4 +1,4 @@
-//! Writes a resolved configuration for people (TOML) and for machines (JSON).
+//! Renders a resolved configuration as TOML or JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,7 +10,7 @@ use super::{Config, Label, LogFormat, PeerAddress, Period, Preset, Size, Sync};
 use crate::transport::Kind;
 use crate::{Address, NodeId};
 
-/// A key and its value; `None` if it has none.
+/// A key and its value; `None` if it is not set.
 pub(super) type PrintedSetting = (&'static str, Option<Value>);
 
 pub(super) fn toml(config: &Config) -> String {
@@ -44,8 +44,7 @@ pub(super) fn json(config: &Config) -> Value {
     Value::Object(object)
 }
 
-/// A JSON value in TOML. Numbers, booleans, arrays and strings are written alike in both, except
-/// that TOML wants DEL escaped.
+/// Renders a JSON value as TOML. Numbers, booleans, arrays and strings have the same syntax in both, except that TOML requires DEL to be escaped.
 fn toml_value(value: &Value) -> String {
     match value {
         Value::Array(values) => {
@@ -68,7 +67,7 @@ fn toml_value(value: &Value) -> String {
     }
 }
 
-/// The type of a setting: as JSON, it reads back from a file as the same value.
+/// Converts a setting to a JSON value that parses back from a file as the same setting.
 pub(super) trait Print: Sized {
     fn print(&self) -> Value;
 

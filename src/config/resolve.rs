@@ -1,9 +1,8 @@
-//! Relations between settings, and defaults that depend on other settings.
+//! Constraints between settings, and defaults that depend on other settings.
 //!
-//! Each group is completed in place, and the released types of [`Config`] are made from that. What concerns
-//! one setting alone stands in `settings.rs`.
+//! Each group is completed in place and then converted to the public types in [`Config`]. Rules that concern a single setting are in `settings.rs`.
 //!
-//! Pure: neither the disk nor the network is asked.
+//! Pure: no disk or network access.
 
 use std::num::NonZeroU32;
 
@@ -18,7 +17,7 @@ mod node;
 mod replica;
 mod tcp;
 
-/// Pings a peer may miss before it can be a ghost: one lost message must never be enough.
+/// Minimum ghost timeout in ping intervals: a single lost message must never drop a peer.
 const PINGS_PER_GHOST_TIMEOUT_MIN: u32 = 2;
 
 type Result<T> = std::result::Result<T, ConfigError>;
@@ -102,7 +101,7 @@ impl Resolver {
     }
 
     fn limits(&mut self, given: &mut LimitsSettings) -> Result<LimitsConfig> {
-        // Whoever only wants larger payloads gets queues that hold one.
+        // Raising only the payload limit also raises the queue defaults to fit one payload.
         let queue_bytes = given.queue_bytes().max(given.payload_max());
         let queue_bytes = *given.queue_bytes.get_or_insert(queue_bytes);
         let queue_total = given.queue_total().max(queue_bytes);
@@ -133,11 +132,11 @@ impl Resolver {
             );
             return Err(self.origins.refuse("limits.queue_total", reason));
         }
-        // Nobody who left the defaults alone needs to hear about them.
+        // The default limits never cause a warning.
         let default = limits_config(&LimitsSettings::default());
         if config.queue_bytes_total_max() > default.queue_bytes_total_max() {
             self.warnings.push(format!(
-                "queues may take up to {} (limits.queue_total)",
+                "queues may use up to {} (limits.queue_total)",
                 Size(config.queue_bytes_total_max()),
             ));
         }

@@ -1,6 +1,6 @@
-//! What a value must be, whatever the others are: what can stand behind `where` in `settings.rs`.
+//! Validation rules for single values, used after `where` in `settings.rs`.
 //!
-//! A rule gives the reason for which it refuses a value.
+//! A rule returns the reason why it rejects a value.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -12,7 +12,7 @@ use crate::log::{NAME_BYTES_MAX, is_name};
 pub(super) const ZERO: Period = Period(Duration::ZERO);
 pub(super) const DAY: Period = Period(Duration::from_secs(24 * 60 * 60));
 
-/// For what comes again and again, or ends a wait. Longer than a day is a mistake in the unit.
+/// For intervals and timeouts. A value over one day is assumed to have the wrong unit.
 pub(super) fn interval(value: &Period) -> Result<(), String> {
     match *value {
         ZERO => Err("must be longer than 0".to_owned()),
@@ -48,7 +48,7 @@ pub(super) fn topic_name() -> impl Fn(&String) -> Result<(), String> {
     |value| match is_name(value.as_bytes()) {
         true => Ok(()),
         false => Err(format!(
-            "a name has 1 to {NAME_BYTES_MAX} letters, digits, dots, underscores and hyphens of ASCII, \
+            "must be 1 to {NAME_BYTES_MAX} ASCII letters, digits, dots, underscores or hyphens, \
              not {value:?}"
         )),
     }

@@ -1,8 +1,6 @@
-//! A number of bytes as people write it: `512`, `64KiB`, `10M`, `1.5 GB`.
+//! Human-readable byte sizes: `512`, `64KiB`, `10M`, `1.5 GB`.
 //!
-//! Exact both ways: what is printed reads back as the same number, which is why no rounding crate
-//! is used. `KiB`, `MiB`, `GiB`, `TiB`, and `K`, `M`, `G`, `T`, are powers of 1,024; `kB`, `MB`, `GB`, `TB`
-//! powers of 1,000.
+//! Printed sizes parse back to exactly the same number, which rules out crates that round. `KiB`, `MiB`, `GiB`, `TiB` and `K`, `M`, `G`, `T` are powers of 1,024; `kB`, `MB`, `GB`, `TB` are powers of 1,000.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,10 +22,10 @@ pub struct Size(pub u64);
 /// The units in which sizes are printed, the largest first.
 const PRINTED: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
-/// What a text must look like, as the end of a sentence that begins with "expected".
+/// The accepted format, worded to follow "expected" in error messages.
 const EXPECTED: &str = "a size such as `64MiB` (units B, kB, MB, GB, KiB, MiB, GiB)";
 
-/// The bytes of a unit, in any case. A letter alone is a power of 1,024, as it is to `dd`, `head` and systemd.
+/// Returns the bytes per unit, ignoring case. A single letter is a power of 1,024, as in `dd`, `head` and systemd.
 fn factor(unit: &str) -> Option<u64> {
     Some(match unit.to_ascii_lowercase().as_str() {
         "" | "b" | "byte" | "bytes" => 1,
@@ -58,7 +56,7 @@ impl FromStr for Size {
             let (whole, tenths) = (whole.parse::<u64>().ok()?, part.parse::<u64>().ok()?);
             let one = 10_u128.checked_pow(u32::try_from(part.len()).ok()?)?;
             let part = u128::from(tenths) * factor;
-            // Half a byte is a mistake.
+            // Reject fractions of a byte.
             let part = part.is_multiple_of(one).then_some(part / one)?;
             u64::try_from(u128::from(whole) * factor + part).ok()
         };
@@ -76,7 +74,7 @@ impl fmt::Display for Size {
     }
 }
 
-/// A size may also stand in a file as a plain number of bytes.
+/// Also accepts a plain integer number of bytes.
 impl<'de> Deserialize<'de> for Size {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct Bytes;
@@ -88,7 +86,7 @@ impl<'de> Deserialize<'de> for Size {
             }
 
             fn visit_i64<E: serde::de::Error>(self, bytes: i64) -> Result<Size, E> {
-                u64::try_from(bytes).map(Size).map_err(|_| E::custom("a size is not negative"))
+                u64::try_from(bytes).map(Size).map_err(|_| E::custom("a size must not be negative"))
             }
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Size, E> {
@@ -99,7 +97,7 @@ impl<'de> Deserialize<'de> for Size {
     }
 }
 
-/// A text that is no size.
+/// The text is not a valid size.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("expected {EXPECTED}")]
 pub struct InvalidSize;

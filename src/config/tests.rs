@@ -1,4 +1,4 @@
-//! What people get wrong, and what they are told.
+//! Common configuration mistakes and their error messages.
 
 use std::path::Path;
 
@@ -18,9 +18,9 @@ fn error(text: &str) -> String {
     resolve(text).unwrap_err().to_string()
 }
 
-/// A file that says nothing is a node on this machine with no replica.
+/// An empty file configures a loopback node without a replica.
 #[test]
-fn empty_file_is_the_defaults() {
+fn empty_file_yields_the_defaults() {
     let config = resolve("").unwrap();
     assert_eq!(config, Written::default().resolve().unwrap());
     assert_eq!(config.node.bind.to_string(), "tcp://127.0.0.1:7700");
@@ -29,7 +29,7 @@ fn empty_file_is_the_defaults() {
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
 }
 
-/// Every kind of mistake in a file leads to its line.
+/// Every kind of error in a file reports its line number.
 #[test]
 fn mistakes_in_a_file_name_line_and_key() {
     for (text, expected) in [
@@ -56,7 +56,10 @@ fn mistakes_in_a_file_name_line_and_key() {
             "zmesh.toml:2: limits.payload_max: expected a size such as `64MiB` \
              (units B, kB, MB, GB, KiB, MiB, GiB)",
         ),
-        ("[limits]\npayload_max = -1", "zmesh.toml:2: limits.payload_max: a size is not negative"),
+        (
+            "[limits]\npayload_max = -1",
+            "zmesh.toml:2: limits.payload_max: a size must not be negative",
+        ),
         (
             "[node]\npeers = [\"tcp://::1:1\"]",
             "zmesh.toml:2: node.peers: invalid address \"tcp://::1:1\": \
@@ -73,9 +76,9 @@ fn mistakes_in_a_file_name_line_and_key() {
 
 const REPLICA: &str = "[node]\nid = \"a\"\n[replica]\ndata_dir = \"d\"\n";
 
-/// Each check has a value just outside it and, below, one just inside.
+/// Tests a value just outside each limit. A later test covers the values just inside.
 #[test]
-fn impossible_values_and_relations_are_refused() {
+fn invalid_values_and_combinations_are_refused() {
     for (text, expected) in [
         (
             "[heartbeat]\nping_interval = \"2s\"\nghost_timeout = \"3999ms\"",
@@ -118,26 +121,25 @@ fn impossible_values_and_relations_are_refused() {
         ),
         (
             "[node]\nbind = \"tcp://*:7700\"",
-            "node.bind (zmesh.toml:2): tcp://*:7700 listens on every interface, so peers must be \
-             told which address to dial: set node.advertise (--advertise)",
+            "node.bind (zmesh.toml:2): tcp://*:7700 listens on every interface, so peers need an \
+             address to dial: set node.advertise (--advertise)",
         ),
         (
             "[node]\npeers = [\"tcp://a:1\", \"tcp://a:1\"]",
-            "node.peers (zmesh.toml:2): tcp://a:1 is there twice",
+            "node.peers (zmesh.toml:2): tcp://a:1 is listed twice",
         ),
     ] {
         assert_eq!(error(text), expected, "{text}");
     }
 }
 
-/// The same for a replica.
+/// Tests a value just outside each limit of the replica settings.
 #[test]
-fn impossible_values_of_a_replica_are_refused() {
+fn invalid_replica_values_are_refused() {
     for (text, expected) in [
         (
             "[replica]\nmembers = [\"a\"]",
-            "replica.members (zmesh.toml:2): members of a replica need replica.data_dir \
-             (--data-dir)",
+            "replica.members (zmesh.toml:2): requires replica.data_dir (--data-dir)",
         ),
         (
             "[replica]\ndata_dir = \"d\"",
@@ -151,7 +153,7 @@ fn impossible_values_of_a_replica_are_refused() {
         ),
         (
             &format!("{REPLICA}members = [\"a\", \"b\", \"a\"]"),
-            "replica.members (zmesh.toml:5): a is there twice",
+            "replica.members (zmesh.toml:5): a is listed twice",
         ),
         (
             &format!("{REPLICA}segment_bytes = 1"),
@@ -175,35 +177,35 @@ fn impossible_values_of_a_replica_are_refused() {
         ),
         (
             &format!("{REPLICA}members = [\"a\"]\njoin = true"),
-            "replica.join (zmesh.toml:6): a node that joins learns the members from the cluster: \
-             leave replica.members (--members) out",
+            "replica.join (zmesh.toml:6): a joining node learns the members from the cluster: \
+             remove replica.members (--members)",
         ),
         (
             "[replica]\njoin = true",
-            "replica.join (zmesh.toml:2): members of a replica need replica.data_dir (--data-dir)",
+            "replica.join (zmesh.toml:2): requires replica.data_dir (--data-dir)",
         ),
     ] {
         assert_eq!(error(text), expected, "{text}");
     }
 }
 
-/// The file is right and the transport cannot: said before anything starts.
+/// An address that the transport does not support is rejected before anything starts.
 #[test]
 fn native_transport_is_chosen_and_refuses_inproc() {
     let config = resolve("[node]\ntransport = \"native\"").unwrap();
     assert_eq!(config.node.transport, Kind::Native);
     assert_eq!(resolve("").unwrap().node.transport, Kind::Native);
     let inproc = resolve("[node]\nbind = \"inproc://a\"").unwrap();
-    assert_eq!(inproc.node.transport, Kind::Libzmq, "which has them");
+    assert_eq!(inproc.node.transport, Kind::Libzmq, "only libzmq supports inproc");
     let inproc = resolve("[node]\npeers = [\"inproc://a\"]").unwrap();
     assert_eq!(inproc.node.transport, Kind::Libzmq);
     assert_eq!(
         error("[node]\nbind = \"inproc://a\"\ntransport = \"native\""),
-        "node.transport (zmesh.toml:3): native has tcp and ipc only, and inproc://a is inproc"
+        "node.transport (zmesh.toml:3): native supports only tcp and ipc, not inproc://a"
     );
 }
 
-/// The other side of each limit: a check that refused these would refuse real meshes.
+/// Values just inside each limit are legitimate and must be accepted.
 #[test]
 fn values_at_the_limits_are_accepted() {
     for text in [
@@ -221,11 +223,11 @@ fn values_at_the_limits_are_accepted() {
     }
 }
 
-/// Memory budget and an even number of members: allowed, but not without a word.
+/// A large memory budget and an even number of members are allowed, but cause a warning.
 #[test]
 fn doubtful_values_are_allowed_with_a_warning() {
     let config = resolve("[limits]\nqueue_total = \"4GiB\"").unwrap();
-    assert_eq!(config.warnings, ["queues may take up to 8GiB (limits.queue_total)"]);
+    assert_eq!(config.warnings, ["queues may use up to 8GiB (limits.queue_total)"]);
     let open = "[node]\nbind = \"tcp://192.0.2.1:7700\"\ninsecure = true";
     assert_eq!(
         resolve(open).unwrap().warnings,
@@ -235,7 +237,7 @@ fn doubtful_values_are_allowed_with_a_warning() {
     let members = "[node]\nid = \"a\"\n[replica]\ndata_dir = \"d\"\nmembers = [\"a\", \"b\"]";
     assert_eq!(
         resolve(members).unwrap().warnings,
-        ["2 members survive the loss of 0, no more than 1 would"]
+        ["2 members tolerate the loss of 0, the same as 1"]
     );
 }
 
@@ -254,7 +256,7 @@ fn first_source_wins_and_keeps_its_origin() {
     assert_eq!(config.origins.of("heartbeat.ghost_timeout").to_string(), "zmesh.toml:3");
 }
 
-/// Who reads the help chooses with open eyes: it names the value that holds if nothing is said.
+/// The help text must state the default that actually applies.
 #[test]
 fn help_names_the_default_of_each_setting() {
     let command = <Settings as clap::Args>::augment_args(clap::Command::new("zmesh"));
@@ -268,7 +270,7 @@ fn help_names_the_default_of_each_setting() {
             let value = match value {
                 Some(Value::Bool(_) | Value::Number(_)) => value.unwrap().to_string(),
                 Some(Value::String(text)) => text,
-                // In words, such as `this node alone`.
+                // The default is described in words, such as `only this node`.
                 Some(Value::Array(_) | Value::Object(_) | Value::Null) | None => continue,
             };
             let is_default = config.origins.of(&format!("{group}.{key}")) == Origin::Default;
@@ -277,7 +279,7 @@ fn help_names_the_default_of_each_setting() {
     }
 }
 
-/// What `config print` writes is a configuration that means the same.
+/// The output of `config print` parses back to an equivalent configuration.
 #[test]
 fn printed_configuration_reads_back() {
     let text = "[node]\nid = \"a\"\npeers = [\"tcp://[::1]:1\", \"ipc:///tmp/x\"]\n\
@@ -299,9 +301,9 @@ fn printed_configuration_reads_back() {
     assert_eq!(config, again);
 }
 
-/// Keys are there where other machines are, or where they are asked for.
+/// Keys are used if other machines can reach the node or if they are configured.
 #[test]
-fn keys_are_where_they_are_needed() {
+fn keys_are_used_only_when_needed() {
     let key = format!("#{}", "0f".repeat(32));
     let open = "bind = \"tcp://*:7700\"\nadvertise = \"tcp://a:7700\"\n";
     let keys = |text: &str| {
@@ -336,7 +338,7 @@ fn keys_are_where_they_are_needed() {
     assert_eq!(config, again);
 }
 
-/// What cannot be encrypted, or would not be, is refused with the way out.
+/// A setup that cannot or would not be encrypted is rejected, with a suggested fix.
 #[test]
 fn clear_text_to_other_machines_is_refused() {
     let key = format!("#{}", "0f".repeat(32));
@@ -353,24 +355,24 @@ fn clear_text_to_other_machines_is_refused() {
         ),
         (
             "key_file = \"k\"\npeers = [\"tcp://127.0.0.1:1\"]".to_owned(),
-            "node.peers (zmesh.toml:3): tcp://127.0.0.1:1 has no key, and this node has keys"
+            "node.peers (zmesh.toml:3): tcp://127.0.0.1:1 has no key, but this node has keys"
                 .to_owned(),
         ),
         (
             format!("key_file = \"k\"\npeers = [\"tcp://a:1{key}\"]"),
-            format!("node.peers (zmesh.toml:3): tcp://a:1{key} has a key, but whose?"),
+            format!("node.peers (zmesh.toml:3): tcp://a:1{key} has a key but no node name"),
         ),
         (
             "key_file = \"k\"\ninsecure = true".to_owned(),
-            "node.insecure (zmesh.toml:3): contradicts node.key_file".to_owned(),
+            "node.insecure (zmesh.toml:3): conflicts with node.key_file".to_owned(),
         ),
         (
             "key_file = \"k\"\nbind = \"ipc:///tmp/x\"".to_owned(),
-            "node.bind (zmesh.toml:3): ipc:///tmp/x has no encryption".to_owned(),
+            "node.bind (zmesh.toml:3): ipc:///tmp/x cannot be encrypted".to_owned(),
         ),
         (
             "allow_list = \"l\"".to_owned(),
-            "node.allow_list (zmesh.toml:2): this node needs no keys".to_owned(),
+            "node.allow_list (zmesh.toml:2): has no effect on a node without keys".to_owned(),
         ),
     ] {
         let error = error(&format!("[node]\n{text}"));
@@ -378,9 +380,9 @@ fn clear_text_to_other_machines_is_refused() {
     }
 }
 
-/// A wrong path must not be read into memory, and other encodings are told apart from bad TOML.
+/// A wrong path must not be read into memory, and encoding errors are distinguished from invalid TOML.
 #[test]
-fn files_that_are_no_configuration_are_refused() {
+fn oversized_and_non_utf8_files_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("zmesh.toml");
     let read = |bytes: &[u8]| {
@@ -398,7 +400,7 @@ fn files_that_are_no_configuration_are_refused() {
     let sparse = std::fs::File::create(&path).unwrap();
     sparse.set_len(1 << 30).unwrap();
     let error = Written::read(&path).unwrap_err().to_string();
-    assert_eq!(error, format!("{shown}: larger than 1MiB, so it is no configuration"));
+    assert_eq!(error, format!("{shown}: exceeds the 1MiB configuration size limit"));
     let error = Written::read(Path::new("/dev/zero")).unwrap_err();
     assert!(matches!(error, ConfigError::TooLarge { .. }), "a device has no length: {error}");
 }

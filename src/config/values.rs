@@ -1,19 +1,19 @@
-//! The kinds of values that only settings have, and how a file writes them.
+//! Value types that only settings use, and their file representation.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use serde::de::{Deserialize, Deserializer, Error};
 
-/// Intervals that go well together.
+/// A preset for the ping interval, health check interval and ghost timeout.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Preset {
-    /// 1s, 1s, 3s: losses are noticed within 4 seconds.
+    /// Ping 1s, health check 1s, ghost timeout 3s: detects failures within 4 seconds.
     LowLatency,
-    /// 2s, 2s, 10s.
+    /// Ping 2s, health check 2s, ghost timeout 10s.
     Balanced,
-    /// 10s, 30s, 60s: little traffic in a big, calm mesh.
+    /// Ping 10s, health check 30s, ghost timeout 60s: low traffic for a large, stable mesh.
     Efficient,
 }
 
@@ -28,12 +28,12 @@ impl Preset {
     }
 }
 
-/// When writes reach the disk.
+/// When writes are synced to disk.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Sync {
     /// Before they are acknowledged.
     Always,
-    /// After at most the sync interval.
+    /// Within the sync interval.
     Interval,
     /// When the operating system decides.
     Never,
@@ -63,18 +63,18 @@ impl FromStr for Sync {
     }
 }
 
-/// The text is no sync mode.
+/// The text is not a valid sync mode.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("expected `always`, `interval` or `never`")]
 pub struct InvalidSync;
 
-/// How a line of diagnostics looks.
+/// The format of log output.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// One JSON object per line.
     Json,
-    /// One line for people.
+    /// Human-readable lines.
     Text,
 }
 
@@ -88,12 +88,12 @@ impl LogFormat {
     }
 }
 
-/// A fact that a node announces about itself.
+/// A name-value pair that a node announces to its peers.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Label {
-    /// What it is about, such as `role`.
+    /// The name, such as `role`.
     pub name: String,
-    /// What is said, such as `math`.
+    /// The value, such as `math`.
     pub value: String,
 }
 
@@ -110,7 +110,7 @@ impl FromStr for Label {
     }
 }
 
-/// A text that is no label.
+/// The text is not a valid label.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("expected a label such as `role=math`")]
 pub struct InvalidLabel;

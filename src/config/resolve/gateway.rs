@@ -1,4 +1,4 @@
-//! Where HTTP is served, and who may use it.
+//! Resolves the HTTP gateway's address and access control.
 //!
 //! Pure.
 
@@ -7,7 +7,7 @@ use crate::Address;
 use crate::config::{GatewayConfig, GatewaySettings, NodeConfig};
 
 impl Resolver {
-    /// Where HTTP is served. It must be no way into the mesh for those whom the mesh itself keeps out.
+    /// Resolves the gateway settings. The gateway must not admit clients that the mesh itself would reject.
     pub(super) fn gateway(
         &mut self,
         given: &mut GatewaySettings,
@@ -21,8 +21,7 @@ impl Resolver {
                 ("gateway.without_tls", given.without_tls()),
             ] {
                 if is_set {
-                    let reason =
-                        "says how HTTP is served, but not where: set gateway.http (--http)";
+                    let reason = "requires an HTTP address: set gateway.http (--http)";
                     return Err(self.origins.refuse(key, reason.to_owned()));
                 }
             }
@@ -35,7 +34,7 @@ impl Resolver {
         let address = match format!("tcp://{without_scheme}").parse::<Address>() {
             Ok(address) if address.key().is_none() => address,
             Ok(_) | Err(_) => {
-                let reason = format!("{http:?} is no address such as 127.0.0.1:7780");
+                let reason = format!("{http:?} is not a valid address (example: 127.0.0.1:7780)");
                 return Err(self.origins.refuse("gateway.http", reason));
             }
         };
@@ -44,10 +43,10 @@ impl Resolver {
             (Some(cert), Some(key)) => Some((cert, key)),
             (None, None) => None,
             (Some(_), None) => {
-                return refuse("gateway.tls_cert", "needs gateway.tls_key (--http-key) too");
+                return refuse("gateway.tls_cert", "also requires gateway.tls_key (--http-key)");
             }
             (None, Some(_)) => {
-                return refuse("gateway.tls_key", "needs gateway.tls_cert (--http-cert) too");
+                return refuse("gateway.tls_key", "also requires gateway.tls_cert (--http-cert)");
             }
         };
         let GatewaySettings { token_file, .. } = given.clone();
@@ -55,29 +54,28 @@ impl Resolver {
         if token_file.is_none() {
             if !address.is_local() {
                 let reason = format!(
-                    "other machines can reach {http}, so clients must show a token: set \
+                    "other machines can reach {http}, so clients must present a token: set \
                      gateway.token_file (--http-token-file)"
                 );
                 return Err(self.origins.refuse("gateway.http", reason));
             }
             if node.keys.is_some() {
-                let reason = "this node has keys, and lets in only whom its allow-list names; so \
-                              HTTP clients must show a token: set gateway.token_file \
-                              (--http-token-file)";
+                let reason = "this node uses keys and an allow-list, so HTTP clients must \
+                              present a token: set gateway.token_file (--http-token-file)";
                 return refuse("gateway.http", reason);
             }
         }
         if !address.is_local() && tls.is_none() && !without_tls {
             let reason = format!(
                 "other machines can reach {http}, so it needs TLS: set gateway.tls_cert and \
-                 gateway.tls_key (--http-cert, --http-key), or do without with \
+                 gateway.tls_key (--http-cert, --http-key), or allow plain HTTP with \
                  gateway.without_tls (--http-without-tls)"
             );
             return Err(self.origins.refuse("gateway.http", reason));
         }
         if !address.is_local() && tls.is_none() {
             self.warnings.push(format!(
-                "HTTP at {http} is not encrypted: whoever listens on the way learns the tokens \
+                "HTTP at {http} is not encrypted: tokens can be intercepted on the network \
                  (gateway.without_tls)"
             ));
         }

@@ -1,4 +1,4 @@
-//! Who a node is, whom it knows, and how its links are protected.
+//! Resolves a node's identity, peers and link security.
 //!
 //! Pure.
 
@@ -11,7 +11,7 @@ use crate::config::{KeysConfig, Label, NodeConfig, NodeSettings, PeerAddress, Pe
 use crate::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX};
 use crate::transport::Kind;
 
-/// The key file in the data directory, and the allow-list beside a key file.
+/// Default file names: the key file in the data directory, and the allow-list next to the key file.
 const KEY_FILE: &str = "node.key";
 const ALLOW_LIST: &str = "node.allow";
 
@@ -24,7 +24,7 @@ impl Resolver {
         given.complete(&self.origins)?;
         let cluster = given.cluster();
         if cluster.is_empty() || cluster.len() > CLUSTER_NAME_BYTES_MAX {
-            let reason = format!("must have 1 to {CLUSTER_NAME_BYTES_MAX} bytes");
+            let reason = format!("must be 1 to {CLUSTER_NAME_BYTES_MAX} bytes");
             return Err(self.origins.refuse("node.cluster", reason));
         }
         let (bind, insecure, peers) = (given.bind(), given.insecure(), given.peers());
@@ -33,8 +33,8 @@ impl Resolver {
         let keys = self.keys(given, data_dir)?;
         given.allow_list = keys.as_ref().map(|keys| keys.allow_list.clone());
         self.exposure(&bind, insecure, keys.is_some(), &peers)?;
-        let places = || std::iter::once(&bind).chain(peers.iter().map(|peer| &peer.address));
-        let transport = *given.transport.get_or_insert_with(|| Kind::for_addresses(places()));
+        let addresses = || std::iter::once(&bind).chain(peers.iter().map(|peer| &peer.address));
+        let transport = *given.transport.get_or_insert_with(|| Kind::for_addresses(addresses()));
         self.transport(transport, &bind, &peers)?;
         let busy_poll = *given.busy_poll.get_or_insert_with(|| Period(transport.busy_poll()));
         Ok(NodeConfig {
@@ -51,49 +51,48 @@ impl Resolver {
         })
     }
 
-    /// Refuses what the transport does not have.
+    /// Rejects addresses that the transport does not support.
     fn transport(&self, kind: Kind, bind: &Address, peers: &[PeerAddress]) -> Result<()> {
         let is_inproc = |address: &&Address| matches!(address, Address::Inproc { .. });
         let peers = peers.iter().map(|peer| &peer.address);
         match std::iter::once(bind).chain(peers).find(is_inproc) {
             Some(address) if kind == Kind::Native => {
-                let reason = format!("native has tcp and ipc only, and {address} is inproc");
+                let reason = format!("native supports only tcp and ipc, not {address}");
                 Err(self.origins.refuse("node.transport", reason))
             }
             _ => Ok(()),
         }
     }
 
-    /// Where the keys are, if there have to be any: where other machines are, or where they were
-    /// asked for.
+    /// Resolves the key locations. Keys are required if other machines can reach the node, or if a key file or an address with a key is configured.
     fn keys(&self, given: &NodeSettings, data_dir: Option<&Path>) -> Result<Option<KeysConfig>> {
         let bind = given.bind();
         let has_key = |peer: &PeerAddress| peer.address.key().is_some();
-        let asked = given.key_file.is_some()
+        let keys_requested = given.key_file.is_some()
             || given.peers().iter().any(has_key)
             || given.uplinks().iter().any(|uplink| uplink.key().is_some());
-        if asked && given.insecure() {
+        if keys_requested && given.insecure() {
             let reason =
-                "contradicts node.key_file and peers with keys: with keys all is encrypted";
+                "conflicts with node.key_file and peers with keys, which encrypt all links";
             return Err(self.origins.refuse("node.insecure", reason.to_owned()));
         }
-        if !asked && (given.insecure() || bind.is_local()) {
+        if !keys_requested && (given.insecure() || bind.is_local()) {
             if given.allow_list.is_some() {
-                let reason = "this node needs no keys and looks at none: give it node.key_file too";
+                let reason = "has no effect on a node without keys: also set node.key_file";
                 return Err(self.origins.refuse("node.allow_list", reason.to_owned()));
             }
             return Ok(None);
         }
         if !matches!(bind, Address::Tcp { .. }) {
-            let reason = format!("{bind} has no encryption, and this node has keys: use tcp");
+            let reason = format!("{bind} cannot be encrypted, but this node has keys: use tcp");
             return Err(self.origins.refuse("node.bind", reason));
         }
         let named = given.key_file.clone();
         let is_named = named.is_some();
         let Some(file) = named.or_else(|| Some(data_dir?.join(KEY_FILE))) else {
             let reason = format!(
-                "other machines can reach {bind}, so this node needs keys: make them (zmesh key \
-                 new FILE) and give node.key_file (--key-file), or do without encryption with \
+                "other machines can reach {bind}, so this node needs keys: generate them (zmesh \
+                 key new FILE) and set node.key_file (--key-file), or disable encryption with \
                  node.insecure (--insecure)"
             );
             return Err(self.origins.refuse("node.bind", reason));
@@ -103,7 +102,7 @@ impl Resolver {
         Ok(Some(KeysConfig { file, is_named, allow_list }))
     }
 
-    /// Refuses what would go to other machines in clear text, unless that was asked for.
+    /// Rejects unencrypted traffic to other machines, unless `insecure` allows it.
     fn exposure(
         &mut self,
         bind: &Address,
@@ -122,9 +121,9 @@ impl Resolver {
         };
         let Some(peer) = peers.iter().find(clear) else { return Ok(()) };
         let reason = match keys {
-            true => format!("{peer} has no key, and this node has keys: NAME@ADDRESS#KEY"),
+            true => format!("{peer} has no key, but this node has keys: use NAME@ADDRESS#KEY"),
             false => format!(
-                "{peer} is on another machine and has no key: NAME@ADDRESS#KEY, or do without \
+                "{peer} is on another machine and has no key: use NAME@ADDRESS#KEY, or disable \
                  encryption with node.insecure (--insecure)"
             ),
         };
@@ -134,13 +133,13 @@ impl Resolver {
     fn advertise(&self, bind: &Address, advertise: Option<&Address>) -> Result<()> {
         match advertise {
             Some(address) if !address.is_dialable() => {
-                let reason = format!("{address} names no host and port that peers could dial");
+                let reason = format!("{address} is not a host and port that peers can dial");
                 Err(self.origins.refuse("node.advertise", reason))
             }
             None if is_wildcard(bind) => {
                 let reason = format!(
-                    "{bind} listens on every interface, so peers must be told which address to \
-                     dial: set node.advertise (--advertise)"
+                    "{bind} listens on every interface, so peers need an address to dial: set \
+                     node.advertise (--advertise)"
                 );
                 Err(self.origins.refuse("node.bind", reason))
             }
@@ -148,16 +147,16 @@ impl Resolver {
         }
     }
 
-    /// The node itself may be among its peers, so that one list serves all nodes; it leaves itself out.
+    /// The list may include the node itself, so that all nodes can share one list. A node skips its own entry.
     fn peers(&self, peers: &[PeerAddress]) -> Result<()> {
         let mut seen = BTreeSet::new();
         for PeerAddress { node, address: peer } in peers {
             let reason = if peer.key().is_some() && node.is_none() {
-                format!("{peer} has a key, but whose? NAME@ADDRESS#KEY")
+                format!("{peer} has a key but no node name: use NAME@ADDRESS#KEY")
             } else if !peer.is_dialable() {
-                format!("{peer} names no host and port that could be dialed")
+                format!("{peer} is not a dialable host and port")
             } else if !seen.insert(peer) {
-                format!("{peer} is there twice")
+                format!("{peer} is listed twice")
             } else {
                 continue;
             };
@@ -170,11 +169,13 @@ impl Resolver {
         let mut labels = BTreeMap::new();
         for Label { name, value } in given {
             let reason = if name.is_empty() || name.len().max(value.len()) > LABEL_BYTES_MAX {
-                format!("a name must have 1 to {LABEL_BYTES_MAX} bytes, a value no more than that")
+                format!(
+                    "names must be 1 to {LABEL_BYTES_MAX} bytes, values at most {LABEL_BYTES_MAX}"
+                )
             } else if labels.contains_key(&name) {
-                format!("{name} is there twice")
+                format!("{name} is listed twice")
             } else if labels.len() == LABELS_MAX {
-                format!("more than {LABELS_MAX}")
+                format!("more than {LABELS_MAX} labels")
             } else {
                 labels.insert(name, value);
                 continue;
@@ -185,7 +186,7 @@ impl Resolver {
     }
 }
 
-/// Whether the address stands for every interface (a port of 0 alone does not).
+/// Whether the address binds every interface. Port 0 by itself does not make it a wildcard.
 fn is_wildcard(address: &Address) -> bool {
     match address {
         Address::Tcp { host, .. } => !Address::tcp(host.clone(), 1).is_dialable(),

@@ -1,4 +1,4 @@
-//! The members that a cluster begins with, and how a replica uses its disk.
+//! Resolves a cluster's initial members and a replica's storage settings.
 //!
 //! Pure.
 
@@ -6,7 +6,7 @@ use super::{Resolver, Result};
 use crate::NodeId;
 use crate::config::{NodeConfig, ReplicaConfig, ReplicaSettings, Sync};
 
-/// Heartbeats in one election timeout: one lost heartbeat must never cost a leader its office.
+/// Minimum heartbeats per election timeout: a single lost heartbeat must never trigger an election.
 const HEARTBEATS_PER_ELECTION_MIN: u32 = 3;
 
 impl Resolver {
@@ -20,7 +20,7 @@ impl Resolver {
                 [("replica.members", given.members.is_some()), ("replica.join", given.join())]
             {
                 if is_set {
-                    let reason = "members of a replica need replica.data_dir (--data-dir)";
+                    let reason = "requires replica.data_dir (--data-dir)";
                     return Err(self.origins.refuse(key, reason.to_owned()));
                 }
             }
@@ -31,11 +31,11 @@ impl Resolver {
             return Err(self.origins.refuse("replica.data_dir", "must not be empty".to_owned()));
         }
         let members = self.initial_members(given, node)?;
-        // A file that sets both would be refused.
+        // A printed configuration that sets both `members` and `join` would be rejected.
         given.members = (!given.join()).then(|| members.clone());
         given.complete(&self.origins)?;
         self.election(given)?;
-        self.warn_of(given.sync());
+        self.warn_about_sync(given.sync());
         Ok(Some(ReplicaConfig {
             data_dir,
             members,
@@ -58,18 +58,18 @@ impl Resolver {
         }))
     }
 
-    fn warn_of(&mut self, sync: Sync) {
+    fn warn_about_sync(&mut self, sync: Sync) {
         match sync {
             Sync::Always => {}
             Sync::Interval | Sync::Never => self.warnings.push(format!(
-                "sync {}: a power cut may take acknowledged writes back, and if all members lose \
-                 power at once, one directory has to be recovered by force",
+                "sync {}: a power failure can lose acknowledged writes, and if all members lose \
+                 power together, one data directory must be recovered with `zmesh recover`",
                 sync.name(),
             )),
         }
     }
 
-    /// The members that a cluster begins with, or none if the node joins one that has begun.
+    /// Returns the initial members, or none if the node joins an existing cluster.
     fn initial_members(
         &mut self,
         given: &ReplicaSettings,
@@ -81,13 +81,13 @@ impl Resolver {
         };
         if given.join() {
             if given.members.is_some() {
-                let reason = "a node that joins learns the members from the cluster: leave \
-                              replica.members (--members) out";
+                let reason = "a joining node learns the members from the cluster: remove \
+                              replica.members (--members)";
                 return Err(self.origins.refuse("replica.join", reason.to_owned()));
             }
             if node.peers.is_empty() {
                 self.warnings.push(
-                    "the node waits for a cluster to dial it: nothing says where one is \
+                    "no peers are configured, so the node waits for a cluster to dial it \
                      (node.peers)"
                         .to_owned(),
                 );
@@ -95,10 +95,10 @@ impl Resolver {
             return Ok(Vec::new());
         }
         if given.members.is_none() && !node.peers.is_empty() {
-            // Two nodes that each forgot to name the other would be two stores in one mesh.
-            let reason = "a replica among peers has to name the members of its store, itself \
-                          included: set replica.members (--members); a new member of a cluster \
-                          that has begun sets replica.join (--join)";
+            // Two nodes that each omit the other would form two separate stores in one mesh.
+            let reason = "a replica with peers must list the cluster's members, including \
+                          itself: set replica.members (--members); to join an existing \
+                          cluster, set replica.join (--join)";
             return Err(self.origins.refuse("replica.members", reason.to_owned()));
         }
         self.members(given.members.clone().unwrap_or_else(|| vec![id.clone()]))
@@ -107,7 +107,7 @@ impl Resolver {
     fn members(&mut self, mut members: Vec<NodeId>) -> Result<Vec<NodeId>> {
         members.sort();
         if let Some(pair) = members.windows(2).find(|pair| pair[0] == pair[1]) {
-            let reason = format!("{} is there twice", pair[0]);
+            let reason = format!("{} is listed twice", pair[0]);
             return Err(self.origins.refuse("replica.members", reason));
         }
         if members.is_empty() {
@@ -116,7 +116,7 @@ impl Resolver {
         }
         if members.len().is_multiple_of(2) {
             self.warnings.push(format!(
-                "{} members survive the loss of {}, no more than {} would",
+                "{} members tolerate the loss of {}, the same as {}",
                 members.len(),
                 (members.len() - 1) / 2,
                 members.len() - 1,

@@ -1,4 +1,4 @@
-//! Where the store and a topic are served over plain TCP.
+//! Resolves the addresses at which the store and a topic are served over plain TCP.
 //!
 //! Pure.
 
@@ -6,15 +6,15 @@ use super::{Resolver, Result};
 use crate::Address;
 use crate::config::{NodeConfig, TcpSettings};
 
-/// The ports that clients of these protocols expect.
+/// The default ports of these protocols.
 const KV_PORT: u16 = 6555;
 const LOG_PORT: u16 = 9000;
 const REDIS_PORT: u16 = 6379;
 
 impl Resolver {
-    /// Whoever reaches these addresses may read and write, so nobody must be let in that way by accident.
+    /// Any client that can reach these addresses can read and write, so they must never be exposed by accident.
     pub(super) fn tcp(&mut self, given: &mut TcpSettings, node: &NodeConfig) -> Result<()> {
-        for (key, place, is_lost) in [
+        for (key, required, lacks_address) in [
             ("tcp.replies", "tcp.kv (--tcp-kv)", given.replies.is_some() && given.kv.is_none()),
             ("tcp.topic", "tcp.log (--tcp-log)", given.topic.is_some() && given.log.is_none()),
             ("tcp.redirect", "tcp.log (--tcp-log)", given.redirect() && given.log.is_none()),
@@ -24,8 +24,8 @@ impl Resolver {
                 given.redis_password_file.is_some() && given.redis.is_none(),
             ),
         ] {
-            if is_lost {
-                let reason = format!("says how it is served, but not where: set {place}");
+            if lacks_address {
+                let reason = format!("requires a listen address: set {required}");
                 return Err(self.origins.refuse(key, reason));
             }
         }
@@ -47,19 +47,20 @@ impl Resolver {
         {
             let Some(text) = value else { continue };
             let Some(address) = address(text, port) else {
-                let reason = format!("{text:?} is no address such as 127.0.0.1:{port}");
+                let reason = format!("{text:?} is not a valid address (example: 127.0.0.1:{port})");
                 return Err(self.origins.refuse(key, reason));
             };
-            if let Some(trouble) = exposure(&address, node) {
+            if let Some(risk) = exposure(&address, node) {
                 if !without_keys {
                     let reason = format!(
-                        "{trouble}, and here whoever comes may read and write: allow that with \
+                        "{risk}, and this protocol has no authentication: allow that with \
                          tcp.without_keys (--tcp-without-keys), or use gateway.http (--http)"
                     );
                     return Err(self.origins.refuse(key, reason));
                 }
                 self.warnings.push(format!(
-                    "whoever reaches {text} may read and write, without a key (tcp.without_keys)"
+                    "anyone who can reach {text} can read and write without a key \
+                     (tcp.without_keys)"
                 ));
             }
             *value = Some(address.to_string().trim_start_matches("tcp://").to_owned());
@@ -70,32 +71,33 @@ impl Resolver {
     fn redis(&mut self, given: &mut TcpSettings, node: &NodeConfig) -> Result<()> {
         let Some(text) = &mut given.redis else { return Ok(()) };
         let Some(address) = address(text.trim().trim_start_matches("redis://"), REDIS_PORT) else {
-            let reason = format!("{text:?} is no address such as 127.0.0.1:{REDIS_PORT}");
+            let reason =
+                format!("{text:?} is not a valid address (example: 127.0.0.1:{REDIS_PORT})");
             return Err(self.origins.refuse("tcp.redis", reason));
         };
-        if let (Some(trouble), None) = (exposure(&address, node), &given.redis_password_file) {
-            let reason = format!("{trouble}: set tcp.redis_password_file (--redis-password-file)");
+        if let (Some(risk), None) = (exposure(&address, node), &given.redis_password_file) {
+            let reason = format!("{risk}: set tcp.redis_password_file (--redis-password-file)");
             return Err(self.origins.refuse("tcp.redis", reason));
         }
         if !address.is_local() {
             self.warnings
-                .push(format!("passwords and data travel to {text} unencrypted (tcp.redis)"));
+                .push(format!("passwords and data are sent to {text} unencrypted (tcp.redis)"));
         }
         *text = address.to_string().trim_start_matches("tcp://").to_owned();
         Ok(())
     }
 }
 
-/// Why not everybody who reaches an address may be let in.
+/// Returns the reason why this address needs authentication, if it does.
 fn exposure(address: &Address, node: &NodeConfig) -> Option<&'static str> {
     match (address.is_local(), node.keys.is_some()) {
         (false, _) => Some("other machines can reach it"),
-        (true, true) => Some("this node has keys, and lets in only whom it knows"),
+        (true, true) => Some("this node uses keys and an allow-list"),
         (true, false) => None,
     }
 }
 
-/// The address in a text, which may lack the port.
+/// Parses an address, using `port` if the text has none.
 fn address(text: &str, port: u16) -> Option<Address> {
     let text = text.trim();
     let text = text.strip_prefix("tcp://").unwrap_or(text);
