@@ -1,8 +1,6 @@
-//! The command line: what can be asked for, and the frame that every command runs in.
+//! The command line: the command definitions and the runtime that every command runs in.
 //!
-//! One file per command, each with its arguments and a `run`. A command prints through
-//! [`Output`](output::Output), fails with a [`Failure`](failure::Failure), and never ends the
-//! process itself.
+//! Each command has one file, with its arguments and a `run` function. A command prints through [`Output`](output::Output), fails with a [`Failure`](failure::Failure), and never exits the process itself.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -43,6 +41,7 @@ mod log;
 mod logging;
 mod member;
 mod mirror;
+mod normalize;
 mod otlp;
 mod output;
 mod peers;
@@ -59,17 +58,16 @@ mod status;
 mod subscribe;
 mod tcp;
 mod tick;
-mod typed;
 mod unlinked;
 mod version;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  refused, or nothing found
-  2  wrong usage or configuration
+  0  success
+  1  refused or not found
+  2  invalid usage or configuration
   3  unreachable or timed out; nothing was changed
-  4  outcome unknown: look before trying again
+  4  outcome unknown: check before retrying
   5  data corrupt";
 
 /// A brokerless messaging mesh with a replicated key-value store and log.
@@ -88,14 +86,14 @@ struct Cli {
     command: Command,
 }
 
-/// Flags of every command.
+/// Flags shared by all commands.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Global options")]
 struct Global {
-    /// Print JSON: one object per line, errors too (on standard error).
+    /// Print JSON, one object per line; errors go to standard error, also as JSON.
     #[arg(long, global = true)]
     json: bool,
-    /// When to use colours; `auto` is on a terminal, unless NO_COLOR is set.
+    /// When to use colours; `auto` enables them on a terminal unless NO_COLOR is set.
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     color: Color,
     #[command(flatten)]
@@ -109,11 +107,11 @@ enum Color {
     Never,
 }
 
-/// How a client command reaches the mesh.
+/// How a client command connects to the mesh.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 struct Connect {
-    /// Address of a node; may be repeated, the first that answers is used.
+    /// Address of a node; may be repeated, and the first to respond is used.
     #[arg(
         long,
         env = "ZMESH_CONNECT",
@@ -125,7 +123,7 @@ struct Connect {
     /// Name of the mesh.
     #[arg(long, env = "ZMESH_CLUSTER", value_name = "NAME", default_value = "zmesh")]
     cluster: String,
-    /// Time for the whole command, connecting included.
+    /// Timeout for the whole command, including connecting.
     #[arg(
         long,
         env = "ZMESH_TIMEOUT",
@@ -138,13 +136,13 @@ struct Connect {
     access: Access,
 }
 
-/// How a client command gets into a mesh beyond this machine.
+/// How a client command authenticates to a mesh on other machines.
 #[derive(Clone, Debug, Default, clap::Args)]
 struct Access {
-    /// File with the secret key of this client, for nodes with keys (HOST:PORT#KEY).
+    /// File with this client's secret key, for nodes that use keys (HOST:PORT#KEY).
     #[arg(long, env = "ZMESH_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Speak to other machines without encryption.
+    /// Allow unencrypted connections to other machines.
     #[arg(
         long,
         env = "ZMESH_INSECURE",
@@ -159,69 +157,69 @@ struct Access {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Run a node until it is told to stop.
+    /// Run a node.
     Serve(serve::Args),
-    /// Start three processes, write under load, kill the leader, and count what was lost.
+    /// Demonstrate failover: start three nodes, kill the leader under load, and count lost writes.
     Demo(demo::Args),
-    /// Measure a mesh or a cluster: latencies, throughput, processor time and memory.
+    /// Benchmark a mesh or a cluster: latency, throughput, CPU time and memory.
     Bench(bench::Args),
-    /// Start, look at, stop and hurt a cluster on this machine that stays.
+    /// Manage a local development cluster.
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Set, get, list and watch keys of the replicated store.
+    /// Set, get, list and watch keys in the replicated store.
     #[command(subcommand)]
     Kv(kv::Command),
-    /// Read, change and follow JSON documents that several programs share.
+    /// Read, edit and watch shared JSON documents.
     #[command(subcommand, visible_alias = "document")]
     Doc(doc::Command),
-    /// Run a command while holding a lock, and end it if the lock is lost.
+    /// Run a command while holding a lock, and terminate it if the lock is lost.
     Lock(lock::Args),
-    /// Beside the command of `zmesh lock`, which starts it.
+    /// Supervise the command of `zmesh lock` (internal).
     #[command(hide = true)]
     LockWatchdog(lock::WatchdogArgs),
-    /// List, add, promote, remove and replace the members of the replicated services.
+    /// List, add, promote, remove and replace cluster members.
     #[command(subcommand)]
     Member(member::Command),
-    /// Append, read and follow records of the replicated log, and look after their consumers.
+    /// Append to, read and manage topics of the replicated log and their consumers.
     #[command(subcommand)]
     Log(log::Command),
-    /// Have a topic, or some keys, of another cluster in this one as well.
+    /// Mirror a topic or keys from another cluster into this one.
     Mirror(mirror::Args),
-    /// Make keys, and say whose may come in.
+    /// Generate keys and manage the allow-list.
     #[command(subcommand)]
     Key(key::Command),
     /// Send a request and print the reply.
     Request(request::Args),
     /// Send a one-way message.
     Tick(tick::Args),
-    /// Send a message to everybody who subscribes to its subject.
+    /// Publish a message to all subscribers of its subject.
     Publish(publish::Args),
-    /// Print the messages of some subjects as they come.
+    /// Subscribe to a subject pattern and print its messages.
     Subscribe(subscribe::Args),
     /// List the peers of a node.
     Peers(peers::Args),
-    /// Show the state of a node: role, term, commit, lag, peers, drops.
+    /// Show the status of a node: role, term, commit index, lag, peers and drops.
     Status(status::Args),
     /// Verify a data directory without changing it, or compare the running replicas.
     Check(check::Args),
-    /// Say what can be done about a damaged data directory; do it with --apply.
+    /// Show how to repair a damaged data directory; repair it with --apply.
     Repair(repair::Args),
-    /// Begin a new cluster with what one member has, when most others are gone for good.
+    /// Create a new cluster from one member's data after a permanent loss of quorum.
     Recover(recover::Args),
-    /// Write everything that the cluster stores to a file, as text.
+    /// Export the cluster's keys and topics to a text file.
     Dump(dump::Args),
-    /// Write a dump into a cluster.
+    /// Import a dump into a cluster.
     Restore(restore::Args),
-    /// Check or print a configuration.
+    /// Validate or print a configuration.
     #[command(subcommand)]
     Config(config::Command),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     Completions(completions::Args),
-    /// Print the versions of zmesh and of the libraries in it.
+    /// Print the versions of zmesh and its libraries.
     Version,
 }
 
-/// What every command gets.
+/// State passed to every command.
 #[derive(Debug)]
 struct Context {
     out: Output,
@@ -230,7 +228,7 @@ struct Context {
 }
 
 impl Context {
-    /// The matches of the command that runs, which know where each of its values comes from.
+    /// Returns the matches of the running subcommand, which record the source of each value.
     fn command_matches(&self) -> &ArgMatches {
         let mut matches = &self.matches;
         while let Some((_, inner)) = matches.subcommand() {
@@ -239,16 +237,16 @@ impl Context {
         matches
     }
 
-    /// Starts the log of a command that has no configuration of its own.
+    /// Starts log output for a command that has no node configuration.
     fn start_log(&self) -> Result<(), Failure> {
-        // Whom it did not reach is what the command itself says.
+        // The command itself reports the nodes that it could not reach.
         let level = self.log.level.as_deref();
         let level = level.unwrap_or("warn,zmesh::node::core::unlinked=error");
         let format = self.log.format.unwrap_or(LogFormat::Text);
         logging::start(level, format, self.ansi(), None)
     }
 
-    /// Whether lines on standard error may have colours.
+    /// Whether standard error may use colours.
     fn ansi(&self) -> bool {
         match self.out.color() {
             ColorChoice::Always | ColorChoice::AlwaysAnsi => true,
@@ -260,11 +258,11 @@ impl Context {
     }
 }
 
-/// Runs the command line `args`, the name of the program being the first of them.
+/// Runs the command line `args`, whose first element is the program name.
 pub(crate) fn run(args: Vec<OsString>) -> ExitCode {
     let command = command();
-    let args = typed::tidy(&command, args);
-    // Errors of the command line itself come before its flags are known.
+    let args = normalize::normalize(&command, args);
+    // Usage errors occur before the flags are parsed, so detect `--json` by hand.
     let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
     let parsed = command.try_get_matches_from(args).and_then(|matches| {
         let cli = Cli::from_arg_matches(&matches)?;
@@ -293,13 +291,12 @@ pub(crate) fn run(args: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// The definition of the command line, with what holds for all of its arguments.
+/// Returns the command-line definition, with the settings common to all arguments applied.
 fn command() -> clap::Command {
     fn adapt(command: clap::Command) -> clap::Command {
         let command = command.mut_args(|arg| {
             let duration = arg.get_value_names().is_some_and(|names| names == ["DURATION"]);
-            // Help is the same whatever is set, `-1s` is a bad duration, not an unknown flag, and people
-            // write `--sync Always`.
+            // Help must not depend on the environment, `-1s` is an invalid duration rather than an unknown flag, and values are case-insensitive (`--sync Always`).
             let takes_value = arg.get_action().takes_values();
             let hyphen = duration || arg.is_allow_hyphen_values_set();
             arg.hide_env_values(true).allow_hyphen_values(hyphen).ignore_case(takes_value)
@@ -311,7 +308,7 @@ fn command() -> clap::Command {
 
 fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
-        // The log of a node is as its configuration says.
+        // A node sets up log output from its configuration.
         Command::Serve(_) => {}
         Command::Bench(_)
         | Command::Check(_)
@@ -369,34 +366,33 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
     }
 }
 
-/// Runs a command on one thread, which mesh, consensus and handlers then share.
+/// Runs a command on a single thread, shared by the mesh, consensus and handlers.
 fn wait(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime {
-        // One kind of future, or the runtime's loop is compiled once for each command.
+        // Box the future, or the runtime's loop is monomorphized for each command.
         Ok(runtime) => runtime.block_on::<Pin<Box<dyn Future<Output = _>>>>(Box::pin(command)),
         Err(error) => {
             let message = format!("cannot start the runtime: {error}");
-            Err(Failure::new(Exit::Refused, message).next("raise the limit of open files"))
+            Err(Failure::new(Exit::Refused, message).next("raise the open file limit"))
         }
     }
 }
 
-/// Waits for a signal that asks to stop, SIGINT or SIGTERM; for ever if signals cannot be heard.
+/// Waits for SIGINT or SIGTERM; never returns if the handlers cannot be installed.
 ///
-/// Before the first call a signal ends the process. From then on none is lost, whatever is being done when it
-/// comes: the next call returns at once.
+/// Before the first call, a signal terminates the process. After it, no signal is lost, whenever it arrives: the next call returns immediately.
 async fn interrupted() {
-    static CAME: OnceLock<watch::Receiver<bool>> = OnceLock::new();
-    let mut came = CAME.get_or_init(listen).clone();
-    if came.wait_for(|came| *came).await.is_err() {
+    static RECEIVED: OnceLock<watch::Receiver<bool>> = OnceLock::new();
+    let mut received = RECEIVED.get_or_init(listen).clone();
+    if received.wait_for(|received| *received).await.is_err() {
         std::future::pending().await
     }
 }
 
-/// Listens from here on, as long as the runtime lasts.
+/// Listens for signals for the lifetime of the runtime.
 fn listen() -> watch::Receiver<bool> {
-    let (say, came) = watch::channel(false);
+    let (sender, received) = watch::channel(false);
     let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
     if let (Ok(mut interrupt), Ok(mut terminate)) = signals {
         tokio::spawn(async move {
@@ -404,30 +400,30 @@ fn listen() -> watch::Receiver<bool> {
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}
             }
-            say.send_replace(true);
-            // Whoever asks later has to hear it as well.
+            sender.send_replace(true);
+            // Keep the sender alive, so that later callers see the signal too.
             std::future::pending::<()>().await;
         });
     }
-    came
+    received
 }
 
-/// Help and version go to standard output and are no errors; the rest is wrong usage.
+/// Reports a clap error. Help and version go to standard output and succeed; anything else is a usage error.
 fn refuse_usage(error: &clap::Error, json: bool) -> ExitCode {
     if json && error.use_stderr() {
         let text = error.to_string();
         let message = usage_message(&text);
         Failure::new(Exit::Usage, message).report(true, ColorChoice::Never);
     } else {
-        // A reader that has gone does not read help.
+        // Ignore a closed output.
         let _ignored = error.print();
     }
     if error.use_stderr() { Exit::Usage.into() } else { Exit::Done.into() }
 }
 
-/// What is wrong, on one line; what clap says after it is for people.
+/// Extracts a one-line error from clap's message, without the usage hints that follow it.
 fn usage_message(text: &str) -> String {
-    // Without a subcommand clap gives the whole help and says nothing.
+    // Without a subcommand, clap prints the full help and no error line.
     let Some(text) = text.strip_prefix("error: ") else {
         return "a subcommand is required".to_owned();
     };
@@ -435,7 +431,7 @@ fn usage_message(text: &str) -> String {
     lines.collect::<Vec<_>>().join(" ")
 }
 
-/// For timeouts, where zero would mean that nothing can ever succeed.
+/// Parses a timeout. Zero is rejected because nothing could succeed within it.
 fn period_above_zero(text: &str) -> Result<Period, String> {
     match Period::read(text)? {
         Period(Duration::ZERO) => Err("must be longer than 0".to_owned()),

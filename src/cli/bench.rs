@@ -1,7 +1,6 @@
-//! `zmesh bench`: how fast a mesh or a cluster is, against what, and what it costs.
+//! `zmesh bench`: measures the latency, throughput and resource use of a mesh or cluster against a baseline.
 //!
-//! It starts a cluster of processes on this machine, unless `--connect` names one that runs. This
-//! process has the clients, so on a small machine they take processor time from the members.
+//! It starts a local multi-process cluster, unless `--connect` names a running one. The clients run in this process, so on a small machine they compete with the members for CPU time.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -35,39 +34,39 @@ mod usage;
 mod work;
 
 const CLIENTS_MAX: u16 = 10_000;
-/// Open files of this process besides the connections of its clients.
-const FILES_BESIDES: u64 = 32;
-/// Time in which a cluster has started, or stopped.
-const STEP_MAX: Duration = Duration::from_secs(30);
-/// Operations that are begun in a second while the leader is killed, unless asked otherwise.
+/// File descriptors that this process needs in addition to its client connections.
+const FILES_OVERHEAD: u64 = 32;
+/// Timeout for starting or stopping a cluster.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Default operations per second in the failover scenario.
 const FAILOVER_RATE: u32 = 1_000;
-/// Time between two looks at what is measured.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time a node may take to tell how it is.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Interval between progress updates.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of a status request.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether somebody wants it to end.
+/// Becomes `true` when the user interrupts the benchmark.
 type Stop = tokio::sync::watch::Receiver<bool>;
 
-/// What is measured.
+/// The workload to measure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Scenario {
-    /// A request to a member, and its reply.
+    /// Request-reply round trips to a member.
     Request,
-    /// A one-way message, from the call to its handler in this process.
+    /// One-way messages, from the send call to a handler in this process.
     Tick,
-    /// A write of the store, on the disks of a quorum.
+    /// Writes to the store, durable on a quorum.
     Set,
-    /// A linearizable read of the store.
+    /// Linearizable reads from the store.
     Get,
-    /// A record appended to a topic, on the disks of a quorum.
+    /// Appends to a topic, durable on a quorum.
     Append,
-    /// A record, from the call of its append until a reader who follows has it.
+    /// End-to-end latency from an append to a tailing reader.
     Tail,
-    /// Reads and writes of the store.
+    /// A mix of reads and writes on the store.
     Mixed,
-    /// Writes while the leader is killed; all that were acknowledged are read back.
+    /// Writes while the leader is killed; every acknowledged write is then verified.
     Failover,
 }
 
@@ -84,7 +83,7 @@ impl Scenario {
         matches!(self, Self::Append | Self::Tail)
     }
 
-    /// What it is compared with.
+    /// Returns the baseline for this scenario.
     fn baseline(self) -> Baseline {
         match self {
             Self::Request | Self::Tick | Self::Get => Baseline::TcpRoundTrip,
@@ -98,83 +97,79 @@ impl Scenario {
 /// Arguments of `zmesh bench`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// What is measured, one after the other.
+    /// Scenarios to run, in order.
     #[arg(required = true, value_enum)]
     scenarios: Vec<Scenario>,
-    /// Clients, each a node of its own with its own connections.
+    /// Number of clients; each is a separate node with its own connections.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(CLIENTS_MAX)))]
     clients: u16,
-    /// Operations that one client has outstanding at once. Ticks have no end to wait for: of them
-    /// 1024 are on their way, whatever this is.
+    /// In-flight operations per client. Does not limit ticks, which have no reply: up to 1024 are always in flight.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=4096))]
     outstanding: u16,
-    /// Begin so many operations in a second, by all clients together, and count the latency from when
-    /// each was meant to begin, so that stalls are not hidden [default: each begins when the last one
-    /// of its place has ended; failover: 1000].
+    /// Start this many operations per second across all clients, and measure latency from each scheduled start so that stalls are not hidden [default: closed loop; 1000 for failover].
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
-    /// Time that is measured.
+    /// Duration of the measurement.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = period_above_zero)]
     duration: Period,
-    /// Time before that, which is not counted.
+    /// Warm-up time before the measurement starts.
     #[arg(long, value_name = "DURATION", default_value = "1s")]
     warm_up: Period,
-    /// Bytes of payloads, values and records; of ticks and of tail at least 8.
+    /// Size of payloads, values and records; at least 8 bytes for tick and tail.
     #[arg(long, value_name = "SIZE", default_value = "128")]
     payload: Size,
-    /// Keys that are read and written, at random.
+    /// Number of keys, read and written at random.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     keys: u64,
-    /// Reads of a hundred operations, in mixed.
+    /// Percentage of reads in the mixed scenario.
     #[arg(long, value_name = "PERCENT", default_value_t = 90, value_parser = clap::value_parser!(u8).range(0..=100))]
     reads: u8,
-    /// How strongly a write of the store is held before it counts: none, leader, quorum, all, or all:N.
+    /// Acknowledgement level for writes to the store: none, leader, quorum, all, or all:N.
     #[arg(long, value_name = "LEVEL", default_value = "quorum")]
     acks: Acks,
-    /// Read what one member has applied, instead of linearizably.
+    /// Use stale reads from one member instead of linearizable reads.
     #[arg(long)]
     stale: bool,
-    /// Seed of the choice of keys.
+    /// Random seed for key selection.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
-    /// Measure again for each of these values: clients, outstanding, payload, keys, rate or nodes, such
-    /// as clients=1,16,64.
+    /// Repeat the measurement for each value of one parameter (clients, outstanding, payload, keys, rate or nodes), such as clients=1,16,64.
     #[arg(long, value_name = "NAME=VALUE,...", value_parser = sweep)]
     sweep: Option<Sweep>,
-    /// Draw latencies and the course of time to this file, as SVG.
+    /// Write an SVG plot of latencies and throughput over time to this file.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
-    /// Keep the keys and the topic that were written.
+    /// Keep the keys and the topic written by the benchmark.
     #[arg(long)]
     keep: bool,
-    /// Members of the cluster that is started; without --connect.
+    /// Number of members in the local cluster; ignored with --connect.
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// When its members sync what is written: always, interval or never.
+    /// Sync mode of the local cluster: always, interval or never.
     #[arg(long, value_name = "MODE", default_value = "always")]
     sync: Sync,
-    /// Let its leader answer reads alone, trusting the members' clocks.
+    /// Enable read leases in the local cluster, which rely on the members' clocks.
     #[arg(long)]
     read_leases: bool,
-    /// What moves messages, of the clients and of the members that are started.
+    /// Transport of the clients and the local cluster.
     #[arg(long, value_name = "KIND", value_enum, default_value_t)]
     transport: Kind,
-    /// Directory for data and logs of that cluster, kept afterwards [default: a temporary one].
+    /// Directory for the local cluster's data and logs, kept afterwards [default: a temporary directory].
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// A figure that is varied.
+/// A parameter and the values to measure it at.
 #[derive(Clone, Debug)]
 struct Sweep {
-    name: Varied,
+    name: Parameter,
     values: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Varied {
+enum Parameter {
     Clients,
     Keys,
     Nodes,
@@ -184,18 +179,19 @@ enum Varied {
 }
 
 fn sweep(text: &str) -> Result<Sweep, String> {
-    let (name, values) = text.split_once('=').ok_or("expected such as clients=1,16,64")?;
+    let (name, values) =
+        text.split_once('=').ok_or("expected a parameter and values, such as clients=1,16,64")?;
     let name = match name {
-        "clients" => Varied::Clients,
-        "keys" => Varied::Keys,
-        "nodes" => Varied::Nodes,
-        "outstanding" => Varied::Outstanding,
-        "payload" => Varied::Payload,
-        "rate" => Varied::Rate,
+        "clients" => Parameter::Clients,
+        "keys" => Parameter::Keys,
+        "nodes" => Parameter::Nodes,
+        "outstanding" => Parameter::Outstanding,
+        "payload" => Parameter::Payload,
+        "rate" => Parameter::Rate,
         _ => return Err("expected clients, keys, nodes, outstanding, payload or rate".to_owned()),
     };
     let value = |value: &str| match value.parse::<Size>() {
-        Ok(Size(0)) => Err(format!("{value} is not above 0")),
+        Ok(Size(0)) => Err(format!("{value} must be greater than 0")),
         Ok(size) => Ok(size.0),
         Err(error) => Err(error.to_string()),
     };
@@ -203,55 +199,54 @@ fn sweep(text: &str) -> Result<Sweep, String> {
     Ok(Sweep { name, values })
 }
 
-/// Whom it is measured on.
-struct Bed {
-    /// Members that were wanted.
+/// The cluster under test.
+struct Target {
+    /// The requested number of members.
     nodes: u16,
     cluster: String,
     addresses: Vec<Address>,
     access: Access,
-    /// The processes that were started for it.
+    /// The processes started for the benchmark, if any.
     local: Option<LocalCluster>,
-    /// Removed at the end.
+    /// The temporary directory, removed on drop.
     _temporary: Option<tempfile::TempDir>,
 }
 
-/// Measures everything that was asked for, or as much of it as somebody waits for.
+/// Runs all requested measurements, stopping early if interrupted.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let plans = plans(args, context)?;
-    let (says_stop, stop) = tokio::sync::watch::channel(false);
+    let (stop_sender, stop) = tokio::sync::watch::channel(false);
     tokio::spawn(async move {
         interrupted().await;
-        says_stop.send_replace(true);
+        stop_sender.send_replace(true);
     });
-    let (mut reports, mut panels, mut bed) = (Vec::new(), Vec::new(), None::<Bed>);
+    let (mut reports, mut panels, mut target) = (Vec::new(), Vec::new(), None::<Target>);
     for (nodes, plan) in plans {
         if *stop.borrow() {
             break;
         }
-        // Another number of members is another cluster.
-        if let Some(before) = bed.take_if(|bed| bed.nodes != nodes) {
+        // A different member count needs a new cluster.
+        if let Some(before) = target.take_if(|target| target.nodes != nodes) {
             end(before).await?;
         }
-        let bed = match &mut bed {
-            Some(bed) => bed,
-            none => none.insert(Bed::start(args, nodes, context).await?),
+        let target = match &mut target {
+            Some(target) => target,
+            none => none.insert(Target::start(args, nodes, context).await?),
         };
-        let (report, panel) = bed.measure(plan, args, context, &stop).await?;
+        let (report, panel) = target.measure(plan, args, context, &stop).await?;
         if context.out.is_json() {
             context.out.json(&report)?;
         }
         reports.push(report);
         panels.push(panel);
     }
-    if let Some(bed) = bed {
-        end(bed).await?;
+    if let Some(target) = target {
+        end(target).await?;
     }
     report::finish(args, context, &reports, &panels)
 }
 
-/// Everything that is to be measured, each with the members of its cluster; what is wrong with it is
-/// said before anything is started.
+/// Returns every measurement to run, with its cluster size. Invalid arguments are reported before anything starts.
 fn plans(args: &Args, context: &Context) -> Result<Vec<(u16, Plan)>, Failure> {
     check(args, context)?;
     let values = args.sweep.as_ref().map_or_else(
@@ -265,34 +260,34 @@ fn plans(args: &Args, context: &Context) -> Result<Vec<(u16, Plan)>, Failure> {
         }
     }
     let links = plans.iter().map(|(nodes, plan)| u64::from(*nodes) * u64::from(plan.clients));
-    let (needed, allowed) = (links.max().unwrap_or(0) + FILES_BESIDES, check_descriptors());
+    let (needed, allowed) = (links.max().unwrap_or(0) + FILES_OVERHEAD, check_descriptors());
     if needed > allowed {
-        let message = format!("the clients need {needed} open files, and {allowed} are allowed");
+        let message = format!("the clients need {needed} open files, but the limit is {allowed}");
         return Err(Failure::new(Exit::Usage, message)
-            .next("raise `ulimit -n`, or take fewer --clients or --nodes"));
+            .next("raise `ulimit -n`, or use fewer --clients or --nodes"));
     }
     Ok(plans)
 }
 
-/// What is wrong, before anything is started.
+/// Validates the arguments before anything starts.
 fn check(args: &Args, context: &Context) -> Result<(), Failure> {
     let is_running = is_running(context);
     if is_running && args.scenarios.contains(&Scenario::Failover) {
-        let message = "failover kills the leader, and does so only in a cluster that it started";
-        return Err(Failure::new(Exit::Usage, message).next("leave --connect out"));
+        let message = "failover kills the leader, so it only runs on a cluster started by bench";
+        return Err(Failure::new(Exit::Usage, message).next("omit --connect"));
     }
-    let varies_nodes = args.sweep.as_ref().is_some_and(|sweep| sweep.name == Varied::Nodes);
+    let varies_nodes = args.sweep.as_ref().is_some_and(|sweep| sweep.name == Parameter::Nodes);
     if varies_nodes && (is_running || args.dir.is_some()) {
-        let message = "to vary the members takes a cluster for each number of them";
-        return Err(Failure::new(Exit::Usage, message).next("leave --connect and --dir out"));
+        let message = "sweeping over nodes needs a new cluster for each value";
+        return Err(Failure::new(Exit::Usage, message).next("omit --connect and --dir"));
     }
     if args.payload.0 > 8 << 20 {
-        return Err(Failure::new(Exit::Usage, "--payload is at most 8MiB"));
+        return Err(Failure::new(Exit::Usage, "--payload must be at most 8MiB"));
     }
     Ok(())
 }
 
-/// Whether `--connect`, or its variable, names a cluster that runs.
+/// Whether `--connect` or its environment variable names a running cluster.
 fn is_running(context: &Context) -> bool {
     let source = context.command_matches().value_source("connect");
     !matches!(source, None | Some(clap::parser::ValueSource::DefaultValue))
@@ -301,7 +296,7 @@ fn is_running(context: &Context) -> bool {
 fn plan(
     args: &Args,
     scenario: Scenario,
-    value: Option<(Varied, u64)>,
+    value: Option<(Parameter, u64)>,
 ) -> Result<(u16, Plan), Failure> {
     let mut nodes = args.nodes;
     let default = (scenario == Scenario::Failover).then_some(FAILOVER_RATE);
@@ -323,32 +318,32 @@ fn plan(
         },
     };
     if scenario == Scenario::Failover {
-        // Enough that those which wait for the next leader do not keep the others from beginning.
+        // Enough that operations waiting for the new leader do not delay the start of others.
         plan.outstanding = plan.outstanding.max(64);
     }
     let Some((name, value)) = value else { return Ok((nodes, plan)) };
     let limit = |most: u64| match value <= most {
         true => Ok(value),
-        false => Err(Failure::new(Exit::Usage, format!("{value} is more than {most}"))),
+        false => Err(Failure::new(Exit::Usage, format!("{value} exceeds the maximum of {most}"))),
     };
     let small = |most: u64| limit(most).map(|value| u16::try_from(value).unwrap_or(u16::MAX));
     match name {
-        Varied::Clients => plan.clients = small(CLIENTS_MAX.into())?,
-        Varied::Keys => plan.keys = limit(10_000_000)?,
-        Varied::Nodes => nodes = small(9)?,
-        Varied::Outstanding => plan.outstanding = small(4_096)?,
-        Varied::Payload => plan.payload = usize::try_from(limit(8 << 20)?).unwrap_or(usize::MAX),
-        Varied::Rate => {
+        Parameter::Clients => plan.clients = small(CLIENTS_MAX.into())?,
+        Parameter::Keys => plan.keys = limit(10_000_000)?,
+        Parameter::Nodes => nodes = small(9)?,
+        Parameter::Outstanding => plan.outstanding = small(4_096)?,
+        Parameter::Payload => plan.payload = usize::try_from(limit(8 << 20)?).unwrap_or(usize::MAX),
+        Parameter::Rate => {
             plan.schedule.rate = Some(u32::try_from(limit(10_000_000)?).unwrap_or(u32::MAX));
         }
     }
     Ok((nodes, plan))
 }
 
-impl Bed {
+impl Target {
     async fn start(args: &Args, nodes: u16, context: &Context) -> Result<Self, Failure> {
         if is_running(context) {
-            // Whoever is refused, or asks nobody, hears so at once.
+            // Fail early if the cluster is unreachable or rejects this client.
             client::Client::connect(&args.connect).await?.close().await;
             let (cluster, addresses) = (args.connect.cluster.clone(), args.connect.connect.clone());
             let access = args.connect.access.clone();
@@ -357,7 +352,7 @@ impl Bed {
         let temporary = match args.dir {
             Some(_) => None,
             None => Some(tempfile::tempdir().map_err(|error| {
-                Failure::new(Exit::Refused, format!("cannot make a temporary directory: {error}"))
+                Failure::new(Exit::Refused, format!("cannot create a temporary directory: {error}"))
             })?),
         };
         let dir = args.dir.as_deref().or_else(|| temporary.as_ref().map(tempfile::TempDir::path));
@@ -369,20 +364,20 @@ impl Bed {
             transport: Some(args.transport),
             sync: Some(args.sync),
             read_leases: args.read_leases,
-            // Those of the last measurement may not have left yet.
+            // Clients of the previous measurement may still be connected.
             peers_max: Some(2 * u32::from(CLIENTS_MAX)),
         };
-        let dir = dir.expect("one of both is there");
+        let dir = dir.expect("either --dir or a temporary directory is set");
         flush_disk(dir).await;
         let mut local = LocalCluster::create(dir, &plan, true)?;
-        local.start(STEP_MAX).await?;
+        local.start(STEP_TIMEOUT).await?;
         let addresses = local.nodes().iter().map(|node| node.address.clone()).collect();
         let cluster = local.name().to_owned();
         let (access, local) = (Access::default(), Some(local));
         Ok(Self { nodes, cluster, addresses, access, local, _temporary: temporary })
     }
 
-    /// The processes that can be looked at.
+    /// Returns the names and PIDs of the processes whose resource use can be measured.
     fn processes(&self) -> Vec<(String, u32)> {
         let own = ("clients".to_owned(), std::process::id());
         let local = self.local.iter().flat_map(LocalCluster::nodes);
@@ -390,33 +385,36 @@ impl Bed {
         std::iter::once(own).chain(local).collect()
     }
 
-    /// A node that asks.
+    /// Starts a client node.
     fn client(&self, transport: Kind) -> Result<Node, Failure> {
         client::start_over(transport, &self.cluster, &self.addresses, &self.access)
     }
 
-    /// The member that leads the store, or the first that answers if there is no store.
+    /// Returns the leader of the store, or the first node that responds if there is no store.
     async fn leader(&self) -> Result<NodeId, Failure> {
         let node = self.client(Kind::default())?;
         let found = async {
             loop {
                 let peers: Vec<_> = node.peers().into_iter().map(|peer| peer.node).collect();
-                let statuses = client::survey(&node, peers, ANSWER_MAX).await;
+                let statuses = client::survey(&node, peers, REPLY_TIMEOUT).await;
                 let has_store = statuses.values().any(|status| status.replica.is_some());
                 match client::leader(&statuses) {
                     Some((leader, _)) => return leader,
                     None if !has_store && !statuses.is_empty() => {
-                        return statuses.into_keys().next().expect("there is one");
+                        return statuses.into_keys().next().expect("statuses is not empty");
                     }
                     None => tokio::time::sleep(Duration::from_millis(20)).await,
                 }
             }
         };
-        let found = tokio::time::timeout(STEP_MAX, found).await;
+        let found = tokio::time::timeout(STEP_TIMEOUT, found).await;
         node.stop().await;
         found.map_err(|_| {
-            Failure::new(Exit::Unreachable, format!("no node leads within {STEP_MAX:?}"))
-                .next("see `zmesh status`")
+            Failure::new(
+                Exit::Unreachable,
+                format!("no leader was elected within {STEP_TIMEOUT:?}"),
+            )
+            .next("see `zmesh status`")
         })
     }
 
@@ -430,9 +428,9 @@ impl Bed {
     ) -> Result<(Report, Panel), Failure> {
         let dir = self.local.as_ref().map(|local| local.dir().to_owned());
         let baseline = dir.as_ref().map(|_| plan.scenario.baseline());
-        let look =
+        let measure_baseline =
             || dir.as_ref().zip(baseline).and_then(|(dir, it)| it.measure(dir, plan.payload));
-        let before = look();
+        let before = measure_baseline();
         let leader = self.leader().await?;
         let name = format!("bench-{}", &uuid::Uuid::new_v4().simple().to_string()[..6]);
         let mut work =
@@ -441,7 +439,7 @@ impl Bed {
         let cpu_after = self.cpu();
         let measured = work.shared.elapsed().min(plan.schedule.end);
         work.end().await;
-        let after = look();
+        let after = measure_baseline();
         let baseline_us = before.zip(after).map(|(before, after)| f64::midpoint(before, after));
         let is_failover = plan.scenario == Scenario::Failover;
         let lost = if is_failover { Some(work.lost().await?) } else { None };
@@ -451,7 +449,7 @@ impl Bed {
         let resident_bytes = resident.collect();
         work.clean_up(args.keep).await;
         if is_failover && let Some(local) = &mut self.local {
-            local.start(STEP_MAX).await?;
+            local.start(STEP_TIMEOUT).await?;
         }
         let recorder = shared.recorder.lock();
         let figures = recorder.figures(measured.saturating_sub(plan.schedule.warm_up));
@@ -491,8 +489,7 @@ impl Bed {
         Ok((report, Panel { title, latencies, rows: recorder.rows().to_vec() }))
     }
 
-    /// Shows how it goes until it is over, or somebody has seen enough. Returns what the processes
-    /// had used when it began to count.
+    /// Shows progress until the measurement ends or is interrupted. Returns the CPU time that each process had used at the end of the warm-up.
     async fn watch(
         &mut self,
         work: &mut Work,
@@ -521,16 +518,16 @@ impl Bed {
             if elapsed >= plan.schedule.end {
                 return Ok(cpu);
             }
-            // Looks at the moments that count, and once in a second.
+            // Wake up at each phase boundary, and at least once per second.
             let moments = [plan.schedule.warm_up, middle, plan.schedule.end];
             let next = moments.into_iter().find(|moment| *moment > elapsed).unwrap_or(elapsed);
-            let wait = LOOK_INTERVAL.min(next - elapsed);
+            let wait = PROGRESS_INTERVAL.min(next - elapsed);
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 _ = stop.wait_for(|stops| *stops) => return Ok(cpu),
             }
             let now = shared.elapsed();
-            let (done, p99) = shared.recorder.lock().look();
+            let (done, p99) = shared.recorder.lock().take_recent();
             let per_second = done as f64 / (now - elapsed).as_secs_f64();
             let name = plan.scenario.name();
             let what = format!("{name} {per_second:.0}/s, p99 {:.1} ms", p99.as_secs_f64() * 1e3);
@@ -546,9 +543,9 @@ impl Bed {
     }
 }
 
-async fn end(bed: Bed) -> Result<(), Failure> {
-    if let Some(mut local) = bed.local {
-        local.stop(STEP_MAX).await?;
+async fn end(target: Target) -> Result<(), Failure> {
+    if let Some(mut local) = target.local {
+        local.stop(STEP_TIMEOUT).await?;
     }
     Ok(())
 }

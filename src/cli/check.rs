@@ -1,4 +1,4 @@
-//! `zmesh check`: is what lies on a disk what was written?
+//! `zmesh check`: verifies the integrity of a data directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use super::failure::{Exit, Failure};
 use super::output::Record;
 use super::{Connect, Context, compare};
 
-/// Directories of replicas lie at most this deep below the one that is named.
+/// Maximum depth at which replica directories are searched for below the given directory.
 const DEPTH_MAX: usize = 3;
 
 /// Arguments of `zmesh check`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Data directory of a node that does not run. Every file is read; none is changed.
+    /// Data directory of a stopped node. Every file is read; none is modified.
     #[arg(required_unless_present = "online", conflicts_with = "online")]
     dir: Option<PathBuf>,
-    /// Compare the states of the running replicas instead, through the network.
+    /// Compare the state of the running replicas over the network instead.
     #[arg(long)]
     online: bool,
     #[command(flatten)]
@@ -31,23 +31,23 @@ pub(super) struct Args {
 /// Runs `zmesh check`.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.dir {
-        Some(dir) => look_at(dir, context),
+        Some(dir) => verify_dir(dir, context),
         None => compare::run(&args.connect, context).await,
     }
 }
 
-/// Looks at every replica in a directory.
-fn look_at(dir: &Path, context: &Context) -> Result<(), Failure> {
+/// Verifies every replica in a directory.
+fn verify_dir(dir: &Path, context: &Context) -> Result<(), Failure> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let mut reports = Vec::new();
     for replica in replicas(dir)? {
         reports.push(verify(&disk, &replica)?);
     }
     print(&reports, context)?;
-    judge(&reports, dir)
+    outcome(&reports, dir)
 }
 
-/// The directories of replicas in `dir`, itself among them, in the order of their names.
+/// Returns the replica directories in `dir`, including `dir` itself, sorted by name.
 pub(super) fn replicas(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut found = Vec::new();
     collect(dir, DEPTH_MAX, &mut found).map_err(|error| {
@@ -63,15 +63,15 @@ fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> std::io::Resul
     let (mut inner, mut is_replica) = (Vec::new(), false);
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
-        let ending = path.extension().unwrap_or_default();
+        let extension = path.extension().unwrap_or_default();
         if path.is_dir() {
-            // What was set aside is looked at by its own name.
-            if !is_set_aside(&path) {
+            // A quarantined directory is only checked when it is named explicitly.
+            if !is_quarantined(&path) {
                 inner.push(path);
             }
         } else {
-            let known = ending == "wal" || ending == "snapshot";
-            // One that is on its way back may have no more than the note of it.
+            let known = extension == "wal" || extension == "snapshot";
+            // A rejoining replica may contain only the rejoin marker.
             let is_known = |name: &std::ffi::OsStr| name == "meta" || name == "rejoin";
             is_replica |= known || path.file_name().is_some_and(is_known);
         }
@@ -86,8 +86,8 @@ fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> std::io::Resul
     }
 }
 
-/// Whether a repair has put this out of the way.
-fn is_set_aside(path: &Path) -> bool {
+/// Whether `zmesh repair` has quarantined this path.
+fn is_quarantined(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.to_string_lossy().contains(".damaged-"))
 }
 
@@ -116,8 +116,8 @@ fn summary(report: &Report) -> String {
     )
 }
 
-/// Damage is what the exit code is for.
-fn judge(reports: &[Report], dir: &Path) -> Result<(), Failure> {
+/// Fails if a file is damaged or cannot be verified, so that the exit code reflects the result.
+fn outcome(reports: &[Report], dir: &Path) -> Result<(), Failure> {
     let damages: Vec<_> = reports.iter().flat_map(Report::damages).collect();
     if let Some((file, offset, reason)) = damages.first() {
         let count = match damages.len() {
@@ -127,7 +127,7 @@ fn judge(reports: &[Report], dir: &Path) -> Result<(), Failure> {
         let message =
             format!("{} is damaged at byte {offset}: {reason}{count}", file.file.display());
         return Err(Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message)
-            .next(format!("see what can be done: zmesh repair {}", dir.display())));
+            .next(format!("list the repair options: zmesh repair {}", dir.display())));
     }
     let mut files = reports.iter().filter(|report| !report.sound).flat_map(|it| &it.files);
     let unknown = files.find_map(|file| match &file.verdict {
@@ -136,7 +136,7 @@ fn judge(reports: &[Report], dir: &Path) -> Result<(), Failure> {
     });
     match unknown {
         Some((file, reason)) => {
-            let message = format!("{} cannot be judged: {reason}", file.file.display());
+            let message = format!("{} cannot be verified: {reason}", file.file.display());
             Err(Failure::new(Exit::Refused, message))
         }
         None => Ok(()),
@@ -182,7 +182,7 @@ impl From<VerifyError> for Failure {
             );
         }
         if let VerifyError::NothingThere { .. } = error {
-            return failure(Exit::Refused).next("name the --data-dir of a node");
+            return failure(Exit::Refused).next("specify the --data-dir of a node");
         }
         failure(Exit::Refused)
     }

@@ -1,5 +1,4 @@
-//! A node of its own for the time of one command: it listens nowhere, dials the addresses of
-//! `--connect`, and finds the rest of the mesh through gossip.
+//! A short-lived client node for one command. It does not listen; it dials the `--connect` addresses and discovers the rest of the mesh through gossip.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,33 +17,32 @@ use zmesh::{
 use super::failure::{Exit, Failure};
 use super::{Access, Connect};
 
-/// How the names of commands begin.
+/// Prefix of the node names of CLI commands.
 const COMMAND_PREFIX: &str = "cli-";
-/// The label of a node that nobody looks for.
+/// Label of a short-lived node that is not announced to other sites.
 pub(super) const VISITOR_LABEL: &str = "_site.visitor";
-/// The longest wait for nodes that are known and perhaps not to be reached.
-const SETTLE_MAX: Duration = Duration::from_secs(5);
-/// How long nobody has joined when the rest is given up: so long at least, and so many times as the
-/// first node took to answer.
+/// Maximum time to wait for known nodes, which may be unreachable.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Discovery stops when no node has joined for this minimum time, or for this multiple of the first node's response time if that is longer.
 const SETTLE_PAUSE_MIN: Duration = Duration::from_millis(500);
-const SETTLE_PAUSE_ANSWERS: u32 = 8;
+const SETTLE_PAUSE_FACTOR: u32 = 8;
 
-/// The mesh as one command sees it, until its time is up.
+/// One command's connection to the mesh, and the command's deadline.
 #[derive(Debug)]
 pub(super) struct Client {
-    /// The node of the command.
+    /// The command's own node.
     pub(super) node: Node,
-    /// The first node that answered.
+    /// The first node that responded.
     pub(super) peer: NodeId,
-    /// How long that took.
-    answered_after: Duration,
+    /// The response time of that node.
+    response_time: Duration,
     timeout: Duration,
     clock: Clock,
     deadline: Time,
 }
 
 impl Client {
-    /// Starts a node and waits until the first of the addresses has answered.
+    /// Starts a node and waits until one of the addresses responds.
     pub(super) async fn connect(connect: &Connect) -> Result<Self, Failure> {
         let timeout = connect.timeout.0;
         let clock = Clock::start();
@@ -53,45 +51,46 @@ impl Client {
         let first = first_peer(&node, connect);
         match tokio::time::timeout(timeout, first).await {
             Ok(Ok(peer)) => {
-                let answered_after = timeout.saturating_sub(deadline.saturating_since(clock.now()));
-                Ok(Self { node, peer, answered_after, timeout, clock, deadline })
+                let response_time = timeout.saturating_sub(deadline.saturating_since(clock.now()));
+                Ok(Self { node, peer, response_time, timeout, clock, deadline })
             }
             Ok(Err(failure)) => {
                 node.stop().await;
                 Err(failure)
             }
             Err(_) => {
-                let failure = nobody(&node, connect);
+                let failure = no_response(&node, connect);
                 node.stop().await;
                 Err(failure)
             }
         }
     }
 
-    /// What is left of the time of the command.
+    /// Returns the time remaining until the command's deadline.
     pub(super) fn time_left(&self) -> Duration {
         self.deadline.saturating_since(self.clock.now())
     }
 
-    /// The time of the whole command.
+    /// Returns the timeout of the whole command.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Waits until a node has joined; it may have to be found through others.
+    /// Waits until a node has joined; it may have to be discovered through other nodes.
     pub(super) async fn joined(&self, id: &NodeId) -> Result<(), Failure> {
         tokio::select! {
             true = joins(&self.node, id, self.time_left()) => Ok(()),
             true = self.only_dials(id) => {
-                let message = format!("node {id} only dials, as this command does, so they never meet");
-                let next = format!("start {id} so that it listens (bind); {} is linked to it", self.peer);
+                let message = format!("node {id} does not listen, so this command cannot reach it");
+                let next =
+                    format!("start {id} so that it listens (bind); {} is linked to it", self.peer);
                 Err(Failure::new(Exit::Unreachable, message).next(next))
             }
             else => Err(self.absent(&format!("node {id} is not in the mesh"))),
         }
     }
 
-    /// Whether the first node is linked to this one, and nobody else can be.
+    /// Whether `id` is linked to the first node but does not listen, so that this command cannot reach it.
     async fn only_dials(&self, id: &NodeId) -> bool {
         let status = status::ask(&self.node, &self.peer, self.time_left()).await;
         let peers = status.map(|status| status.peers).unwrap_or_default();
@@ -104,13 +103,12 @@ impl Client {
         wait.await.map_err(|_| self.absent(&format!("no node matches {filter}")))
     }
 
-    /// Waits until every node that the first one knows has joined, or nobody has for a while: who has
-    /// just died is known until it has been silent for long enough.
+    /// Waits until every node known to the first node has joined, or until none has joined for a while: a node that has just died stays known until its ghost timeout expires.
     pub(super) async fn settle(&self) {
-        let half = (self.time_left() / 2).min(SETTLE_MAX);
-        let pause = (self.answered_after * SETTLE_PAUSE_ANSWERS).max(SETTLE_PAUSE_MIN);
+        let half = (self.time_left() / 2).min(SETTLE_TIMEOUT);
+        let pause = (self.response_time * SETTLE_PAUSE_FACTOR).max(SETTLE_PAUSE_MIN);
         let settled = async {
-            // A node that does not tell is one whose peers come by gossip alone.
+            // If the node does not report its status, its peers are discovered by gossip only.
             let Ok(status) = status::ask(&self.node, &self.peer, half).await else { return };
             let known = status.peers.into_iter().filter(|peer| peer.address.is_some());
             let known: BTreeSet<NodeId> = known.map(|peer| peer.node).collect();
@@ -125,22 +123,22 @@ impl Client {
         drop(tokio::time::timeout(half, settled).await);
     }
 
-    /// Somebody was not found in time: says who is there instead.
+    /// Builds the error for a node that was not found in time, listing the nodes that did join.
     fn absent(&self, what: &str) -> Failure {
-        let there = self.node.peers().into_iter().map(|peer| peer.node.to_string());
-        let there: Vec<_> = there.collect();
-        let message = format!("{what}; joined within {:?}: {}", self.timeout, there.join(", "));
+        let joined = self.node.peers().into_iter().map(|peer| peer.node.to_string());
+        let joined: Vec<_> = joined.collect();
+        let message = format!("{what}; joined within {:?}: {}", self.timeout, joined.join(", "));
         Failure::new(Exit::Unreachable, message)
-            .next("see `zmesh peers` for names and labels; --timeout waits longer")
+            .next("see `zmesh peers` for names and labels, or increase --timeout")
     }
 
-    /// Says goodbye, so that nobody takes the command for a dead node.
+    /// Disconnects gracefully, so that peers do not report the command as a dead node.
     pub(super) async fn close(self) {
         self.node.stop().await;
     }
 }
 
-/// Starts a node that listens nowhere and dials `addresses`.
+/// Starts a node that dials `addresses` and does not listen.
 pub(super) fn start(
     cluster: &str,
     addresses: &[Address],
@@ -149,7 +147,7 @@ pub(super) fn start(
     start_over(Kind::default(), cluster, addresses, access)
 }
 
-/// As [`start`], over a transport.
+/// Like [`start`], with the given transport.
 pub(super) fn start_over(
     transport: Kind,
     cluster: &str,
@@ -158,7 +156,7 @@ pub(super) fn start_over(
 ) -> Result<Node, Failure> {
     let random = uuid::Uuid::new_v4().simple().to_string();
     let builder = Node::builder(format!("{COMMAND_PREFIX}{}", &random[..16])).cluster(cluster);
-    // It is gone in a moment, and other sites need not hear of it.
+    // The node is short-lived, so other sites need not learn of it.
     let builder = builder.label(VISITOR_LABEL, "1");
     let builder = builder.transport_kind(transport).insecure(access.insecure);
     let builder = match &access.key_file {
@@ -170,14 +168,13 @@ pub(super) fn start_over(
         let failure = Failure::from_error(Exit::Usage, &error);
         let StartError::NotDialed(NotDialed { reason, .. }) = error else { return failure };
         failure.next(match reason == NotDialedReason::NoKeys {
-            true => "give yours: --key-file FILE (`zmesh key new` makes one)",
-            false => "its key is what `zmesh key show` prints there; or --insecure",
+            true => "pass your key with --key-file FILE (generate one with `zmesh key new`)",
+            false => "append #KEY, as printed by `zmesh key show` on that node, or use --insecure",
         })
     })
 }
 
-/// The first node that answers at one of the addresses. Fails before the time is up when all of
-/// them have refused.
+/// Returns the first node that responds at one of the addresses. Fails early if all of them refuse the connection.
 async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
     let mut events = node.events();
     let mut refusals = BTreeMap::new();
@@ -201,10 +198,10 @@ async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
             }
         }
     }
-    Err(nobody(node, connect))
+    Err(no_response(node, connect))
 }
 
-/// The next event; a gap does not matter to somebody who waits for any of many.
+/// Returns the next event. Missed events are ignored, because the caller waits for any of many.
 async fn next(events: &mut Events) -> Option<Event> {
     loop {
         match events.next().await {
@@ -219,44 +216,46 @@ fn refused(refusals: &BTreeMap<Address, String>, connect: &Connect) -> Failure {
     let message = each.collect::<Vec<_>>().join("; ");
     let next = match connect.access.key_file.is_some() {
         true => {
-            "after # stands what `zmesh key show` prints there, and `zmesh key allow` lets yours in"
+            "check that the key after # matches `zmesh key show` on the node, and add your key \
+             there with `zmesh key allow`"
         }
         false => {
-            "name the mesh with --cluster, and its keys, if it has any: HOST:PORT#KEY, --key-file"
+            "set the mesh name with --cluster; if the mesh uses keys, use HOST:PORT#KEY and \
+             --key-file"
         }
     };
     Failure::new(Exit::Refused, message).next(next)
 }
 
-fn nobody(node: &Node, connect: &Connect) -> Failure {
+fn no_response(node: &Node, connect: &Connect) -> Failure {
     let addresses: Vec<_> = connect.connect.iter().map(ToString::to_string).collect();
     let causes: Vec<_> = match &node.unlinked()[..] {
         [only] => vec![only.cause.clone()],
         several => several.iter().map(|it| format!("{}: {}", it.address, it.cause)).collect(),
     };
     let message = format!(
-        "nobody answered at {} within {}: {}",
+        "no node responded at {} within {}: {}",
         addresses.join(" or "),
         connect.timeout,
         causes.join("; ")
     );
     Failure::new(Exit::Unreachable, message)
-        .next("start a node (zmesh serve), or say where one is: --connect ADDRESS")
+        .next("start a node (zmesh serve), or specify one with --connect ADDRESS")
 }
 
-/// Whether a node of this name is a command such as this one.
+/// Whether this node name belongs to a CLI command.
 pub(super) fn is_command(name: &str) -> bool {
     name.starts_with(COMMAND_PREFIX)
 }
 
-/// Waits until a node has joined, and says whether it has.
+/// Waits until a node has joined, and returns whether it did in time.
 pub(super) async fn joins(node: &Node, id: &NodeId, within: Duration) -> bool {
     let wanted = id.clone();
     let filter = Filter::predicate(move |candidate| *candidate.node == wanted);
     node.wait_for_peers(&filter, 1, within).await.is_ok()
 }
 
-/// Asks several nodes for their status, side by side. Those that do not answer are left out.
+/// Requests the status of several nodes concurrently. Nodes that do not respond are omitted.
 pub(super) async fn survey(
     node: &Node,
     ids: impl IntoIterator<Item = NodeId>,
@@ -266,16 +265,16 @@ pub(super) async fn survey(
     found.map(|(id, overview)| (id, overview.status)).collect()
 }
 
-/// As [`survey`], with everything that they tell.
+/// Like [`survey`], but returns each node's full overview.
 pub(super) async fn overviews(
     node: &Node,
     ids: impl IntoIterator<Item = NodeId>,
     within: Duration,
 ) -> BTreeMap<NodeId, Overview> {
-    let mut asked = tokio::task::JoinSet::new();
+    let mut requests = tokio::task::JoinSet::new();
     for id in ids {
         let node = node.clone();
-        asked.spawn(async move {
+        requests.spawn(async move {
             let answer = async {
                 let joined = joins(&node, &id, within).await;
                 if joined { status::overview(&node, &id, within).await.ok() } else { None }
@@ -285,14 +284,13 @@ pub(super) async fn overviews(
         });
     }
     let mut found = BTreeMap::new();
-    while let Some(answer) = asked.join_next().await {
+    while let Some(answer) = requests.join_next().await {
         found.extend(answer.ok().flatten());
     }
     found
 }
 
-/// Of these nodes the one that leads, and its term: of several that say so, the one with the
-/// highest term.
+/// Returns the leader among these nodes and its term. If several claim leadership, the highest term wins.
 pub(super) fn leader(statuses: &BTreeMap<NodeId, Status>) -> Option<(NodeId, u64)> {
     let leaders = statuses.iter().filter_map(|(id, status)| Some((status.leads_in()?, id)));
     leaders.max().map(|(term, id)| (id.clone(), term))
@@ -302,12 +300,11 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         let (code, effect) = (error.code(), error.effect());
         if let RequestError::Handler { peer, message, .. } = error {
-            // The code goes before the message anyway.
+            // `Failure` already prints the code in front of the message.
             let failure = Self::coded(Exit::of(code, effect), code, format!("{peer}: {message}"));
             return match code == ErrorCode::NoHandler {
-                true => {
-                    failure.next("check the subject, or name a node that handles it: --to NAME")
-                }
+                true => failure
+                    .next("check the subject, or select a node that handles it with --to NAME"),
                 false => failure,
             };
         }
@@ -321,8 +318,8 @@ impl From<AskError> for Failure {
             return Self::from_error(Exit::Refused, &error);
         };
         if let RequestError::Handler { code: ErrorCode::NoHandler, peer, .. } = request {
-            return Self::new(Exit::Refused, format!("{peer} does not tell its status"))
-                .next("ask a node that runs `zmesh serve`");
+            return Self::new(Exit::Refused, format!("{peer} does not report its status"))
+                .next("connect to a node that runs `zmesh serve`");
         }
         Self::from_code(request.code(), Effect::None, request)
     }

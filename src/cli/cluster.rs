@@ -1,4 +1,4 @@
-//! `zmesh cluster`: a cluster on this machine that stays until it is stopped.
+//! `zmesh cluster`: a local development cluster that runs until it is stopped.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -17,27 +17,27 @@ use super::output::Record;
 use super::status::{Replica, print_groups};
 use super::{Access, Context, client, period_above_zero};
 
-/// Where the first node of a new cluster listens if nobody else does: where client commands look.
+/// Port of a new cluster's first node, if it is free. Client commands connect to it by default.
 const FIRST_PORT: u16 = 7_700;
-/// Time a node may take to tell how it is.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Wait between two looks for a leader.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout of a status request.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between polls for a leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What to do with the cluster.
+/// Subcommands of `zmesh cluster`.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Start a cluster, or those of its nodes that do not run.
+    /// Start a new cluster, or restart the stopped nodes of an existing one.
     Start(StartArgs),
-    /// Stop every node. Data stays, and `start` brings the cluster back with it.
+    /// Stop all nodes; their data is kept for the next `start`.
     Stop(StopArgs),
-    /// List the nodes: process, role, term, commit, lag.
+    /// Show each node's process, role, term, commit index and lag.
     Status(DirArgs),
-    /// Kill one node at once, as a power cut would (SIGKILL); `start` brings it back.
+    /// Kill one node with SIGKILL to simulate a crash; `start` restarts it.
     Kill(KillArgs),
 }
 
-/// Which cluster.
+/// Selects the cluster.
 #[derive(Debug, clap::Args)]
 pub(super) struct DirArgs {
     /// Directory of the cluster.
@@ -50,20 +50,19 @@ pub(super) struct DirArgs {
 pub(super) struct StartArgs {
     #[command(flatten)]
     dir: DirArgs,
-    /// Nodes of a new cluster; 2f+1 of them survive the loss of f [default: 3].
+    /// Number of nodes in a new cluster; 2f+1 nodes tolerate f failures [default: 3].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=99))]
     nodes: Option<u16>,
-    /// Name of a new mesh.
+    /// Mesh name of a new cluster.
     #[arg(long, env = "ZMESH_CLUSTER", value_name = "NAME", default_value = "zmesh")]
     cluster: String,
-    /// How fast the nodes of a new cluster notice a loss.
+    /// Failure detection preset of a new cluster.
     #[arg(long, value_name = "PRESET", default_value = "low-latency")]
     preset: Preset,
-    /// What moves messages in a new cluster: native, or libzmq with its I/O thread [default:
-    /// native].
+    /// Transport of a new cluster: native, or libzmq with its I/O thread [default: native].
     #[arg(long, value_name = "KIND", value_enum)]
     transport: Option<Kind>,
-    /// Time the nodes may take to be ready and to elect a leader.
+    /// Time to wait for the nodes to become ready and elect a leader.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = period_above_zero)]
     timeout: Period,
 }
@@ -73,7 +72,7 @@ pub(super) struct StartArgs {
 pub(super) struct StopArgs {
     #[command(flatten)]
     dir: DirArgs,
-    /// Time the nodes may take before they are killed.
+    /// Time to wait for a graceful shutdown before killing the nodes.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period_above_zero)]
     timeout: Period,
 }
@@ -94,8 +93,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Kill(args) => kill(args, context).await,
         Command::Start(args) => start(args, context).await,
         Command::Status(args) => {
-            let cluster = LocalCluster::look_at(&args.dir)?;
-            let statuses = look(&cluster).await?;
+            let cluster = LocalCluster::open_read_only(&args.dir)?;
+            let statuses = fetch_statuses(&cluster).await?;
             print_nodes(&cluster, &statuses, context)?;
             print_groups(statuses.values(), context.out)
         }
@@ -122,15 +121,16 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
         }
         opened => opened?,
     };
-    let has = cluster.nodes().len();
-    if let Some(nodes) = args.nodes.filter(|nodes| usize::from(*nodes) != has) {
-        let message = format!("the cluster in {} has {has} nodes, not {nodes}", dir.display());
-        return Err(Failure::new(Exit::Refused, message).next("leave --nodes out, or give a --dir"));
+    let node_count = cluster.nodes().len();
+    if let Some(nodes) = args.nodes.filter(|nodes| usize::from(*nodes) != node_count) {
+        let message =
+            format!("the cluster in {} has {node_count} nodes, not {nodes}", dir.display());
+        return Err(Failure::new(Exit::Refused, message).next("omit --nodes, or use another --dir"));
     }
-    progress(&format!("{has} nodes start"));
+    progress(&format!("starting {node_count} nodes"));
     cluster.start(args.timeout.0).await?;
-    tracing::info!(name = cluster.name(), dir = %cluster.dir().display(), "cluster runs");
-    progress("they elect a leader");
+    tracing::info!(name = cluster.name(), dir = %cluster.dir().display(), "cluster is running");
+    progress("waiting for a leader");
     let statuses = elected(&cluster, args.timeout.0).await?;
     let first = &cluster.nodes()[0].address;
     if *first != Address::tcp("127.0.0.1", FIRST_PORT) {
@@ -138,22 +138,22 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
             cluster.nodes().iter().map(|node| node.address.to_string()).collect();
         tracing::warn!("client commands need: export ZMESH_CONNECT={}", addresses.join(","));
     }
-    // A reader that has gone is no reason to stop what runs.
+    // A closed stdout is no reason to stop the running cluster.
     let printed = print_nodes(&cluster, &statuses, context);
     cluster.detach();
     printed
 }
 
-/// Says to somebody who waits at a terminal what is waited for.
+/// Prints a progress message if standard error is a terminal.
 fn progress(text: &str) {
     let mut stderr = io::stderr().lock();
     if stderr.is_terminal() {
-        // Nobody misses it if it cannot be said.
+        // Progress output is best effort.
         drop(writeln!(stderr, "{text} ..."));
     }
 }
 
-/// Waits until a node leads, and returns the status of all that answer.
+/// Waits for a leader, and returns the status of every node that responds.
 async fn elected(
     cluster: &LocalCluster,
     within: Duration,
@@ -161,11 +161,11 @@ async fn elected(
     let node = observer(cluster)?;
     let elected = async {
         loop {
-            let statuses = ask(cluster, &node).await;
+            let statuses = survey(cluster, &node).await;
             if client::leader(&statuses).is_some() {
                 return statuses;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let statuses = tokio::time::timeout(within, elected).await;
@@ -177,10 +177,10 @@ async fn elected(
     })
 }
 
-/// The status of every node that answers.
-async fn look(cluster: &LocalCluster) -> Result<BTreeMap<NodeId, Status>, Failure> {
+/// Returns the status of every node that responds.
+async fn fetch_statuses(cluster: &LocalCluster) -> Result<BTreeMap<NodeId, Status>, Failure> {
     let node = observer(cluster)?;
-    let statuses = ask(cluster, &node).await;
+    let statuses = survey(cluster, &node).await;
     node.stop().await;
     Ok(statuses)
 }
@@ -190,10 +190,10 @@ fn observer(cluster: &LocalCluster) -> Result<Node, Failure> {
     client::start(cluster.name(), &addresses, &Access::default())
 }
 
-async fn ask(cluster: &LocalCluster, node: &Node) -> BTreeMap<NodeId, Status> {
+async fn survey(cluster: &LocalCluster, node: &Node) -> BTreeMap<NodeId, Status> {
     let running = cluster.nodes().iter().filter(|node| node.pid().is_some());
     let running: Vec<_> = running.map(|node| node.id.clone()).collect();
-    client::survey(node, running, ANSWER_MAX).await
+    client::survey(node, running, REPLY_TIMEOUT).await
 }
 
 async fn stop(args: &StopArgs, context: &Context) -> Result<(), Failure> {
@@ -212,7 +212,7 @@ async fn kill(args: &KillArgs, context: &Context) -> Result<(), Failure> {
         _ => args.target.clone(),
     };
     if !cluster.kill(&id).await? {
-        return Err(Failure::new(Exit::Refused, format!("node {id} does not run"))
+        return Err(Failure::new(Exit::Refused, format!("node {id} is not running"))
             .next("start it: zmesh cluster start"));
     }
     match context.out.is_json() {
@@ -221,17 +221,17 @@ async fn kill(args: &KillArgs, context: &Context) -> Result<(), Failure> {
     }
 }
 
-/// Which node leads.
+/// Returns the current leader.
 async fn leader(cluster: &LocalCluster) -> Result<NodeId, Failure> {
-    let statuses = look(cluster).await?;
+    let statuses = fetch_statuses(cluster).await?;
     let leader = client::leader(&statuses).map(|(leader, _)| leader);
     leader.ok_or_else(|| {
         let all_stopped = cluster.nodes().iter().all(|node| node.pid().is_none());
         let next = match all_stopped {
-            true => "no node runs: zmesh cluster start",
-            false => "look at them: zmesh cluster status",
+            true => "no node is running: zmesh cluster start",
+            false => "check the nodes: zmesh cluster status",
         };
-        Failure::new(Exit::Refused, "no node leads").next(next)
+        Failure::new(Exit::Refused, "the cluster has no leader").next(next)
     })
 }
 
@@ -241,9 +241,9 @@ struct NodeRecord {
     node: NodeId,
     address: Address,
     pid: Option<u32>,
-    /// `running`; `silent` if the process runs and does not answer; `stopped`.
+    /// `running`, `stopped`, or `silent` if the process is running but does not respond.
     state: &'static str,
-    /// What the node tells, if it answers.
+    /// The node's status, if it responds.
     status: Option<Status>,
 }
 
@@ -286,7 +286,7 @@ fn print_nodes(
 impl From<LocalError> for Failure {
     fn from(error: LocalError) -> Self {
         let (exit, next) = match &error {
-            LocalError::Busy { .. } => (Exit::Refused, Some("try again when it is done")),
+            LocalError::Busy { .. } => (Exit::Refused, Some("retry when it has finished")),
             LocalError::Config(_) | LocalError::Name(_) => (Exit::Usage, None),
             LocalError::Exists { .. } => {
                 (Exit::Refused, Some("choose another directory with --dir, or remove this one"))
@@ -294,11 +294,13 @@ impl From<LocalError> for Failure {
             LocalError::NoNode { .. } => (Exit::Refused, Some("see `zmesh cluster status`")),
             LocalError::Missing { .. } => (
                 Exit::Refused,
-                Some("start one: zmesh cluster start, or say where it is: --dir DIR"),
+                Some("start one: zmesh cluster start, or specify its directory with --dir DIR"),
             ),
-            LocalError::Silent { .. } | LocalError::Unkillable { .. } => (Exit::Unreachable, None),
+            LocalError::ReadyTimeout { .. } | LocalError::Unkillable { .. } => {
+                (Exit::Unreachable, None)
+            }
             LocalError::State { .. } => (Exit::Corrupt, None),
-            LocalError::Ended { .. }
+            LocalError::Exited { .. }
             | LocalError::Io { .. }
             | LocalError::NoPort
             | LocalError::NotReady { .. }

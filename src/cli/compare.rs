@@ -1,7 +1,6 @@
-//! `zmesh check --online`: do the running replicas have the same state?
+//! `zmesh check --online`: checks that the running replicas have the same state.
 //!
-//! A mark is set, which is an entry that changes nothing; every member sums up its state as it is
-//! after that entry; the sums are compared. It works under load, and costs one pass over the state.
+//! It commits a mark, which is a no-op entry. Every member hashes its state as of that entry, and the hashes are compared. This works under load and costs one pass over the state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +14,10 @@ use super::failure::{Exit, Failure};
 use super::output::Record;
 use super::{Connect, Context};
 
-/// Wait between two looks whether a member has come to its sum.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long one member may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Interval between polls for a member's hash.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout of a request to one member.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the replicas of every service.
 pub(super) async fn run(connect: &Connect, context: &Context) -> Result<(), Failure> {
@@ -27,14 +26,14 @@ pub(super) async fn run(connect: &Connect, context: &Context) -> Result<(), Fail
     client.close().await;
     let rows = compared?;
     context.out.table_or_json(&rows)?;
-    judge(&rows)
+    outcome(&rows)
 }
 
 async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
     client.settle().await;
     let services = Admin::services(&client.node);
     if services.is_empty() {
-        let message = "no node runs a replica of a cluster that has begun";
+        let message = "no node runs a replica of a formed cluster";
         return Err(Failure::coded(Exit::Unreachable, ErrorCode::NoReplica, message)
             .next("see `zmesh status --all`"));
     }
@@ -47,7 +46,7 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
 
 async fn compare_service(client: &Client, service: &str) -> Result<Vec<Row>, Failure> {
     let admin = Admin::new(&client.node, service);
-    // A third for the mark, the rest for the members.
+    // Reserve a third of the time for the mark and the rest for the members.
     let failed = |error: zmesh::replica::ClientError| {
         Failure::from_code(error.code(), Effect::None, &error)
             .next("see `zmesh status --all`: more than half of the members must be up")
@@ -62,19 +61,19 @@ async fn compare_service(client: &Client, service: &str) -> Result<Vec<Row>, Fai
                 if found.contains_key(node) {
                     continue;
                 }
-                // Who is behind has not come to the mark; who is silent may be back in time.
-                let Ok(report) = admin.hashes(node, ANSWER_MAX).await else { continue };
+                // A lagging member has not reached the mark yet, and an unresponsive one may recover in time.
+                let Ok(report) = admin.hashes(node, REPLY_TIMEOUT).await else { continue };
                 let at = report.hashes.into_iter().find(|at| at.index == index);
                 found.extend(at.map(|at| (node.clone(), at)));
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    drop(tokio::time::timeout(client.time_left().saturating_sub(LOOK_INTERVAL), collect).await);
+    drop(tokio::time::timeout(client.time_left().saturating_sub(POLL_INTERVAL), collect).await);
     Ok(rows(service, index, &members, &found))
 }
 
-/// Who agrees with the majority, and who does not.
+/// Classifies each member by whether its hash matches the majority's.
 fn rows(
     service: &str,
     index: u64,
@@ -99,7 +98,7 @@ fn rows(
     members.iter().map(row).collect()
 }
 
-fn judge(rows: &[Row]) -> Result<(), Failure> {
+fn outcome(rows: &[Row]) -> Result<(), Failure> {
     let of = |verdict: &str| -> Vec<String> {
         let rows = rows.iter().filter(|row| row.verdict == verdict);
         rows.map(|row| format!("{} of {}", row.node, row.service)).collect()
@@ -109,13 +108,13 @@ fn judge(rows: &[Row]) -> Result<(), Failure> {
         let message = format!("the state of {} differs", differs.join(", "));
         let next = match of("same").is_empty() {
             false => {
-                "stop that node, have it get everything from the others (zmesh repair DIR --rejoin \
-                 --even-if-sound --apply), and start it again"
+                "stop that node, rebuild it from the other members (zmesh repair DIR --rejoin \
+                 --even-if-sound --apply), and restart it"
             }
-            // Nobody knows who is right. What clients have read is the state of the leader.
+            // The correct state is unknown, but clients have been reading the leader's.
             true => {
-                "no majority agrees: start the members that are down, and keep what the leader has: \
-                 zmesh dump FILE"
+                "no majority agrees: start the members that are down, and back up the leader's \
+                 state: zmesh dump FILE"
             }
         };
         return Err(Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message).next(next));
@@ -123,9 +122,9 @@ fn judge(rows: &[Row]) -> Result<(), Failure> {
     match silent.is_empty() {
         true => Ok(()),
         false => {
-            let message = format!("nothing was heard of {} in time", silent.join(", "));
+            let message = format!("no response from {} in time", silent.join(", "));
             Err(Failure::new(Exit::Unreachable, message)
-                .next("see `zmesh status --all`; --timeout waits longer"))
+                .next("see `zmesh status --all`, or increase --timeout"))
         }
     }
 }
@@ -169,9 +168,9 @@ mod tests {
         rows("kv", 9, &members, &found.collect()).iter().map(|row| row.verdict).collect()
     }
 
-    /// The odd one out is named; of two nobody knows which it is.
+    /// The outlier is identified; with two replicas, it is impossible to tell which one is wrong.
     #[test]
-    fn who_differs_from_the_majority_is_named() {
+    fn replica_that_differs_from_the_majority_is_identified() {
         let [a, b] = [Some("a"), Some("b")];
         assert_eq!(verdicts(&[a, a, a]), ["same"; 3]);
         assert_eq!(verdicts(&[a, b, a]), ["same", "differs", "same"]);

@@ -1,4 +1,4 @@
-//! `zmesh completions`: a script for the shell, from the same definition as the command line.
+//! `zmesh completions`: generates a shell completion script from the command-line definition.
 
 use clap_complete::Shell;
 
@@ -8,7 +8,7 @@ use super::{Context, command};
 /// Arguments of `zmesh completions`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The shell.
+    /// Shell to generate the script for.
     shell: Shell,
 }
 

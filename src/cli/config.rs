@@ -1,5 +1,4 @@
-//! `zmesh config`: looks at a configuration without starting anything. Also where every command
-//! that needs a [`Config`] gets it from.
+//! `zmesh config`: inspects a configuration without starting a node. Also loads the [`Config`] for every command that needs one.
 
 use std::path::PathBuf;
 
@@ -8,10 +7,10 @@ use zmesh::config::{Config, Settings, Size, Written};
 use super::failure::Failure;
 use super::{Context, logging};
 
-/// Where a configuration comes from: a file, the environment, flags.
+/// The sources of a configuration: a file, the environment and flags.
 #[derive(Debug, clap::Args)]
 pub(super) struct ConfigArgs {
-    /// File with settings, in TOML; the environment and flags override it.
+    /// Configuration file in TOML; environment variables and flags override it.
     #[arg(long, env = "ZMESH_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -19,7 +18,7 @@ pub(super) struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// Merges the sources and checks the result, the data directory and the log filter included.
+    /// Merges the sources and validates the result, including the data directory and the log filter.
     pub(super) fn resolve(&self, context: &Context) -> Result<Config, Failure> {
         let mut settings = self.settings.clone();
         settings.log = context.log.clone();
@@ -34,12 +33,12 @@ impl ConfigArgs {
     }
 }
 
-/// What to do with the configuration.
+/// Subcommands of `zmesh config`.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Say whether the configuration is right, and what it can cost.
+    /// Validate the configuration and show how much memory its queues can use.
     Check(ConfigArgs),
-    /// Print every value and where it comes from; the output is a configuration file.
+    /// Print every effective value and its origin, as a valid configuration file.
     Print(ConfigArgs),
 }
 

@@ -1,7 +1,6 @@
-//! `zmesh doc`: JSON documents that several programs share.
+//! `zmesh doc`: JSON documents shared between programs.
 //!
-//! They lie in the replicated store, so what holds for `zmesh kv` holds here: any node can be asked, and a
-//! write survives a change of leader without being done twice.
+//! Documents are kept in the replicated store, so the guarantees of `zmesh kv` apply: any node accepts requests, and a write survives a leader change without being applied twice.
 
 use serde_json::{Value, json};
 use zmesh::ErrorCode;
@@ -15,31 +14,31 @@ use super::{Connect, Context, interrupted};
 
 mod write;
 
-/// What to do with documents.
+/// Subcommands of `zmesh doc`.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Print a document; exit code 1 if there is none.
+    /// Print a document; exits with code 1 if it does not exist.
     Get(GetArgs),
-    /// Print a document, and then every change as JSON Patch, until interrupted.
+    /// Print a document and then every change as a JSON Patch, until interrupted.
     Watch(WatchArgs),
-    /// Change a document by a JSON Patch (RFC 6902); prints its version once a quorum has it on disk.
+    /// Apply a JSON Patch (RFC 6902); prints the new version once it is durable on a quorum.
     Patch(write::PatchArgs),
-    /// Make a document, or replace all of it.
+    /// Create or replace a document.
     #[command(visible_alias = "put")]
     Set(write::SetArgs),
-    /// Remove a document; that there is none is no error.
+    /// Delete a document; succeeds if it does not exist.
     #[command(visible_alias = "clear")]
     Delete(write::DeleteArgs),
-    /// List the documents.
+    /// List documents.
     List(ListArgs),
 }
 
 /// Arguments of `zmesh doc get`.
 #[derive(Debug, clap::Args)]
 pub(super) struct GetArgs {
-    /// The document.
+    /// Document name.
     document: String,
-    /// Only this part, as a JSON Pointer, such as /tasks/0.
+    /// Print only the part at this JSON Pointer, such as /tasks/0.
     #[arg(long, value_name = "POINTER")]
     path: Option<String>,
     #[command(flatten)]
@@ -49,9 +48,9 @@ pub(super) struct GetArgs {
 /// Arguments of `zmesh doc watch`.
 #[derive(Debug, clap::Args)]
 pub(super) struct WatchArgs {
-    /// The document; it need not exist yet.
+    /// Document name; the document need not exist yet.
     document: String,
-    /// End after so many changes, the whole document at the beginning included.
+    /// Exit after this many changes, counting the initial document as one.
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
     #[command(flatten)]
@@ -61,7 +60,7 @@ pub(super) struct WatchArgs {
 /// Arguments of `zmesh doc list`.
 #[derive(Debug, clap::Args)]
 pub(super) struct ListArgs {
-    /// Only those whose names begin like this.
+    /// List only documents whose names start with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     #[command(flatten)]
@@ -87,11 +86,11 @@ async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
     let view = document?.view().map_err(failed)?;
     let name = &args.document;
     if view.version == 0 {
-        return Err(none(name));
+        return Err(not_found(name));
     }
     let part = view.value.pointer(args.path.as_deref().unwrap_or_default()).ok_or_else(|| {
         let path = args.path.as_deref().unwrap_or_default();
-        let message = format!("the document {name} has nothing at {path:?}");
+        let message = format!("document {name} has no value at {path:?}");
         let failure = Failure::coded(Exit::Refused, ErrorCode::NotFound, message);
         match path.starts_with('/') {
             true => failure,
@@ -109,20 +108,20 @@ async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let store = Store::connect(&args.connect).await?;
     let documents = Documents::over(store.kv());
-    let listed = store.read(of_store(documents.list(&args.prefix))).await;
+    let listed = store.read(split_store_error(documents.list(&args.prefix))).await;
     store.close().await;
     context.out.table_or_json(&listed?.map_err(failed)?)
 }
 
-/// The timeout is that of the connection; the watch has none.
+/// The timeout applies to connecting; the watch itself has none.
 async fn watch(args: &WatchArgs, context: &Context) -> Result<(), Failure> {
     let store = Store::connect(&args.connect).await?;
     let watched = tokio::select! {
         watched = print_changes(&store, args, context) => watched,
         () = interrupted() => match args.limit {
-            // It was to go on until then.
+            // Without a limit, an interrupt is the normal way to stop.
             None => Ok(()),
-            Some(_) => Err(Failure::new(Exit::Refused, "interrupted before the end")),
+            Some(_) => Err(Failure::new(Exit::Refused, "interrupted before completion")),
         },
     };
     store.close().await;
@@ -146,11 +145,11 @@ async fn print_changes(store: &Store, args: &WatchArgs, context: &Context) -> Re
 
 async fn open(store: &Store, kv: &Kv, name: &str) -> Result<Document, Failure> {
     let documents = Documents::over(kv.clone());
-    store.read(of_store(documents.open(name))).await?.map_err(failed)
+    store.read(split_store_error(documents.open(name))).await?.map_err(failed)
 }
 
-/// Has `zmesh kv` say what is wrong with the store.
-async fn of_store<T>(
+/// Separates out store errors, so that they are reported as in `zmesh kv`.
+async fn split_store_error<T>(
     operation: impl IntoFuture<Output = Result<T, Error>>,
 ) -> Result<Result<T, Error>, zmesh::kv::Error> {
     match operation.await {
@@ -159,39 +158,39 @@ async fn of_store<T>(
     }
 }
 
-fn none(name: &str) -> Failure {
-    Failure::coded(Exit::Refused, ErrorCode::NotFound, format!("there is no document {name}"))
-        .next("see `zmesh doc list`, or make it: zmesh doc set NAME JSON")
+fn not_found(name: &str) -> Failure {
+    Failure::coded(Exit::Refused, ErrorCode::NotFound, format!("document {name} does not exist"))
+        .next("see `zmesh doc list`, or create it: zmesh doc set NAME JSON")
 }
 
-/// A failure that has nothing to do with the store. Nothing was changed.
+/// Converts an error that does not come from the store. Nothing was changed.
 fn failed(error: Error) -> Failure {
     let (code, effect) = (error.code(), error.effect());
     let is_usage = matches!(error, Error::Invalid { .. } | Error::Unfit(_));
     let exit = if is_usage { Exit::Usage } else { Exit::of(code, effect) };
     let failure = Failure::coded(exit, code, error.to_string());
     if let Error::Conflict(conflict) = &error {
-        let next = format!("look at version {}, and make the change on that", conflict.version);
+        let next = format!("read version {} and base the change on it", conflict.version);
         return failure.adding("nothing was changed").next(next);
     }
     if let Error::Damaged { .. } = error {
-        return failure.next("remove it with `zmesh doc delete`, and make it anew");
+        return failure.next("delete it with `zmesh doc delete` and recreate it");
     }
     if let Error::Misfit { version: 0, .. } = error {
-        return failure.next("there is no such document: make it with `zmesh doc set`");
+        return failure.next("the document does not exist: create it with `zmesh doc set`");
     }
     match matches!(error, Error::Misfit { .. } | Error::VersionUnknown { .. }) {
-        true => failure.adding("nothing was changed").next("look at it with `zmesh doc get`"),
+        true => failure.adding("nothing was changed").next("inspect it with `zmesh doc get`"),
         false => failure,
     }
 }
 
-/// JSON from the command line or, for `-`, from standard input.
+/// Parses JSON from the argument or, for `-`, from standard input.
 fn input(given: &str, what: &str) -> Result<Value, Failure> {
     let text = super::kv::value(given)?;
     document::parse(&text).map_err(|unfit| {
         let failure = Failure::new(Exit::Usage, format!("{what} is {unfit}"));
-        let next = "texts need double quotes inside the quotes of the shell: '\"text\"'";
+        let next = "JSON strings need double quotes inside the shell quotes: '\"text\"'";
         if let Unfit::NotJson { .. } = unfit { failure.next(next) } else { failure }
     })
 }

@@ -1,7 +1,6 @@
-//! `zmesh dump`: everything that a cluster stores, as text.
+//! `zmesh dump`: exports a cluster's data as text.
 //!
-//! A file has another name until it is whole and synced, and never takes the place of one that is there.
-//! A dump that failed leaves nothing behind.
+//! The file is written under a temporary name until it is complete and synced, and never overwrites an existing file. A failed dump leaves nothing behind.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -19,25 +18,24 @@ use super::failure::{Exit, Failure};
 use super::progress::Progress;
 use super::{Connect, Context, interrupted};
 
-/// What to do when a quorum is missing.
+/// The suggested next step when there is no quorum.
 const QUORUM: &str = "see `zmesh status --all`: more than half of the members must be up";
-/// Bytes that are written at once.
+/// Size of the write buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Arguments of `zmesh dump`.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.default_value("1h")))]
 pub(super) struct Args {
-    /// File to write, which must not exist; standard output without one, or with `-`.
+    /// Output file, which must not exist; omit it or use `-` for standard output.
     file: Option<PathBuf>,
-    /// Leave the topics of the log out.
+    /// Dump only keys, not topics.
     #[arg(long)]
     keys_only: bool,
-    /// Only keys that begin with this, and no topics.
+    /// Dump only keys with this prefix, and no topics.
     #[arg(long)]
     prefix: Option<String>,
-    /// The keys as they were at this revision, and no topics. With `zmesh restore --merge` it undoes
-    /// what was done to them since.
+    /// Dump the keys as of this revision, and no topics. Restoring the dump with `zmesh restore --merge` reverts later changes to those keys.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     revision: Option<u64>,
     #[command(flatten)]
@@ -52,13 +50,13 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let dumped = dump(&client, args, &mut target, context).await;
     client.close().await;
     let counts = dumped?;
-    target.keep()?;
+    target.persist()?;
     match (file, context.out.is_json()) {
-        // Standard output has the dump.
+        // Standard output carries the dump itself.
         (None, _) => Ok(()),
         (Some(file), true) => context.out.json(&json!({ "file": file, "counts": counts })),
         (Some(file), false) => {
-            context.out.text(&format!("{}: {}", file.display(), in_words(&counts)))
+            context.out.text(&format!("{}: {}", file.display(), summarize(&counts)))
         }
     }
 }
@@ -80,29 +78,31 @@ async fn dump(
         export = export.at(revision);
     }
     let mut progress = Progress::at_terminal(context.out);
-    let mut told = |what: &str, done, total| progress.set(what, done, total);
+    let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let out = BufWriter::with_capacity(BUFFER_BYTES, &mut *target);
-    in_time(client, export.write(out, &mut told)).await?.map_err(|error| failed(&error, args))
+    with_deadline(client, export.write(out, &mut on_progress))
+        .await?
+        .map_err(|error| failed(&error, args))
 }
 
-/// What a dump has, as a sentence.
-pub(super) fn in_words(counts: &Counts) -> String {
+/// Summarizes the contents of a dump.
+pub(super) fn summarize(counts: &Counts) -> String {
     let Counts { keys, leased, topics, records } = counts;
     let leased = match leased {
         0 => String::new(),
-        leased => format!(" ({leased} that go with a lease were left out)"),
+        leased => format!(" ({leased} leased keys were skipped)"),
     };
     format!("{keys} keys{leased}, {records} records of {topics} topics")
 }
 
-/// Whether there is a log in the mesh at all.
+/// Whether any node in the mesh runs the log.
 pub(super) async fn has_log(client: &Client) -> bool {
     client.settle().await;
     client.node.peers().iter().any(|peer| peer.labels.contains_key(log::GROUPS_LABEL))
 }
 
-/// Has something done within the time of the command, unless somebody interrupts it.
-pub(super) async fn in_time<T>(
+/// Runs `work` until it completes, the command times out, or a signal interrupts it.
+pub(super) async fn with_deadline<T>(
     client: &Client,
     work: impl Future<Output = T>,
 ) -> Result<T, Failure> {
@@ -113,8 +113,8 @@ pub(super) async fn in_time<T>(
         }
     };
     tokio::time::timeout(client.time_left(), work).await.unwrap_or_else(|_| {
-        let message = format!("not done within {:?}", client.timeout());
-        Err(Failure::new(Exit::Unreachable, message).next("--timeout gives it longer"))
+        let message = format!("did not finish within {:?}", client.timeout());
+        Err(Failure::new(Exit::Unreachable, message).next("increase --timeout"))
     })
 }
 
@@ -123,13 +123,14 @@ fn failed(error: &ExportError, args: &Args) -> Failure {
         let failure = Failure::from_code(error.code(), Effect::None, error);
         return failure.next(match (error, args.revision) {
             (kv::Error::Failed(kv::Failure::Compacted { first }), Some(_)) => {
-                format!("the oldest that is there: --revision {first}")
+                format!("use the oldest available revision: --revision {first}")
             }
             (kv::Error::Failed(kv::Failure::Compacted { .. }), None) => {
-                "run it at a calmer time, or keep more history: `zmesh kv limits`".to_owned()
+                "retry under a lighter write load, or keep more history: `zmesh kv limits`"
+                    .to_owned()
             }
             (kv::Error::Failed(kv::Failure::Behind { .. }), _) => {
-                "see `zmesh kv state` for the present revision".to_owned()
+                "see `zmesh kv state` for the current revision".to_owned()
             }
             _ => QUORUM.to_owned(),
         });
@@ -143,18 +144,18 @@ fn failed(error: &ExportError, args: &Args) -> Failure {
     if let ExportError::Output(error) = error
         && error.kind() == ErrorKind::BrokenPipe
     {
-        return Failure::new(Exit::Refused, "whoever reads the dump has gone before its end");
+        return Failure::new(Exit::Refused, "the output was closed before the dump was complete");
     }
     Failure::from_error(Exit::Refused, error)
 }
 
-/// Where a dump goes.
+/// The destination of a dump.
 #[derive(Debug)]
 enum Target {
-    /// A file under another name, which goes with this value, and the name that it is to get.
+    /// A temporary file, deleted on drop, and its final path.
     Draft(NamedTempFile, PathBuf),
     Stdout(io::Stdout),
-    /// A pipe or a device that has a name.
+    /// A named pipe or a device.
     Stream(File),
 }
 
@@ -175,20 +176,20 @@ impl Target {
         let mut name = file.file_name().unwrap_or_default().to_owned();
         name.push(".");
         let mut draft = tempfile::Builder::new();
-        // Of which the system takes away what the user wants it to.
+        // The user's umask is applied to this mode.
         draft.prefix(&name).suffix(".part").permissions(Permissions::from_mode(0o666));
         let draft = draft.tempfile_in(folder(file)).map_err(refused)?;
         Ok(Self::Draft(draft, file.to_owned()))
     }
 
-    /// Gives a dump that is whole its name.
-    fn keep(self) -> Result<(), Failure> {
+    /// Syncs a completed dump and moves it to its final path.
+    fn persist(self) -> Result<(), Failure> {
         let Self::Draft(draft, file) = self else { return Ok(()) };
         let refused = |error: &io::Error| {
             if error.kind() == ErrorKind::AlreadyExists {
                 return exists(&file);
             }
-            Failure::new(Exit::Refused, format!("cannot keep {}: {error}", file.display()))
+            Failure::new(Exit::Refused, format!("cannot save {}: {error}", file.display()))
         };
         draft.as_file().sync_all().map_err(|error| refused(&error))?;
         draft.persist_noclobber(&file).map_err(|failed| refused(&failed.error))?;
@@ -198,8 +199,8 @@ impl Target {
 }
 
 fn exists(file: &Path) -> Failure {
-    let message = format!("{} exists", file.display());
-    Failure::new(Exit::Refused, message).next("name a file that does not")
+    let message = format!("{} already exists", file.display());
+    Failure::new(Exit::Refused, message).next("choose a file that does not exist")
 }
 
 /// The directory of a file.

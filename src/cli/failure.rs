@@ -1,7 +1,6 @@
-//! How a command fails: one message, one next step, one exit code.
+//! Command failures: a message, a suggested next step and an exit code.
 //!
-//! Exit codes are a promise to scripts: 0 done, 1 refused or nothing found, 2 usage or
-//! configuration, 3 unreachable or timed out, 4 outcome unknown, 5 data corrupt.
+//! Exit codes are a stable interface for scripts: 0 success, 1 refused or not found, 2 invalid usage or configuration, 3 unreachable or timed out, 4 outcome unknown, 5 data corrupt.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -12,11 +11,11 @@ use serde_json::json;
 use zmesh::config::ConfigError;
 use zmesh::{Effect, ErrorCode};
 
-/// Why a command did not do what it was asked for.
+/// The error of a failed command.
 #[derive(Debug)]
 pub(crate) struct Failure {
     exit: Exit,
-    /// The exit code of another program, in place of ours.
+    /// The exit code of a child program, which overrides `exit`.
     status: Option<u8>,
     code: Option<ErrorCode>,
     message: String,
@@ -26,35 +25,34 @@ pub(crate) struct Failure {
 /// The exit codes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Exit {
-    /// The command did what it was asked for.
+    /// The command succeeded.
     Done = 0,
-    /// The other side refused, or there is nothing under this name.
+    /// The request was refused, or its target was not found.
     Refused = 1,
-    /// The command line or the configuration is wrong.
+    /// The command line or the configuration is invalid.
     Usage = 2,
-    /// Nobody answered, or not in time. Nothing was changed.
+    /// No node responded in time. Nothing was changed.
     Unreachable = 3,
-    /// The change may have been made, or be made later.
+    /// The change may have taken effect, or may still take effect.
     Unknown = 4,
-    /// Data on a disk is damaged.
+    /// Data on disk is corrupt.
     Corrupt = 5,
 }
 
 impl Exit {
-    /// The exit code for an error code of the mesh.
+    /// Maps an error code to an exit code.
     ///
-    /// `effect` is [`ErrorCode::effect`], except for operations that change nothing: a read that
-    /// timed out has no outcome to wonder about.
+    /// `effect` is [`ErrorCode::effect`], except for read-only operations: a read that timed out has no uncertain outcome.
     pub(crate) fn of(code: ErrorCode, effect: Effect) -> Self {
-        // A subject is what somebody typed, whoever refuses it.
+        // An invalid subject is a usage error, whichever node rejects it.
         const CONFIGURATION: [ErrorCode; 4] = [
             ErrorCode::AlreadyBound,
             ErrorCode::BindFailed,
             ErrorCode::InvalidAddress,
             ErrorCode::InvalidSubject,
         ];
-        // Asking again later may help, but the answer is that there is nobody of this kind.
-        const NOBODY: [ErrorCode; 2] = [ErrorCode::NodeNotFound, ErrorCode::NoNodesMatchFilter];
+        // These codes are retryable, but they mean "not found" rather than "unreachable".
+        const NOT_FOUND: [ErrorCode; 2] = [ErrorCode::NodeNotFound, ErrorCode::NoNodesMatchFilter];
 
         if code == ErrorCode::Corrupt {
             Self::Corrupt
@@ -62,7 +60,7 @@ impl Exit {
             Self::Usage
         } else if effect == Effect::Unknown {
             Self::Unknown
-        } else if code.is_retryable() && !NOBODY.contains(&code) {
+        } else if code.is_retryable() && !NOT_FOUND.contains(&code) {
             Self::Unreachable
         } else {
             Self::Refused
@@ -77,55 +75,55 @@ impl From<Exit> for ExitCode {
 }
 
 impl Failure {
-    /// A failure with a message in lower case and without a full stop.
+    /// Creates a failure. The message is lower case and has no full stop.
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, status: None, code: None, message: message.into(), next: None }
     }
 
-    /// A failure that `error` explains, with its causes, each said once.
+    /// Creates a failure from `error` and its chain of causes, without duplicates.
     pub(crate) fn from_error(exit: Exit, error: &dyn Error) -> Self {
         Self::new(exit, chain(error))
     }
 
-    /// A failure that a node answered with `code`, or that stands for such an answer.
+    /// Creates a failure whose exit code is derived from `code` and `effect`.
     pub(crate) fn from_code(code: ErrorCode, effect: Effect, error: &dyn Error) -> Self {
         Self { code: Some(code), ..Self::from_error(Exit::of(code, effect), error) }
     }
 
-    /// A failure with a code that its exit does not follow from.
+    /// Creates a failure with an error code and an explicit exit code.
     pub(crate) fn coded(exit: Exit, code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code: Some(code), ..Self::new(exit, message) }
     }
 
-    /// Adds what is known besides.
+    /// Appends further details to the message.
     pub(crate) fn adding(mut self, text: &str) -> Self {
         self.message = format!("{}; {text}", self.message);
         self
     }
 
-    /// Adds what the user can do about it.
+    /// Sets the suggested next step.
     pub(crate) fn next(mut self, step: impl Into<String>) -> Self {
         self.next = Some(step.into());
         self
     }
 
-    /// Another program was run in place of ours and has ended like this; it has said why.
+    /// Propagates the exit code of a child program, which has printed its own error.
     pub(crate) fn status(code: i32) -> Self {
         let status = u8::try_from(code).unwrap_or(u8::MAX);
         Self { status: Some(status), ..Self::new(Exit::Refused, String::new()) }
     }
 
-    /// Has the process end with the exit code that a shell would use.
+    /// Overrides the exit code with the one that a shell would use.
     pub(crate) fn with_status(self, status: u8) -> Self {
         Self { status: Some(status), ..self }
     }
 
-    /// How it failed.
+    /// Returns the exit category.
     pub(crate) fn exit(&self) -> Exit {
         self.exit
     }
 
-    /// Whether it has this code.
+    /// Whether the failure has this error code.
     pub(crate) fn is(&self, code: ErrorCode) -> bool {
         self.code == Some(code)
     }
@@ -135,14 +133,12 @@ impl Failure {
         self.status.map_or_else(|| self.exit.into(), ExitCode::from)
     }
 
-    /// The error could not be avoided and nobody is there to read it: the reader of our output
-    /// has gone.
+    /// A silent exit for when the reader has closed standard output.
     fn broken_pipe() -> Self {
         Self::new(Exit::Done, String::new())
     }
 
-    /// For commands whose output is data: a script must know that some of it was not taken, though nobody has
-    /// to be told.
+    /// Turns a broken pipe into a silent non-zero exit. For commands that output data, scripts must be able to tell that some of it was not read.
     pub(crate) fn unread(mut self) -> Self {
         if self.exit == Exit::Done {
             self.exit = Exit::Refused;
@@ -150,13 +146,13 @@ impl Failure {
         self
     }
 
-    /// Writes the failure to standard error: two lines for people, or one JSON object.
+    /// Writes the failure to standard error, as two lines of text or one JSON object.
     pub(crate) fn report(&self, json: bool, color: anstream::ColorChoice) {
         if self.message.is_empty() {
             return;
         }
         let mut stream = anstream::AutoStream::new(io::stderr().lock(), color);
-        // Standard error is where we would say that standard error is gone.
+        // There is nowhere to report a failure to write to standard error.
         let _ignored = match json {
             true => writeln!(stream, "{}", self.to_json()),
             false => self.write_text(&mut stream),
@@ -193,7 +189,7 @@ impl From<ConfigError> for Failure {
     }
 }
 
-/// Failures of standard output; every other I/O error has a name and its own words.
+/// Converts an error from writing to standard output. Other I/O errors have specific messages.
 pub(super) fn stdout(error: &io::Error) -> Failure {
     if error.kind() == io::ErrorKind::BrokenPipe {
         return Failure::broken_pipe();
@@ -201,7 +197,7 @@ pub(super) fn stdout(error: &io::Error) -> Failure {
     Failure::new(Exit::Refused, format!("cannot write the output: {error}"))
 }
 
-/// The message of an error and of its causes. A cause that its parent has quoted is left out.
+/// Joins the messages of an error and its causes, skipping causes that are already quoted.
 fn chain(error: &dyn Error) -> String {
     let mut message = error.to_string();
     let mut cause = error.source();
@@ -220,7 +216,7 @@ fn chain(error: &dyn Error) -> String {
 mod tests {
     use super::*;
 
-    /// A script decides by the exit code whether to try again, to look first, or to give up.
+    /// Scripts use the exit code to decide whether to retry, check the outcome first, or abort.
     #[test]
     fn exit_code_follows_what_is_known() {
         for code in ErrorCode::ALL {
@@ -240,12 +236,12 @@ mod tests {
             assert_eq!(Exit::of(code, code.effect()), exit, "{code}");
         }
         let read = Exit::of(ErrorCode::RequestTimeout, Effect::None);
-        assert_eq!(read, Exit::Unreachable, "a read has no outcome to wonder about");
+        assert_eq!(read, Exit::Unreachable, "a read has no uncertain outcome");
     }
 
-    /// `thiserror` messages often quote their source; saying it twice helps nobody.
+    /// `thiserror` messages often quote their source, which must not be printed twice.
     #[test]
-    fn causes_are_said_once() {
+    fn causes_are_not_repeated() {
         #[derive(Debug, thiserror::Error)]
         #[error("outer")]
         struct Outer(#[source] Middle);
@@ -257,9 +253,9 @@ mod tests {
         assert_eq!(chain(&error), "outer: middle: inner");
     }
 
-    /// `zmesh peers | head -1` is no error.
+    /// `zmesh peers | head -1` is not an error.
     #[test]
-    fn broken_pipe_is_no_failure() {
+    fn broken_pipe_is_not_a_failure() {
         assert_eq!(stdout(&io::ErrorKind::BrokenPipe.into()).exit(), Exit::Done);
         assert_eq!(stdout(&io::ErrorKind::StorageFull.into()).exit(), Exit::Refused);
         let data = stdout(&io::ErrorKind::BrokenPipe.into()).unread();

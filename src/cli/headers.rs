@@ -1,4 +1,4 @@
-//! Headers on the command line: texts beside a message or a record.
+//! The `--header` flag, which attaches metadata to a message or a record.
 
 use std::str::FromStr;
 
@@ -6,10 +6,10 @@ use zmesh::Headers;
 
 use super::failure::{Exit, Failure};
 
-/// What is put beside a message or a record.
+/// The headers to attach to a message or a record.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct HeaderArgs {
-    /// A text to put beside it, such as tenant=a; may be repeated. Nodes of earlier releases do not get it.
+    /// Header to attach, such as tenant=a; may be repeated. Nodes running older releases do not receive headers.
     #[arg(long = "header", value_name = "NAME=VALUE")]
     pairs: Vec<Pair>,
 }
@@ -22,7 +22,7 @@ impl HeaderArgs {
     }
 }
 
-/// One header, also as curl takes it: `name: value`.
+/// One header, as `name=value` or in curl's form `name: value`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Pair(String, String);
 

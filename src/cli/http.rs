@@ -1,4 +1,4 @@
-//! HTTP beside a node, if the configuration asks for it.
+//! Runs a node's HTTP gateway, if it is configured.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use zmesh::status::Build;
 
 use super::failure::{Exit, Failure};
 
-/// What serves HTTP, if anything does.
+/// The HTTP gateway, if one is running.
 #[derive(Debug)]
 pub(super) struct Http {
     #[cfg(feature = "http")]
@@ -20,7 +20,7 @@ pub(super) struct Http {
 
 #[cfg(feature = "http")]
 impl Http {
-    /// Begins to serve as configured.
+    /// Starts the gateway as configured.
     pub(super) fn start(
         node: &Node,
         host: Option<&Host>,
@@ -45,12 +45,12 @@ impl Http {
         Ok(Self { gateway: Some(gateway) })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         self.gateway.as_ref().map(Gateway::address)
     }
 
-    /// Shows what a server over plain TCP counts.
+    /// Exports the metrics of a plain TCP server.
     #[cfg(feature = "tcp")]
     pub(super) fn measure(&self, server: &zmesh::tcp::Server) {
         if let Some(gateway) = &self.gateway {
@@ -58,7 +58,7 @@ impl Http {
         }
     }
 
-    /// Answers what is under way, and ends.
+    /// Finishes in-flight requests and stops.
     pub(super) async fn stop(self) {
         if let Some(gateway) = self.gateway {
             gateway.stop().await;
@@ -76,7 +76,7 @@ impl Http {
     ) -> Result<Self, Failure> {
         match config.gateway {
             Some(_) => Err(Failure::new(Exit::Usage, "this zmesh was built without HTTP")
-                .next("build it with the feature `http`, or leave gateway.http (--http) out")),
+                .next("build it with the feature `http`, or remove gateway.http (--http)")),
             None => Ok(Self {}),
         }
     }

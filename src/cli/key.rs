@@ -1,5 +1,4 @@
-//! `zmesh key`: makes keys and says whose may come in. Nothing here speaks to a node: those that
-//! run follow their files.
+//! `zmesh key`: generates keys and manages the allow-list. These commands only edit files; running nodes reload the allow-list themselves.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -15,33 +14,33 @@ use super::Context;
 use super::failure::{Exit, Failure};
 use super::output::Record;
 
-/// What to do with keys.
+/// Subcommands of `zmesh key`.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Make a key pair and print its public half, which others are given.
+    /// Generate a key pair and print its public key.
     New(KeyFile),
-    /// Print the public half of a key pair.
+    /// Print the public key of a key pair.
     Show(KeyFile),
-    /// Let a key in.
+    /// Add a public key to the allow-list.
     Allow(Allow),
-    /// Take keys back: one, or all of a name.
+    /// Revoke one key, or all keys of a name.
     Revoke(Revoke),
-    /// List whose keys may come in.
+    /// List the entries of the allow-list.
     List(List),
 }
 
-/// Where a key pair is.
+/// The location of a key pair.
 #[derive(Debug, clap::Args)]
 pub(super) struct KeyFile {
-    /// File of the key pair; DATA/node.key is what a node with that data directory uses.
+    /// Key pair file; a node with data directory DATA uses DATA/node.key.
     #[arg(env = "ZMESH_KEY_FILE", value_name = "FILE")]
     file: PathBuf,
 }
 
-/// Where an allow-list is.
+/// The location of an allow-list.
 #[derive(Debug, clap::Args)]
 struct AllowListFile {
-    /// File of the allow-list; DATA/node.allow is what a node with that data directory uses.
+    /// Allow-list file; a node with data directory DATA uses DATA/node.allow.
     #[arg(long, env = "ZMESH_ALLOW_LIST", value_name = "FILE")]
     allow_list: PathBuf,
 }
@@ -49,14 +48,14 @@ struct AllowListFile {
 /// Arguments of `zmesh key allow`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Allow {
-    /// Whose key it is: the node's name, or any for people and programs.
+    /// Owner of the key: the node's name, or any name for a person or a client program.
     name: NodeId,
-    /// The public key, as `zmesh key show` prints it.
+    /// Public key, as printed by `zmesh key show`.
     key: PublicKey,
-    /// What its owner may do.
+    /// Role to grant to the key's owner.
     #[arg(long, value_enum, default_value_t = Role::Client)]
     role: Role,
-    /// When the key is no longer good, such as 2027-01-31T00:00:00Z [default: never].
+    /// Expiry time of the key, such as 2027-01-31T00:00:00Z [default: never].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_rfc3339_weak)]
     until: Option<SystemTime>,
     #[command(flatten)]
@@ -66,7 +65,7 @@ pub(super) struct Allow {
 /// Arguments of `zmesh key revoke`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Revoke {
-    /// A public key, or a name whose keys are all taken back.
+    /// Public key to revoke, or a name to revoke all of its keys.
     #[arg(value_name = "KEY|NAME")]
     whose: String,
     #[command(flatten)]
@@ -108,21 +107,21 @@ fn allow(args: &Allow) -> Result<(), Failure> {
     Ok(put_in_allow_list(&list.allow_list, &[(*key, allowed)])?)
 }
 
-/// A key that the list does not have is put there as revoked: it may have come with an address.
+/// A key that is not in the list is added as revoked, because a peer address may have allowed it.
 fn revoke(args: &Revoke) -> Result<(), Failure> {
     let path = &args.list.allow_list;
     let revoked = |node: &NodeId| Allowed { node: node.clone(), role: Role::Revoked, until: None };
-    // A wrong line must keep nobody from taking a key back.
-    let (list, wrong) = match read_sound_allow_list(path) {
+    // An invalid line must never prevent a revocation.
+    let (list, invalid) = match read_sound_allow_list(path) {
         Err(error) if error.is_missing() => Default::default(),
         read => read?,
     };
-    for error in wrong {
-        tracing::warn!(file = %path.display(), %error, "a line of the allow-list is wrong");
+    for error in invalid {
+        tracing::warn!(file = %path.display(), %error, "invalid line in the allow-list");
     }
     let lines: Vec<_> = match args.whose.parse::<PublicKey>() {
         Ok(key) => {
-            let unknown = || NodeId::new("unknown").expect("a name");
+            let unknown = || NodeId::new("unknown").expect("a valid node id");
             let node = list.get(&key).map_or_else(unknown, |allowed| allowed.node.clone());
             vec![(key, revoked(&node))]
         }
@@ -132,9 +131,11 @@ fn revoke(args: &Revoke) -> Result<(), Failure> {
         }
     };
     if lines.is_empty() {
-        let message = format!("{} has no key of {}", path.display(), args.whose);
-        return Err(Failure::new(Exit::Refused, message)
-            .next("give the key itself: `zmesh peers` shows those of nodes, the log of a node those it refused"));
+        let message = format!("{} has no key for {}", path.display(), args.whose);
+        return Err(Failure::new(Exit::Refused, message).next(
+            "specify the key itself: `zmesh peers` shows the keys of nodes, and a node logs \
+             the keys that it rejects",
+        ));
     }
     Ok(put_in_allow_list(path, &lines)?)
 }

@@ -1,7 +1,6 @@
-//! The keys of a node that runs: read at the start, and the allow-list again whenever it changes.
+//! The keys of a running node. They are loaded at start, and the allow-list is reloaded whenever it changes.
 //!
-//! A mistake in the list lets nobody in, and locks nobody out but those whom its line may be about. As long as
-//! it is there, it is told again and again, in the log and in the status of the node.
+//! An invalid line in the allow-list never grants access, and only locks out the keys that it may refer to. It is reported repeatedly, in the log output and in the node's status, until it is fixed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,19 +18,18 @@ use zmesh::keys::{
 
 use super::failure::{Exit, Failure};
 
-/// Time between two looks at the allow-list. A key that is taken back is out within two of them.
-const LOOK_INTERVAL: Duration = Duration::from_millis(400);
-/// Looks between two warnings that something is wrong with it: a minute.
-const LOOKS_PER_WARNING: u32 = 150;
-/// Wrong lines that are told each time; of the others, how many there are.
-const WRONG_LINES_TOLD: usize = 10;
-/// The label by which the node tells in its status that something is wrong with it.
-pub(super) const TROUBLE_LABEL: &str = "_keys.trouble";
+/// Interval between polls of the allow-list. A revocation takes effect within two intervals.
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// Polls between repeated warnings about the allow-list: one minute.
+const POLLS_PER_WARNING: u32 = 150;
+/// Maximum invalid lines logged per warning; the rest are only counted.
+const INVALID_LINES_LOGGED_MAX: usize = 10;
+/// The label that reports allow-list problems in the node's status.
+pub(super) const PROBLEM_LABEL: &str = "_keys.trouble";
 
-/// Lets no crash write the keys to a disk, or hand them to a program that collects crashes.
+/// Disables core dumps, so that a crash cannot write the keys to disk or pass them to a crash handler.
 ///
-/// Such a program gets a whole dump for any limit but one byte, by which Linux knows dumps that are
-/// not wanted at all; a file is not begun for so little either.
+/// Linux pipes a full dump to a crash handler for any limit except one byte, which it treats as "no dump". That limit is also too small for a core file to be created.
 pub(super) fn forbid_core_dumps() {
     let maximum = getrlimit(Resource::Core).maximum.map_or(1, |maximum| maximum.min(1));
     let limit = Rlimit { current: Some(maximum), maximum: Some(maximum) };
@@ -40,41 +38,41 @@ pub(super) fn forbid_core_dumps() {
     }
 }
 
-/// What a node was told of keys.
+/// A node's key configuration and its current allow-list.
 #[derive(Debug)]
 pub(super) struct Keyring {
     config: KeysConfig,
-    /// Those that came with the addresses of peers.
+    /// Keys taken from peer addresses.
     given: AllowList,
-    /// What the file says.
+    /// Keys from the allow-list file.
     listed: AllowList,
-    /// How the file looked when it was read.
-    seen: Option<Seen>,
-    /// How it looked at the last look. Half a file that somebody is about to write is not read.
-    last: Option<Seen>,
-    /// What is wrong with it.
-    trouble: Option<Trouble>,
+    /// The file's metadata when it was last loaded.
+    loaded: Option<FileVersion>,
+    /// The file's metadata at the last poll, used to avoid loading a partially written file.
+    last: Option<FileVersion>,
+    /// The current problem with the file, if any.
+    problem: Option<Problem>,
 }
 
-/// Why an allow-list does not do all that it was written for.
+/// A problem that keeps the allow-list from taking full effect.
 #[derive(Debug)]
-enum Trouble {
-    /// It cannot be read, and counts as it was.
+enum Problem {
+    /// The file cannot be read; the last loaded version stays in effect.
     Unreadable(KeyFileError),
-    /// Lines that cannot be understood, at least one. The keys in them are revoked.
-    Wrong(Vec<InvalidAllowList>),
+    /// One or more lines are invalid. The keys on them are treated as revoked.
+    Invalid(Vec<InvalidAllowList>),
 }
 
-/// What changes when a file does.
+/// File metadata used to detect changes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct Seen {
+struct FileVersion {
     inode: u64,
     bytes: u64,
     modified: Option<SystemTime>,
 }
 
 impl Keyring {
-    /// Reads the allow-list, if it is there.
+    /// Loads the allow-list, if it exists.
     pub(super) fn open(config: &KeysConfig, peers: &[PeerAddress]) -> Result<Self, Failure> {
         let mut given = AllowList::default();
         for peer in peers {
@@ -83,107 +81,106 @@ impl Keyring {
                 given.insert(key, Allowed { node, role: Role::Peer, until: None });
             }
         }
-        let seen = look(&config.allow_list);
-        let (listed, wrong) = match read_sound_allow_list(&config.allow_list) {
+        let version = file_version(&config.allow_list);
+        let (listed, invalid) = match read_sound_allow_list(&config.allow_list) {
             Err(error) if error.is_missing() => Default::default(),
             read => read?,
         };
-        let trouble = Trouble::of(wrong);
-        Ok(Self { config: config.clone(), given, listed, seen, last: seen, trouble })
+        let problem = Problem::of(invalid);
+        Ok(Self { config: config.clone(), given, listed, loaded: version, last: version, problem })
     }
 
-    /// The keys of this node, made now if nobody said where they are.
+    /// Returns this node's key pair, generating it if it is missing from the default path.
     pub(super) fn pair(&self) -> Result<KeyPair, Failure> {
         let KeysConfig { file, is_named, .. } = &self.config;
         match read_key_pair(file) {
             Err(error) if error.is_missing() && !is_named => {
                 let pair = KeyPair::generate().map_err(KeyFileError::New)?;
                 write_key_pair(file, &pair)?;
-                tracing::info!(file = %file.display(), public = %pair.public(), "made a key");
+                tracing::info!(file = %file.display(), public = %pair.public(), "generated a key");
                 Ok(pair)
             }
             Err(error) if error.is_missing() => {
-                let make = format!("make it: zmesh key new {}", file.display());
+                let make = format!("generate it: zmesh key new {}", file.display());
                 Err(Failure::from(error).next(make))
             }
             read => Ok(read?),
         }
     }
 
-    /// Whose keys are good now. What the file says of a key goes before what came with an address.
+    /// Returns the keys that are currently valid. The file takes precedence over keys from peer addresses.
     pub(super) fn allowed(&self) -> AllowList {
         let mut list = self.given.clone();
         for (key, allowed) in self.listed.iter() {
             list.insert(*key, allowed.clone());
         }
-        #[expect(clippy::disallowed_methods, reason = "keys end at a time of day")]
+        #[expect(clippy::disallowed_methods, reason = "keys expire at a wall-clock time")]
         list.at(SystemTime::now())
     }
 
-    /// Keeps the node's list as the file says, for as long as the node runs.
+    /// Keeps the node's allow-list in sync with the file until the node stops.
     pub(super) async fn follow(mut self, node: Node) {
         let mut allowed = self.allowed();
-        for look in 0_u32.. {
+        for poll in 0_u32.. {
             if node.is_stopped() {
                 return;
             }
-            if self.look() || look.is_multiple_of(LOOKS_PER_WARNING) {
+            if self.reload() || poll.is_multiple_of(POLLS_PER_WARNING) {
                 self.warn();
-                let trouble = self.trouble.as_ref().map(Trouble::in_short);
-                node.set_system_label(TROUBLE_LABEL, trouble);
+                let problem = self.problem.as_ref().map(Problem::summary);
+                node.set_system_label(PROBLEM_LABEL, problem);
             }
-            // Also when the file is as it was: keys have an end.
+            // Recompute even if the file is unchanged, because keys expire.
             let now = self.allowed();
             if now != allowed {
                 report(&allowed, &now);
                 allowed = now.clone();
                 node.allow(now);
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Reads the file if it has changed and nobody is writing it any more; says whether there is news of it.
-    /// One that cannot be read changes nothing, and is tried again.
-    fn look(&mut self) -> bool {
-        let seen = look(&self.config.allow_list);
-        let last = std::mem::replace(&mut self.last, seen);
-        // A new file in its place was whole before it came there.
-        let is_same = last.map(|last| last.inode) == seen.map(|seen| seen.inode);
-        let is_written = is_same && last != seen;
-        let is_unreadable = matches!(self.trouble, Some(Trouble::Unreadable(_)));
-        if is_written || (seen == self.seen && !is_unreadable) {
+    /// Reloads the file if it has changed and is no longer being written, and returns whether there is anything new to report. An unreadable file changes nothing and is retried.
+    fn reload(&mut self) -> bool {
+        let version = file_version(&self.config.allow_list);
+        let last = std::mem::replace(&mut self.last, version);
+        // A file with a new inode was complete before it was moved into place.
+        let is_same = last.map(|last| last.inode) == version.map(|version| version.inode);
+        let is_being_written = is_same && last != version;
+        let is_unreadable = matches!(self.problem, Some(Problem::Unreadable(_)));
+        if is_being_written || (version == self.loaded && !is_unreadable) {
             return false;
         }
         match read_sound_allow_list(&self.config.allow_list) {
-            Ok((listed, wrong)) => {
-                (self.listed, self.seen, self.trouble) = (listed, seen, Trouble::of(wrong));
+            Ok((listed, invalid)) => {
+                (self.listed, self.loaded, self.problem) = (listed, version, Problem::of(invalid));
                 true
             }
             Err(error) => {
-                self.trouble = Some(Trouble::Unreadable(error));
+                self.problem = Some(Problem::Unreadable(error));
                 !is_unreadable
             }
         }
     }
 
-    /// Says what is wrong with the file, if anything is.
+    /// Logs the current problem with the file, if any.
     fn warn(&self) {
         let file = self.config.allow_list.display();
-        match &self.trouble {
-            Some(Trouble::Unreadable(error)) => {
-                tracing::warn!(%error, "the allow-list cannot be read: the last one counts, and keys \
-                    that were revoked since are still let in");
+        match &self.problem {
+            Some(Problem::Unreadable(error)) => {
+                tracing::warn!(%error, "the allow-list cannot be read: the last version stays in \
+                                        effect, so keys revoked since then are still accepted");
             }
-            Some(Trouble::Wrong(lines)) => {
-                for error in lines.iter().take(WRONG_LINES_TOLD) {
-                    tracing::warn!(%file, %error, "a line of the allow-list is wrong: the keys in it \
-                        are not let in");
+            Some(Problem::Invalid(lines)) => {
+                for error in lines.iter().take(INVALID_LINES_LOGGED_MAX) {
+                    tracing::warn!(%file, %error, "invalid line in the allow-list: its keys are \
+                                                   rejected");
                 }
                 if let Some(more) =
-                    lines.len().checked_sub(WRONG_LINES_TOLD).filter(|more| *more > 0)
+                    lines.len().checked_sub(INVALID_LINES_LOGGED_MAX).filter(|more| *more > 0)
                 {
-                    tracing::warn!(%file, more, "more lines of the allow-list are wrong");
+                    tracing::warn!(%file, more, "more invalid lines in the allow-list");
                 }
             }
             None => {}
@@ -191,26 +188,26 @@ impl Keyring {
     }
 }
 
-impl Trouble {
-    fn of(wrong: Vec<InvalidAllowList>) -> Option<Self> {
-        (!wrong.is_empty()).then_some(Self::Wrong(wrong))
+impl Problem {
+    fn of(invalid: Vec<InvalidAllowList>) -> Option<Self> {
+        (!invalid.is_empty()).then_some(Self::Invalid(invalid))
     }
 
-    /// For the status: without names and keys, which are nobody else's business.
-    fn in_short(&self) -> String {
+    /// Summarizes the problem for the node's status, without disclosing names or keys.
+    fn summary(&self) -> String {
         match self {
-            Self::Unreadable(_) => "cannot be read: the last one counts".to_owned(),
-            Self::Wrong(lines) => {
-                let (count, first) = (lines.len(), lines.first().map_or(0, |wrong| wrong.line));
+            Self::Unreadable(_) => "cannot be read: the last version stays in effect".to_owned(),
+            Self::Invalid(lines) => {
+                let (count, first) = (lines.len(), lines.first().map_or(0, |invalid| invalid.line));
                 format!(
-                    "has {count} wrong lines, from line {first} on: keys in them are not let in"
+                    "has {count} invalid lines, starting at line {first}: their keys are rejected"
                 )
             }
         }
     }
 }
 
-/// Says what has changed, since this decides who may do what.
+/// Logs every role change, because roles determine permissions.
 fn report(before: &AllowList, now: &AllowList) {
     let keys: BTreeSet<_> = before.iter().chain(now.iter()).map(|(key, _)| key).collect();
     for key in keys {
@@ -222,9 +219,9 @@ fn report(before: &AllowList, now: &AllowList) {
     }
 }
 
-fn look(path: &Path) -> Option<Seen> {
+fn file_version(path: &Path) -> Option<FileVersion> {
     let found = fs::metadata(path).ok()?;
-    Some(Seen { inode: found.ino(), bytes: found.len(), modified: found.modified().ok() })
+    Some(FileVersion { inode: found.ino(), bytes: found.len(), modified: found.modified().ok() })
 }
 
 impl From<KeyFileError> for Failure {

@@ -1,11 +1,8 @@
-//! `zmesh kv`: the replicated key-value store from the command line.
+//! `zmesh kv`: the command-line client of the replicated key-value store.
 //!
-//! Any node can be asked; it finds the leader. A value is printed as it is, with nothing around it
-//! unless it goes to a terminal; `--json` adds the revision and what else is kept about it.
+//! Any node accepts requests and finds the leader. Values are printed verbatim, with a trailing newline only on a terminal; `--json` adds the revision and other metadata.
 //!
-//! A write is one entry of the log, and survives a change of leader without being done twice. Commands
-//! that write more open a session, and end it before they exit: thousands of them would otherwise leave
-//! thousands of sessions behind, which would put those of others out.
+//! A write is one Raft entry, and survives a leader change without being applied twice. Commands that write more open a session and close it before they exit: otherwise thousands of invocations would leave thousands of sessions behind and evict those of other clients.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -29,40 +26,40 @@ mod txn;
 mod watch;
 mod write;
 
-/// What to do when a write may have been done.
-const LOOK: &str = "look with `zmesh kv get` before you try again";
-/// The longest that the end of a session is waited for: it ends by itself as well.
-const END_MAX: Duration = Duration::from_secs(1);
+/// The suggested next step when the outcome of a write is unknown.
+const CHECK_FIRST: &str = "check with `zmesh kv get` before retrying";
+/// Maximum time to wait for a session to close; otherwise it expires.
+const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What to do with the store.
+/// Subcommands of `zmesh kv`.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Set a key to a value; prints its revision once a quorum has it on disk.
+    /// Set a key; prints the revision once the write is durable on a quorum.
     #[command(visible_alias = "put")]
     Set(write::SetArgs),
-    /// Print the value of a key; exit code 1 if it has none.
+    /// Print the value of a key; exits with code 1 if the key does not exist.
     Get(read::GetArgs),
-    /// Remove a key, or all with a prefix; a key that has no value is no error.
+    /// Delete a key, or all keys with a prefix; succeeds if the key does not exist.
     #[command(visible_alias = "delete")]
     Clear(write::ClearArgs),
-    /// Add to a counter and print what it is then; a key without a value counts as 0.
+    /// Add to a counter and print the new value; a missing key counts as 0.
     Add(write::AddArgs),
-    /// List keys with their values, in order.
+    /// List keys and their values in key order.
     List(read::ListArgs),
-    /// Print what has become of a key, as far back as history goes.
+    /// Print the retained change history of a key.
     History(read::HistoryArgs),
-    /// Print every change of some keys until interrupted.
+    /// Print changes to a key or a prefix until interrupted.
     Watch(watch::Args),
-    /// Do several operations in one; they are read from standard input as JSON.
+    /// Run an atomic transaction, read as JSON from standard input.
     Txn(txn::Args),
-    /// Grant, keep alive, revoke and list leases: keys with a lease go when it ends.
+    /// Grant, renew, revoke and list leases; keys attached to a lease are deleted when it expires.
     #[command(subcommand)]
     Lease(lease::Command),
-    /// Show how large the store is, and how far its history goes back.
+    /// Show the size of the store and the extent of its history.
     State(StateArgs),
-    /// Say how large the store may become.
+    /// Set the size limits of the store and its history.
     Limits(LimitsArgs),
-    /// Forget the history before a revision.
+    /// Discard the history before a revision.
     Compact(CompactArgs),
 }
 
@@ -73,18 +70,17 @@ pub(super) struct StateArgs {
     connect: Connect,
 }
 
-/// Arguments of `zmesh kv limits`; what is not given stays as it is.
+/// Arguments of `zmesh kv limits`; omitted limits are unchanged.
 #[derive(Debug, clap::Args)]
 #[group(multiple = true)]
 pub(super) struct LimitsArgs {
-    /// Bytes of the present keys and values, with 100 more for each [default: 2GiB]. More is
-    /// refused; clearing always works.
+    /// Maximum total size of current keys and values, counting 100 extra bytes per key [default: 2GiB]. Writes over the limit are rejected; deletes always succeed.
     #[arg(long, value_name = "SIZE")]
     bytes_max: Option<Size>,
-    /// Changes that history keeps [default: 100000]. The oldest are forgotten.
+    /// Maximum number of changes in the history; the oldest are discarded [default: 100000].
     #[arg(long, value_name = "COUNT")]
     history_changes_max: Option<u64>,
-    /// Bytes that history keeps [default: 256MiB]. The oldest are forgotten.
+    /// Maximum size of the history; the oldest changes are discarded [default: 256MiB].
     #[arg(long, value_name = "SIZE")]
     history_bytes_max: Option<Size>,
     #[command(flatten)]
@@ -94,27 +90,27 @@ pub(super) struct LimitsArgs {
 /// Arguments of `zmesh kv compact`.
 #[derive(Debug, clap::Args)]
 pub(super) struct CompactArgs {
-    /// The first revision that can be read afterwards [default: the present one].
+    /// Oldest revision to keep readable [default: the current revision].
     revision: Option<u64>,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// What proves that a lock is held: `zmesh lock` hands it to its command.
+/// The fencing token that `zmesh lock` passes to its command.
 #[derive(Debug, clap::Args)]
 struct Fenced {
-    /// Only while the lock is held that has given this fence.
+    /// Write only while the lock that issued this fencing token is held.
     #[arg(long, env = "ZMESH_FENCE", value_name = "KEY@TOKEN", value_parser = fence)]
     fence: Option<Fence>,
-    /// The cluster that has given the fence: in another one nothing is written.
+    /// ID of the cluster that issued the fencing token; any other cluster rejects the write.
     #[arg(long, env = "ZMESH_FENCE_CLUSTER", value_name = "ID")]
     fence_cluster: Option<Uuid>,
 }
 
-/// How keys are written on the command line.
+/// The encoding of keys on the command line.
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct KeyCoding {
-    /// How the key is written here; `--json` prints those that are no text in base64, and says so.
+    /// Encoding of the key argument; `--json` prints keys that are not UTF-8 in base64 and marks them.
     #[arg(long, value_name = "ENCODING", value_enum, default_value = "utf-8")]
     key_encoding: Coding,
 }
@@ -154,12 +150,12 @@ async fn state(args: &StateArgs, context: &Context) -> Result<(), Failure> {
 async fn limits(args: &LimitsArgs, context: &Context) -> Result<(), Failure> {
     let store = Store::connect(&args.connect).await?;
     let set = async {
-        let present = store.read(store.kv().state()).await?.limits;
-        let size = |given: Option<Size>, present: u64| given.map_or(present, |size| size.0);
+        let current = store.read(store.kv().state()).await?.limits;
+        let size = |given: Option<Size>, current: u64| given.map_or(current, |size| size.0);
         let limits = Limits {
-            bytes_max: size(args.bytes_max, present.bytes_max),
-            history_changes_max: args.history_changes_max.unwrap_or(present.history_changes_max),
-            history_bytes_max: size(args.history_bytes_max, present.history_bytes_max),
+            bytes_max: size(args.bytes_max, current.bytes_max),
+            history_changes_max: args.history_changes_max.unwrap_or(current.history_changes_max),
+            history_bytes_max: size(args.history_bytes_max, current.history_bytes_max),
         };
         let kv = store.kv();
         store.write(&kv, kv.limits(limits)).await?;
@@ -182,7 +178,7 @@ async fn compact(args: &CompactArgs, context: &Context) -> Result<(), Failure> {
     print::state(&state?, context)
 }
 
-/// The store as one command uses it.
+/// One command's connection to the store.
 pub(super) struct Store {
     client: Client,
 }
@@ -192,19 +188,18 @@ impl Store {
         Ok(Self { client: Client::connect(connect).await? })
     }
 
-    /// The store, for the time that is left.
+    /// Returns a client whose timeout is the command's remaining time.
     pub(super) fn kv(&self) -> Kv {
         Kv::new(&self.client.node).with_timeout(self.client.time_left())
     }
 
-    /// The store for writes under a lock, if there is one: only that of its cluster.
-    fn kv_of(&self, fenced: &Fenced) -> Kv {
+    /// Returns a client for writes. With a fencing token, it is bound to the cluster that issued the token.
+    fn fenced_kv(&self, fenced: &Fenced) -> Kv {
         let cluster = fenced.fence_cluster.filter(|_| fenced.fence.is_some());
         cluster.map_or_else(|| self.kv(), |cluster| self.kv().of_cluster(cluster))
     }
 
-    /// Waits for the end of a write that was begun with `kv`, and ends its session unless the
-    /// outcome is unknown: it would still be needed then.
+    /// Awaits a write started with `kv`, then closes its session, unless the outcome is unknown and the session is still needed.
     pub(super) async fn write<T>(
         &self,
         kv: &Kv,
@@ -213,14 +208,15 @@ impl Store {
         let written = written(write, interrupted(), self.client.timeout()).await;
         let is_unknown = |failure: &Failure| failure.exit() == Exit::Unknown;
         if !written.as_ref().is_err_and(is_unknown) {
-            let end = kv.client().clone().timeout(self.client.time_left().min(END_MAX));
-            // It ends by itself as well, only later.
+            let end =
+                kv.client().clone().timeout(self.client.time_left().min(SESSION_CLOSE_TIMEOUT));
+            // If this fails, the session expires later.
             let _ended = end.end().await;
         }
         written
     }
 
-    /// Waits for the end of a read.
+    /// Awaits a read.
     pub(super) async fn read<T>(
         &self,
         read: impl IntoFuture<Output = Result<T, Error>>,
@@ -234,8 +230,7 @@ impl Store {
     }
 }
 
-/// Waits for the end of a write. A signal ends the wait and not the write, so that it is said what
-/// is not known.
+/// Awaits a write. A signal cancels the wait but not the write, so the outcome is reported as unknown.
 async fn written<T>(
     write: impl IntoFuture<Output = Result<T, Error>>,
     interrupted: impl Future<Output = ()>,
@@ -245,18 +240,19 @@ async fn written<T>(
         biased;
         written = write.into_future() => written.map_err(|error| write_failed(&error, within)),
         () = interrupted => {
-            Err(Failure::new(Exit::Unknown, "interrupted; the write may have been done, or be done yet")
-                .next(LOOK))
+            let message = "interrupted; the write may have been applied, or may still \
+                           be"; Err(Failure::new(Exit::Unknown, message)
+                .next(CHECK_FIRST))
         }
     }
 }
 
-/// The value as given, or from standard input.
+/// Returns the argument, or standard input for `-`.
 pub(super) fn value(given: &str) -> Result<Vec<u8>, Failure> {
     if given == "-" { stdin(VALUE_BYTES_MAX) } else { Ok(given.as_bytes().to_owned()) }
 }
 
-/// What comes from standard input; a little too much if there is too much, which is refused later.
+/// Reads standard input up to one byte past `bytes_max`, so that oversized input is rejected later.
 fn stdin(bytes_max: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX).saturating_add(1);
@@ -268,20 +264,20 @@ fn stdin(bytes_max: usize) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// A fence as `zmesh lock` hands it on: the key of the lock, `@`, and the token.
+/// Parses a fencing token as `zmesh lock` formats it: the lock key, `@`, and the token.
 fn fence(text: &str) -> Result<Fence, String> {
     let parts = text.rsplit_once('@');
     let parsed = parts.and_then(|(key, token)| {
         Some(Fence { key: key.to_owned().into(), token: token.parse().ok()? })
     });
-    parsed.ok_or_else(|| "expected KEY@TOKEN, as `zmesh lock` sets ZMESH_FENCE".to_owned())
+    parsed.ok_or_else(|| "expected KEY@TOKEN, as set in ZMESH_FENCE by `zmesh lock`".to_owned())
 }
 
 pub(super) fn write_failed(error: &Error, within: Duration) -> Failure {
     let failure = failed(error, error.effect(), within);
     match error.effect() {
         Effect::None => failure.adding("nothing was written"),
-        Effect::Unknown => failure.next(LOOK),
+        Effect::Unknown => failure.next(CHECK_FIRST),
     }
 }
 
@@ -296,28 +292,28 @@ fn failed(error: &Error, effect: Effect, within: Duration) -> Failure {
             .next("start one: zmesh serve --id NAME --data-dir DIR");
     }
     if let Error::Client(ClientError::OtherCluster { was, is }) = error {
-        let message = format!("this belongs to the cluster {was}, and the replicas are of {is}");
+        let message = format!("expected cluster {was}, but the replicas belong to cluster {is}");
         return Failure::coded(Exit::Refused, ErrorCode::OtherCluster, message).next(
-            "what was remembered of the former cluster means nothing here: read the keys, take the \
-             lock, or begin the watch anew",
+            "state from the previous cluster is not valid here: re-read the keys, re-acquire \
+             the lock, or restart the watch",
         );
     }
     if let Error::Client(ClientError::TwoClusters { one, other }) = error {
-        let message = format!("there are replicas of two clusters, {one} and {other}");
+        let message = format!("found replicas of two clusters, {one} and {other}");
         return Failure::coded(Exit::Refused, ErrorCode::OtherCluster, message)
-            .next("see `zmesh status --all`, and stop the members of the one that does not count");
+            .next("see `zmesh status --all`, and stop the members of the wrong cluster");
     }
     if let Error::Failed(kv::Failure::Compacted { first }) = error {
-        let message = format!("the oldest revision that is known is {first}");
+        let message = format!("the oldest available revision is {first}");
         return Failure::coded(Exit::Refused, ErrorCode::Compacted, message).next(format!(
-            "read that one with --revision {first}, or read the keys as they are now and watch with \
+            "read it with --revision {first}, or read the current keys and watch with \
              --after {first}"
         ));
     }
     if error.code() == ErrorCode::Fenced && std::env::var_os("ZMESH_FENCE").is_some() {
         return Failure::from_code(error.code(), effect, error).next(
-            "ZMESH_FENCE is set: this was started by the command of `zmesh lock`, which has ended or lost its \
-             lock. For work that needs no lock, unset ZMESH_FENCE and ZMESH_FENCE_CLUSTER",
+            "ZMESH_FENCE is set by a `zmesh lock` that has exited or lost its lock. For work \
+             that needs no lock, unset ZMESH_FENCE and ZMESH_FENCE_CLUSTER",
         );
     }
     if let Error::Invalid(invalid) = error {
@@ -326,10 +322,11 @@ fn failed(error: &Error, effect: Effect, within: Duration) -> Failure {
     let Error::Client(ClientError::Refused { code, message }) = error else {
         return Failure::from_code(error.code(), effect, error);
     };
-    // The code goes before the message anyway.
+    // `Failure` already prints the code in front of the message.
     let failure = Failure::coded(Exit::of(*code, effect), *code, message);
     if *code == ErrorCode::NotFormed {
-        return failure.next("start the nodes that are missing; it begins when all have been up");
+        return failure
+            .next("start the missing nodes; the cluster forms once all members have started");
     }
     if [ErrorCode::NoQuorum, ErrorCode::NotLeader].contains(code) {
         return failure.next("see `zmesh status --all`: more than half of the members must be up");
@@ -343,7 +340,7 @@ mod tests {
 
     use super::*;
 
-    /// Ctrl-C must not leave anybody in the belief that nothing was written.
+    /// After Ctrl-C, the user must not be led to believe that nothing was written.
     #[tokio::test]
     async fn interrupted_write_has_an_unknown_outcome() {
         let within = Duration::from_secs(5);
@@ -352,12 +349,12 @@ mod tests {
         let done = written::<()>(ready(Err(ClientError::NoReplica.into())), ready(()), within)
             .await
             .unwrap_err();
-        assert_eq!(done.exit(), Exit::Unreachable, "an answer that is there counts");
+        assert_eq!(done.exit(), Exit::Unreachable, "an available result takes precedence");
     }
 
-    /// Names of locks may have anything in them.
+    /// Lock names may contain any character, including `@`.
     #[test]
-    fn fence_is_what_stands_before_the_last_at() {
+    fn fence_is_split_at_the_last_at_sign() {
         let found = fence("_lock/a@b/0001@17").unwrap();
         assert_eq!((&found.key[..], found.token), (&b"_lock/a@b/0001"[..], 17));
         assert!(fence("17").is_err() && fence("a@b").is_err());

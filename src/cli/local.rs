@@ -1,14 +1,8 @@
-//! A cluster of real processes on this machine: `zmesh serve` of this same binary, one per node.
+//! A local multi-process cluster: one `zmesh serve` process of this binary per node.
 //!
-//! A cluster lives in a directory: `cluster.json` says who it is and which processes run, and each
-//! node has a subdirectory with its configuration (`zmesh.toml`), its log (`log`) and its data.
-//! `cluster.json` is replaced as a whole, so it is readable at any moment; a lock file keeps two
-//! commands from changing one cluster at the same time.
+//! A cluster is stored in a directory. `cluster.json` records its nodes and their processes, and each node has a subdirectory with its configuration (`zmesh.toml`), log output (`log`) and data. `cluster.json` is replaced atomically, so it can be read at any time; a lock file keeps two commands from modifying one cluster concurrently.
 //!
-//! Processes are attached or detached. Attached ones (`zmesh demo`, tests) end with this value
-//! when it is dropped, and with this process however it dies, since they watch a pipe from it.
-//! Detached ones (`zmesh cluster start`) stay. What was started by a value that was not
-//! [detached](LocalCluster::detach) in the end is killed: a start that fails leaves nothing behind.
+//! Processes are attached or detached. Attached processes (`zmesh demo`, tests) exit when the [`LocalCluster`] is dropped, and when this process dies for any reason, because they watch a pipe from it. Detached processes (`zmesh cluster start`) keep running. Processes started by a value that is dropped without being [detached](LocalCluster::detach) are killed, so a failed start leaves nothing behind.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -34,45 +28,43 @@ mod flush;
 #[cfg(test)]
 mod tests;
 
-/// Below the range from which systems hand out ports by themselves, so that a node finds its port
-/// free when it comes back.
+/// Below the ephemeral port range, so that a node's port is still free when it restarts.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 const PORT_TRIES_MAX: usize = 1_000;
 const STATE_FILE: &str = "cluster.json";
 const LOG_TAIL_BYTES: u64 = 2_048;
-/// How long a process may take to vanish after it was killed or has closed its output.
-const KILLED_WITHIN: Duration = Duration::from_secs(5);
+/// Time to wait for a process to exit after it was killed or closed its output.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a new cluster looks like.
+/// The parameters of a new cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     /// Name of the mesh.
     pub(super) cluster: String,
-    /// How many nodes; they are called n1, n2, and so on.
+    /// Number of nodes; they are named n1, n2, and so on.
     pub(super) nodes: u16,
-    /// How fast a lost peer is noticed.
+    /// The failure detection preset.
     pub(super) preset: Preset,
-    /// The port of the first node, the others following it; any free ports if one of these is
-    /// taken, or if there is none.
+    /// The first of a run of consecutive ports. If it is `None` or one of the ports is in use, random free ports are chosen.
     pub(super) first_port: Option<u16>,
-    /// What moves messages.
+    /// The transport.
     pub(super) transport: Option<Kind>,
     /// When writes are synced.
     pub(super) sync: Option<Sync>,
-    /// Whether leaders answer reads alone.
+    /// Whether read leases are enabled.
     pub(super) read_leases: bool,
-    /// The most peers of a node.
+    /// Maximum number of peers per node.
     pub(super) peers_max: Option<u32>,
 }
 
-/// What the nodes of one of several sites have of their own.
+/// The parameters of one site in a multi-site setup.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Site<'a> {
-    /// What their names begin with; a number follows.
-    pub(super) names: &'a str,
-    /// The hubs that they dial.
+    /// Prefix of the node names; a number is appended.
+    pub(super) name_prefix: &'a str,
+    /// The hubs that the nodes dial.
     pub(super) uplinks: &'a [Address],
-    /// How many of them may be hubs; none for all.
+    /// How many of the nodes may act as hubs; `None` means all.
     pub(super) hubs_max: Option<usize>,
 }
 
@@ -84,7 +76,7 @@ pub(super) struct LocalCluster {
     state: State,
     children: BTreeMap<NodeId, Child>,
     attached: bool,
-    /// None for one that is only looked at.
+    /// `None` if the cluster was opened read-only.
     _lock: Option<File>,
 }
 
@@ -98,28 +90,33 @@ struct State {
 /// One node of the cluster.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct LocalNode {
-    /// Its name.
+    /// The node name.
     pub(super) id: NodeId,
-    /// Where it listens.
+    /// The listen address.
     pub(super) address: Address,
-    /// The process that ran it last.
+    /// The node's most recent process.
     process: Option<Process>,
 }
 
 impl LocalNode {
-    /// The process number, if the process runs.
+    /// Returns the PID if the process is running.
     pub(super) fn pid(&self) -> Option<u32> {
         self.process.as_ref().filter(|process| process.is_running()).map(|process| process.pid)
     }
 }
 
 impl LocalCluster {
-    /// Lays out a new cluster in `dir`, which is created if need be. Starts nothing yet.
+    /// Creates the files of a new cluster in `dir`, which is created if missing. Starts no processes.
     pub(super) fn create(dir: &Path, plan: &Plan, attached: bool) -> Result<Self, LocalError> {
-        Self::create_site(dir, plan, &Site { names: "n", uplinks: &[], hubs_max: None }, attached)
+        Self::create_site(
+            dir,
+            plan,
+            &Site { name_prefix: "n", uplinks: &[], hubs_max: None },
+            attached,
+        )
     }
 
-    /// As [`create`](Self::create), for one of several sites.
+    /// Like [`create`](Self::create), for one of several sites.
     pub(super) fn create_site(
         dir: &Path,
         plan: &Plan,
@@ -139,14 +136,13 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Opens the cluster that was laid out in `dir` before.
+    /// Opens an existing cluster in `dir`.
     pub(super) fn open(dir: &Path, attached: bool) -> Result<Self, LocalError> {
         Self::load(dir, attached, |dir| lock(dir).map(Some))
     }
 
-    /// Opens it to look at only. What is written there is replaced as a whole, so that no lock is
-    /// needed and no other command is in the way.
-    pub(super) fn look_at(dir: &Path) -> Result<Self, LocalError> {
+    /// Opens a cluster read-only. The state file is replaced atomically, so no lock is needed and other commands do not interfere.
+    pub(super) fn open_read_only(dir: &Path) -> Result<Self, LocalError> {
         Self::load(dir, false, |_| Ok(None))
     }
 
@@ -178,15 +174,15 @@ impl LocalCluster {
         Ok(Self { dir, program, state, children: BTreeMap::new(), attached, _lock: lock })
     }
 
-    /// Starts every node that does not run, and returns when each has said that it is ready.
+    /// Starts every node that is not running, and returns once each has reported that it is ready.
     ///
     /// # Errors
     ///
-    /// The first node that ends, or stays silent for `within`, with the end of its log.
+    /// Fails for the first node that exits or is not ready within `within`. The error includes the tail of its log.
     pub(super) async fn start(&mut self, within: Duration) -> Result<(), LocalError> {
         let stopped = self.state.nodes.iter().filter(|node| node.pid().is_none());
         let stopped: Vec<_> = stopped.map(|node| node.id.clone()).collect();
-        // All are started before the first is waited for: they may need each other.
+        // Spawn all nodes before waiting for any, because they may depend on each other.
         let mut outputs = Vec::new();
         for id in stopped {
             let stdout = self.spawn(&id)?;
@@ -199,14 +195,13 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Asks every node to stop, and kills those that have not stopped within `within`. Returns the
-    /// names of those that had to be killed.
+    /// Sends SIGTERM to every node, and kills those that have not stopped within `within`. Returns the names of the killed nodes.
     pub(super) async fn stop(&mut self, within: Duration) -> Result<Vec<NodeId>, LocalError> {
         let running: Vec<_> = self.state.nodes.iter().filter_map(running).collect();
         for (id, process) in &running {
             self.signal(id, process, Signal::TERM)?;
         }
-        // All have the same deadline, not one after the other.
+        // Wait concurrently, so that all nodes share one deadline.
         let waits = running.iter().map(|(_, process)| process.ended(within));
         let ended = join(waits).await;
         let mut killed = Vec::new();
@@ -223,11 +218,11 @@ impl LocalCluster {
         Ok(killed)
     }
 
-    /// Kills a node at once, as a power cut would, and says whether it was running.
+    /// Kills a node with SIGKILL, and returns whether it was running.
     pub(super) async fn kill(&mut self, id: &NodeId) -> Result<bool, LocalError> {
         let Some((_, process)) = running(self.node(id)?) else { return Ok(false) };
         let was_running = self.signal(id, &process, Signal::KILL)?;
-        if !process.ended(KILLED_WITHIN).await {
+        if !process.ended(EXIT_TIMEOUT).await {
             return Err(LocalError::Unkillable { id: id.clone(), pid: process.pid });
         }
         if let Some(mut child) = self.children.remove(id) {
@@ -236,12 +231,12 @@ impl LocalCluster {
         Ok(was_running)
     }
 
-    /// Lets the processes run on after this value is dropped.
+    /// Lets the processes keep running after this value is dropped.
     pub(super) fn detach(mut self) {
         self.children.clear();
     }
 
-    /// The nodes, in the order of their names.
+    /// Returns the nodes in name order.
     pub(super) fn nodes(&self) -> &[LocalNode] {
         &self.state.nodes
     }
@@ -251,7 +246,7 @@ impl LocalCluster {
         &self.state.cluster
     }
 
-    /// Where everything is.
+    /// Returns the cluster directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
@@ -277,7 +272,7 @@ impl LocalCluster {
         let log = log.map_err(|source| LocalError::io("open", &log_path, source))?;
         let mut command = Command::new(&self.program);
         command.arg("serve").arg("--config").arg(dir.join("zmesh.toml")).current_dir(&dir);
-        // What is set for the starter is not meant for each of its nodes, except for the log.
+        // The nodes must not inherit this process's `ZMESH_` settings, except those for log output.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("ZMESH_") && !text.starts_with("ZMESH_LOG") {
@@ -289,19 +284,19 @@ impl LocalCluster {
         } else {
             command.stdin(Stdio::null());
         }
-        // A group of its own: Ctrl-C in the terminal is for the starter, which stops the nodes.
+        // Use a separate process group, so that Ctrl-C reaches only the parent, which stops the nodes.
         command.process_group(0).stdout(Stdio::piped()).stderr(log);
         let mut child =
             command.spawn().map_err(|source| LocalError::io("start", &self.program, source))?;
         let process = Process::of(child.id());
-        let stdout = child.stdout.take().expect("standard output was asked for as a pipe");
+        let stdout = child.stdout.take().expect("standard output is piped");
         self.children.insert(id.clone(), child);
         let node = self.state.nodes.iter_mut().find(|node| node.id == *id);
         node.ok_or_else(|| LocalError::NoNode { id: id.clone() })?.process = process;
         Ok(stdout)
     }
 
-    /// Waits for the line that says that a node takes requests.
+    /// Waits for a node's `ready` line.
     async fn ready(
         &mut self,
         id: &NodeId,
@@ -315,30 +310,32 @@ impl LocalCluster {
         match tokio::time::timeout(within, reader.read_line(&mut line)).await {
             Ok(Ok(_)) if line.starts_with("ready ") => Ok(()),
             Ok(Ok(0)) => {
-                let status = self.ended(id).await;
-                Err(LocalError::Ended { id: id.clone(), status, log: self.log_tail(id) })
+                let status = self.exit_description(id).await;
+                Err(LocalError::Exited { id: id.clone(), status, log: self.log_tail(id) })
             }
             Ok(Ok(_)) => {
                 let line = line.trim_end().to_owned();
                 Err(LocalError::NotReady { id: id.clone(), line, log: self.log_tail(id) })
             }
             Ok(Err(source)) => Err(failed(source)),
-            Err(_) => Err(LocalError::Silent { id: id.clone(), within, log: self.log_tail(id) }),
+            Err(_) => {
+                Err(LocalError::ReadyTimeout { id: id.clone(), within, log: self.log_tail(id) })
+            }
         }
     }
 
-    /// How a node that has closed its output ended, in words.
-    async fn ended(&mut self, id: &NodeId) -> String {
+    /// Describes how a node exited after it closed its output.
+    async fn exit_description(&mut self, id: &NodeId) -> String {
         if let Some((_, process)) = self.node(id).ok().and_then(running)
-            && !process.ended(KILLED_WITHIN).await
+            && !process.ended(EXIT_TIMEOUT).await
         {
             return "closed its output".to_owned();
         }
         let status = self.children.get_mut(id).and_then(|child| child.try_wait().ok().flatten());
-        status.as_ref().map_or_else(|| "ended".to_owned(), ExitStatus::to_string)
+        status.as_ref().map_or_else(|| "exited".to_owned(), ExitStatus::to_string)
     }
 
-    /// The last lines that each node logged, for an error.
+    /// Returns the last log lines of each node, for an error message.
     pub(super) fn log_tails(&self) -> String {
         let tail = |node: &LocalNode| {
             format!("the log of {} ends with:\n{}", node.id, self.log_tail(&node.id))
@@ -346,7 +343,7 @@ impl LocalCluster {
         self.nodes().iter().map(tail).collect::<Vec<_>>().join("\n")
     }
 
-    /// The last lines that a node logged.
+    /// Returns the last log lines of a node.
     fn log_tail(&self, id: &NodeId) -> String {
         let tail = || -> io::Result<String> {
             let mut file = File::open(self.node_dir(id).join("log"))?;
@@ -375,9 +372,9 @@ impl Drop for LocalCluster {
     }
 }
 
-/// Kills a child if it still runs, and waits for its end, which after a kill is near.
+/// Kills a child if it is still running and waits for it, which is quick after a kill.
 fn reap(child: &mut Child) {
-    // Both fail only if the child has ended and was waited for.
+    // Both calls fail only if the child has already been reaped.
     let _ = child.kill();
     let _ = child.wait();
 }
@@ -387,7 +384,7 @@ fn running(node: &LocalNode) -> Option<(NodeId, Process)> {
     Some((node.id.clone(), process))
 }
 
-/// Awaits all of a few futures on this task.
+/// Awaits a few futures concurrently on this task.
 async fn join<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut futures: Vec<_> = futures.map(Box::pin).collect();
     let mut outputs: Vec<Option<F::Output>> = futures.iter().map(|_| None).collect();
@@ -418,7 +415,7 @@ fn lay_out(dir: &Path, plan: &Plan, site: &Site<'_>) -> Result<Vec<LocalNode>, L
     let mut nodes = Vec::new();
     for (number, (_listener, port)) in (1..=plan.nodes).zip(&held) {
         let port = *port;
-        let id = NodeId::new(&format!("{}{number}", site.names))?;
+        let id = NodeId::new(&format!("{}{number}", site.name_prefix))?;
         let address = Address::tcp("127.0.0.1", port);
         nodes.push(LocalNode { id, address, process: None });
     }
@@ -434,7 +431,7 @@ fn lay_out(dir: &Path, plan: &Plan, site: &Site<'_>) -> Result<Vec<LocalNode>, L
     Ok(nodes)
 }
 
-/// The configuration file of one node.
+/// Renders the configuration file of one node.
 fn configuration(
     node: &LocalNode,
     all: &[LocalNode],
@@ -457,7 +454,7 @@ fn configuration(
     settings.heartbeat.preset = Some(plan.preset);
     settings.replica.sync = plan.sync;
     settings.replica.read_leases = plan.read_leases.then_some(true);
-    // Relative to where the node runs, so that the whole directory may be moved or copied.
+    // Relative to the node's working directory, so that the cluster directory can be moved or copied.
     settings.replica.data_dir = Some(PathBuf::from("data"));
     settings.replica.members = Some(all.iter().map(|node| node.id.clone()).collect());
     Ok(Written::from(settings).resolve()?.to_toml())
@@ -472,7 +469,7 @@ fn ports_from(first: u16, count: u16) -> Option<Vec<(TcpListener, u16)>> {
 }
 
 fn free_ports(rng: &mut fastrand::Rng, count: u16) -> Option<Vec<(TcpListener, u16)>> {
-    // A port that is held is not free, so that none is chosen twice.
+    // Each port stays bound during selection, so that none is chosen twice.
     (0..count).map(|_| free_port(rng)).collect()
 }
 
@@ -483,7 +480,7 @@ fn free_port(rng: &mut fastrand::Rng) -> Option<(TcpListener, u16)> {
     })
 }
 
-/// Replaces a file as a whole: at any moment it has the old content or the new.
+/// Replaces a file atomically.
 fn replace(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
     file.write_all(content)?;
@@ -506,17 +503,17 @@ fn lock(dir: &Path) -> Result<File, LocalError> {
 /// Why a local cluster could not be started, changed or stopped.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LocalError {
-    /// Another command changes this cluster at the moment. Nothing was done.
-    #[error("another command is at work on the cluster in {}", dir.display())]
+    /// Another command is modifying this cluster. Nothing was done.
+    #[error("another command is modifying the cluster in {}", dir.display())]
     Busy { dir: PathBuf },
-    /// The plan makes no valid configuration. Nothing was started.
+    /// The plan results in an invalid configuration. Nothing was started.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The process ended before it was ready.
+    /// The process exited before it was ready.
     #[error("node {id} did not start ({status}){}", quoted(log))]
-    Ended { id: NodeId, status: String, log: String },
-    /// There is a cluster in the directory. Nothing was done.
-    #[error("there is a cluster in {} already", dir.display())]
+    Exited { id: NodeId, status: String, log: String },
+    /// The directory already contains a cluster. Nothing was done.
+    #[error("a cluster already exists in {}", dir.display())]
     Exists { dir: PathBuf },
     /// A file or a directory could not be used.
     #[error("cannot {what} {}", path.display())]
@@ -524,7 +521,7 @@ pub(super) enum LocalError {
     /// There is no cluster in the directory.
     #[error("there is no cluster in {}", dir.display())]
     Missing { dir: PathBuf },
-    /// A name is no node id.
+    /// A name is not a valid node id.
     #[error(transparent)]
     Name(#[from] InvalidNodeId),
     /// The cluster has no node of this name.
@@ -533,8 +530,8 @@ pub(super) enum LocalError {
     /// No free port was found.
     #[error("no free port between {} and {}", PORTS.start, PORTS.end)]
     NoPort,
-    /// The process said something else than that it is ready.
-    #[error("node {id} is not ready but says {line:?}{}", quoted(log))]
+    /// The process printed something other than the `ready` line.
+    #[error("node {id} printed {line:?} instead of its ready line{}", quoted(log))]
     NotReady { id: NodeId, line: String, log: String },
     /// The output of a process cannot be read.
     #[error("cannot read the output of node {id}")]
@@ -544,12 +541,12 @@ pub(super) enum LocalError {
     Signal { id: NodeId, source: io::Error },
     /// The process was not ready in time.
     #[error("node {id} was not ready within {within:?}{}", quoted(log))]
-    Silent { id: NodeId, within: Duration, log: String },
-    /// `cluster.json` is not what this program writes.
-    #[error("{} cannot be understood", path.display())]
+    ReadyTimeout { id: NodeId, within: Duration, log: String },
+    /// `cluster.json` cannot be parsed.
+    #[error("cannot parse {}", path.display())]
     State { path: PathBuf, source: serde_json::Error },
-    /// The system did not end a killed process, which then waits for a disk or a debugger.
-    #[error("node {id} (process {pid}) was killed and has not ended")]
+    /// A killed process has not exited, probably because it is blocked on a disk or a debugger.
+    #[error("node {id} (process {pid}) was killed but has not exited")]
     Unkillable { id: NodeId, pid: u32 },
 }
 

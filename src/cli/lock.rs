@@ -1,12 +1,8 @@
-//! `zmesh lock`: runs a command while it holds a lock, and ends it when the lock is lost.
+//! `zmesh lock`: runs a command while holding a lock, and terminates it if the lock is lost.
 //!
-//! The command finds in `ZMESH_FENCE` what proves to the store that the lock is held, and in
-//! `ZMESH_FENCE_CLUSTER` the cluster that gave it out; `zmesh kv` shows both with every write. So a
-//! write of a command that has not noticed in time is refused. Other variables lead it to the cluster,
-//! and one marks its [`members`].
+//! The command receives the fencing token in `ZMESH_FENCE` and the issuing cluster in `ZMESH_FENCE_CLUSTER`. `zmesh kv` sends both with every write, so the store rejects writes from a command that outlives its lock. Other variables point the command to the cluster, and one marks its [`members`].
 //!
-//! The command is a [`job`] of its own, so that everything it has started can be ended with it. A
-//! [`watchdog`] does that if this process is killed.
+//! The command runs as a separate [`job`], so that all processes it starts can be terminated with it. A [`watchdog`] does so if this process is killed.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -31,56 +27,55 @@ mod terminal;
 mod watchdog;
 
 use job::{Change, Job};
-use signals::{Signals, is_ending};
+use signals::{Signals, is_terminating};
 pub(super) use watchdog::{Args as WatchdogArgs, run as watch};
 use watchdog::{SAME_SIGNAL, Watchdog};
 
-/// The variables in which the command finds its fence, and the cluster where that counts.
+/// The variables that carry the fencing token and the cluster that issued it.
 const FENCE: &str = "ZMESH_FENCE";
 const FENCE_CLUSTER: &str = "ZMESH_FENCE_CLUSTER";
 
-/// How long the command may take to end: while the lock is held, and when it is lost.
+/// Default grace periods for the command to exit: while the lock is held, and after it is lost.
 const GRACE: Duration = Duration::from_secs(10);
 const GRACE_LOST: Duration = Duration::from_secs(1);
-/// How often it is looked whether everything has ended that was told to.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest path of a socket.
+/// Interval between checks whether all signalled processes have exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum length of a Unix socket path.
 const SOCKET_PATH_MAX: usize = 100;
 
 const AFTER_HELP: &str = "\
-The command ends with the lock:
-  lost or broken      it gets SIGTERM at once, with all that it has started, and is killed
-                      when the grace has passed. What has a session of its own is left alone.
-  zmesh lock stopped  it gets the same signal (TERM, INT, HUP, QUIT), and the lock is held
-                      until it has ended.
-  zmesh lock killed   (kill -9) it is ended before anybody else can have the lock. If its
-                      `lock-watchdog` is killed as well, it goes on without the lock.
+The command does not outlive the lock:
+  lock lost or broken  The command and its child processes get SIGTERM immediately, and SIGKILL
+                       after the grace period. Processes in their own session are not signalled.
+  zmesh lock stopped   The signal (TERM, INT, HUP, QUIT) is forwarded to the command, and the
+                       lock is held until the command exits.
+  zmesh lock killed    After kill -9, the command is terminated before another client can acquire
+                       the lock. If `lock-watchdog` is killed too, the command keeps running
+                       without the lock.
 
-Exit codes are those of the command: 128+N if signal N has ended it, 126 if it cannot be run,
-127 if it does not exist. 1 if somebody else has the lock, 3 if waiting took too long, 4 if the
-lock was lost.";
+The exit code is that of the command: 128+N if signal N terminated it, 126 if it cannot be run,
+127 if it does not exist. Otherwise it is 1 if the lock is held by another client, 3 if the wait
+timed out, and 4 if the lock was lost.";
 
 /// Arguments of `zmesh lock`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = AFTER_HELP)]
 pub(super) struct Args {
-    /// The name of the lock.
+    /// Lock name.
     name: String,
-    /// How long after its holder has vanished the lock is free.
+    /// Time after which the lock is released if its holder dies.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period_above_zero)]
     ttl: Period,
-    /// How long to wait for the lock if somebody has it; 0s tries once [default: no limit, or what is
-    /// left of --timeout if that is given here].
+    /// Maximum time to wait for the lock; 0s tries once [default: no limit, or the rest of --timeout if that flag is given].
     #[arg(long, value_name = "DURATION")]
     wait: Option<Period>,
-    /// Do not wait if somebody has the lock: exit code 1.
+    /// Exit with code 1 instead of waiting if the lock is held.
     #[arg(long = "try", conflicts_with = "wait")]
     only_try: bool,
-    /// How long the command may take to end before it is killed [default: 10s, or 1s if the lock is
-    /// lost].
+    /// Time the command has to exit before it is killed [default: 10s, or 1s if the lock is lost].
     #[arg(long, value_name = "DURATION")]
     grace: Option<Period>,
-    /// The command with its arguments.
+    /// Command to run, with its arguments.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
     #[command(flatten)]
@@ -89,13 +84,14 @@ pub(super) struct Args {
 
 /// Runs `zmesh lock`.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(|error| cannot("hear signals", &error))?;
+    let mut signals =
+        Signals::listen().map_err(|error| cannot("install signal handlers", &error))?;
     let clock = Clock::start();
     let store = tokio::select! {
         store = Store::connect(&args.connect) => store?,
         _ = signals.next() => return Err(interrupted()),
     };
-    // The variable is for all commands, and says nothing about how long others may have the lock.
+    // `ZMESH_TIMEOUT` applies to all commands, so it must not limit the wait for the lock.
     let is_given =
         context.command_matches().value_source("timeout") == Some(ValueSource::CommandLine);
     let left = args.connect.timeout.0.saturating_sub(clock.now().since_start());
@@ -111,27 +107,28 @@ async fn hold(
     wait: Option<Duration>,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    // Single steps have all of this time: what came before does not count for what may last for days.
+    // Each operation gets the full timeout, because the lock may be held for days.
     let kv = store.kv().with_timeout(args.connect.timeout.0);
-    let mut guard = take(&kv, args, wait, signals).await?;
+    let mut guard = acquire(&kv, args, wait, signals).await?;
     let ended = supervise(args, &mut guard, signals).await;
     let released = guard.release().await;
-    // Ended before the node, so that nothing is left of it.
+    // Close the session before the node stops, so that it is not left behind.
     let _ended = kv.client().end().await;
     let (status, is_lost) = ended?;
     match released {
-        _ if is_lost => Err(lost(args, "the command was ended")),
-        Err(Error::LockLost { .. }) => Err(lost(args, "the command had just ended")),
+        _ if is_lost => Err(lost(args, "the command was terminated")),
+        Err(Error::LockLost { .. }) => Err(lost(args, "the command had just exited")),
         Err(error) => {
-            tracing::warn!(%error, "the lock could not be given back; it is free when its time has passed");
+            tracing::warn!(%error, "failed to release the lock; it is released when its TTL \
+                                    expires");
             finished(status)
         }
         Ok(()) => finished(status),
     }
 }
 
-/// Takes the lock, within `wait` if there is a limit.
-async fn take(
+/// Acquires the lock, waiting at most `wait` if it is set.
+async fn acquire(
     kv: &Kv,
     args: &Args,
     wait: Option<Duration>,
@@ -141,12 +138,12 @@ async fn take(
     if args.only_try || args.wait.is_some_and(|wait| wait.0.is_zero()) {
         let taken = kv.try_lock(&args.name, args.ttl.0).await.map_err(|error| failed(&error))?;
         return taken.ok_or_else(|| {
-            let message = format!("somebody has the lock {}, or waits for it", args.name);
+            let message = format!("the lock {} is held or has waiters", args.name);
             Failure::new(Exit::Refused, message)
         });
     }
     let mut is_interrupted = false;
-    let give_up = async {
+    let cancel = async {
         let limit = async {
             match wait {
                 Some(wait) => tokio::time::sleep(wait).await,
@@ -158,22 +155,21 @@ async fn take(
             () = limit => {}
         }
     };
-    let taken = kv.lock_unless(&args.name, args.ttl.0, give_up).await;
+    let taken = kv.lock_unless(&args.name, args.ttl.0, cancel).await;
     match taken.map_err(|error| failed(&error))? {
         Some(guard) => Ok(guard),
         None if is_interrupted => Err(interrupted()),
         None => {
             let waited = args.wait.unwrap_or(args.connect.timeout);
-            let message = format!("somebody still has the lock {} after {waited}", args.name);
+            let message = format!("the lock {} is still held after {waited}", args.name);
             Err(Failure::new(Exit::Unreachable, message)
                 .adding("the command was not run")
-                .next("wait for longer: --wait DURATION"))
+                .next("wait longer: --wait DURATION"))
         }
     }
 }
 
-/// Runs the command to its end, and returns how it has ended, and whether that was because the lock was
-/// lost.
+/// Runs the command to completion. Returns its exit status and whether the lock was lost.
 async fn supervise(
     args: &Args,
     guard: &mut Guard,
@@ -181,61 +177,61 @@ async fn supervise(
 ) -> Result<(ExitStatus, bool), Failure> {
     let grace = |default| args.grace.map_or(default, |grace| grace.0);
     let mut job = start(args, guard, [grace(GRACE), grace(GRACE_LOST)]).await?;
-    signals.listen_for_command().map_err(|error| cannot("hear signals", &error))?;
+    signals.listen_for_command().map_err(|error| cannot("install signal handlers", &error))?;
     let clock = Clock::start();
-    let (mut is_lost, mut kill_at, mut was_asked) = (false, None, false);
+    let (mut is_lost, mut kill_at, mut sent_term) = (false, None, false);
     let status = loop {
         if let Some(status) = job.status() {
-            // If the command ends by itself, what it leaves behind is meant to stay.
+            // If the command exits on its own, its background processes are meant to keep running.
             if kill_at.is_none() || !job.has_members() {
                 break status;
             }
-            // What a shell runs in the background is deaf for Ctrl-C.
-            if !was_asked {
+            // A shell's background jobs ignore Ctrl-C.
+            if !sent_term {
                 job.signal(Signal::TERM);
-                was_asked = true;
+                sent_term = true;
             }
         }
         let held = guard.time_left();
         if !is_lost {
-            job.watchdog.tell_held(held);
+            job.watchdog.notify_held(held);
         }
-        // Renewed in time, the lock never has less than half of its time left.
-        let look_again = match kill_at {
-            Some(_) => LOOK_INTERVAL,
-            None => held.saturating_sub(args.ttl.0 / 2).max(LOOK_INTERVAL),
+        // If renewals are on time, at least half of the TTL always remains.
+        let poll_after = match kill_at {
+            Some(_) => POLL_INTERVAL,
+            None => held.saturating_sub(args.ttl.0 / 2).max(POLL_INTERVAL),
         };
         tokio::select! {
             biased;
             () = guard.lost(), if !is_lost => {
                 is_lost = true;
-                // Who was told to end already is not told twice.
+                // Do not signal a command that is already being terminated.
                 if kill_at.is_none() {
                     job.signal(Signal::TERM);
-                    was_asked = true;
+                    sent_term = true;
                 }
                 let latest = clock.now() + grace(GRACE_LOST);
                 kill_at = Some(kill_at.map_or(latest, |at| latest.min(at)));
             }
             signal = signals.next() => {
-                let is_order = is_ending(signal) && !job.is_typed(signal);
-                pass_on(signal, signals, &mut job).await;
-                if is_order {
+                let should_terminate = is_terminating(signal) && !job.is_from_keyboard(signal);
+                forward(signal, signals, &mut job).await;
+                if should_terminate {
                     kill_at = kill_at.or_else(|| Some(clock.now() + grace(GRACE)));
-                    was_asked |= signal == Signal::TERM;
+                    sent_term |= signal == Signal::TERM;
                 }
             }
             change = job.changed() => {
                 if change == Change::Paused {
-                    job.watchdog.tell_pause();
+                    job.watchdog.notify_pause();
                     job.pause();
-                    // If it fails, the lock is lost, and the command ends without having gone on.
+                    // If the renewal fails, the lock is lost and the command is terminated without being resumed.
                     if guard.renew().await.is_ok() {
                         job.resume();
                     }
                 }
             }
-            () = tokio::time::sleep(look_again) => {
+            () = tokio::time::sleep(poll_after) => {
                 if kill_at.is_some_and(|at| clock.now() >= at) {
                     job.kill();
                 }
@@ -246,10 +242,10 @@ async fn supervise(
     Ok((status, is_lost))
 }
 
-/// Starts the command with everything in its environment that it needs to write under the lock.
+/// Starts the command with the environment that it needs to write under the lock.
 async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job, Failure> {
     let own = zmesh_base::platform::process::own_executable();
-    let own = own.map_err(|error| cannot("find this program", &error))?;
+    let own = own.map_err(|error| cannot("locate the zmesh binary", &error))?;
     let mut watchdog = Command::new(own);
     let Some((program, arguments)) = args.command.split_first() else {
         return Err(Failure::new(Exit::Usage, "a command is required"));
@@ -259,19 +255,19 @@ async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job,
     let mark = Uuid::new_v4().to_string();
     for command in [&mut watchdog, &mut command] {
         command.env(members::MARK, &mark);
-        lead_to_cluster(command, &args.connect);
+        set_connection_env(command, &args.connect);
         let fence = guard.fence();
         command.env(FENCE, format!("{}@{}", String::from_utf8_lossy(&fence.key), fence.token));
         match guard.cluster() {
             Some(cluster) => command.env(FENCE_CLUSTER, cluster.to_string()),
-            // Not that of a lock around this one.
+            // Do not inherit the value of an enclosing lock.
             None => command.env_remove(FENCE_CLUSTER),
         };
     }
     let watchdog = Watchdog::start(watchdog, guard.lease(), graces).await;
     let watchdog = watchdog.map_err(|error| cannot("start a process", &error))?;
-    // Before the command runs: this process may be killed at any moment.
-    watchdog.tell_held(guard.time_left());
+    // Do this before the command starts, because this process can be killed at any time.
+    watchdog.notify_held(guard.time_left());
     Job::start(&mut command, watchdog).map_err(|error| {
         let program = program.to_string_lossy();
         let is_missing = error.kind() == std::io::ErrorKind::NotFound;
@@ -280,8 +276,8 @@ async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job,
     })
 }
 
-/// Has `zmesh` commands reach the same cluster, also from another directory.
-fn lead_to_cluster(command: &mut Command, connect: &Connect) {
+/// Sets the environment so that nested `zmesh` commands reach the same cluster, even from another directory.
+fn set_connection_env(command: &mut Command, connect: &Connect) {
     let absolute = |path: &str| {
         let path = std::path::absolute(path).ok()?.into_os_string().into_string().ok()?;
         (path.len() <= SOCKET_PATH_MAX).then_some(path)
@@ -302,14 +298,13 @@ fn lead_to_cluster(command: &mut Command, connect: &Connect) {
     }
 }
 
-/// Passes a signal on, unless the command has got it from the same hand: `systemctl stop` tells every
-/// process of a service, and `timeout` its whole group.
-async fn pass_on(signal: Signal, signals: &mut Signals, job: &mut Job) {
+/// Forwards a signal, unless the command has already received it from the same sender: `systemctl stop` signals every process of a service, and `timeout` its whole process group.
+async fn forward(signal: Signal, signals: &mut Signals, job: &mut Job) {
     if signal != Signal::TSTP {
         tokio::time::sleep(SAME_SIGNAL).await;
         signals.forget(signal).await;
     }
-    if !job.has_heard(signal).await {
+    if !job.has_received(signal).await {
         job.signal(signal);
     }
 }
@@ -325,15 +320,17 @@ fn interrupted() -> Failure {
 fn lost(args: &Args, ended: &str) -> Failure {
     let message = format!("the lock {} was lost; {ended}", args.name);
     Failure::coded(Exit::Unknown, ErrorCode::LockLost, message)
-        .next("look at what the command has done: others may have had the lock since")
+        .next("check what the command did: another client may have held the lock since")
 }
 
-/// Ends as the command has ended.
+/// Propagates the command's exit status.
 fn finished(status: ExitStatus) -> Result<(), Failure> {
     match (status.code(), status.signal()) {
         (Some(0), _) => Ok(()),
         (Some(code), _) => Err(Failure::status(code)),
         (None, Some(signal)) => Err(Failure::status(128 + signal)),
-        (None, None) => Err(Failure::new(Exit::Unknown, "the command ended in no way we know")),
+        (None, None) => {
+            Err(Failure::new(Exit::Unknown, "the command exited with an unknown status"))
+        }
     }
 }

@@ -1,7 +1,6 @@
-//! `zmesh log`: topics of the replicated log from the command line.
+//! `zmesh log`: the command-line client for topics of the replicated log.
 //!
-//! Any node can be asked; it finds the leaders. Records are printed as they are, one in a line, with
-//! their place before them when they go to a terminal; `--json` has everything.
+//! Any node accepts requests and finds the leaders. Records are printed verbatim, one per line, prefixed with their offset, time and key on a terminal; `--json` prints all fields.
 
 use zmesh::log::groups::GroupError;
 use zmesh::log::{Error, Log};
@@ -22,34 +21,34 @@ mod print;
 mod read;
 mod topics;
 
-/// What to do when a change may have been made.
-const LOOK: &str = "look with `zmesh log topics` or `zmesh log read` before you try again";
+/// The suggested next step when the outcome of a change is unknown.
+const CHECK_FIRST: &str = "check with `zmesh log topics` or `zmesh log read` before retrying";
 
-/// What to do with the log.
+/// Subcommands of `zmesh log`.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Append records to a topic; prints their offsets once a quorum has them on disk.
+    /// Append records to a topic; prints their offsets once they are durable on a quorum.
     Append(append::Args),
-    /// Print records of a topic, up to its present end or on and on.
+    /// Print records up to the current end of a topic, or follow it.
     Read(read::ReadArgs),
-    /// Print records of a topic as they come, until interrupted.
+    /// Print records as they are appended, until interrupted.
     Tail(read::TailArgs),
-    /// Work on the records of a topic as a member of a group: a command for each.
+    /// Consume a topic in a consumer group, running a command for each record.
     Consume(consume::Args),
     /// List topics.
     Topics(topics::ListArgs),
-    /// Create a topic; that it exists with these options is no error.
+    /// Create a topic; succeeds if it already exists with the same options.
     Create(topics::CreateArgs),
-    /// Give a topic other options, all of them.
+    /// Replace all options of a topic; omitted options are reset to their defaults.
     Configure(topics::CreateArgs),
-    /// Delete a topic with its records, cursors and groups.
+    /// Delete a topic with its records, cursors and consumer groups.
     Delete(topics::DeleteArgs),
-    /// Remove the records below an offset.
+    /// Remove the records before an offset.
     Trim(topics::TrimArgs),
     /// List, set and clear the cursors of a topic.
     #[command(subcommand)]
     Cursors(cursors::Command),
-    /// Look after groups of consumers that share the work of a topic.
+    /// Manage consumer groups, which share the records of a topic between consumers.
     #[command(subcommand)]
     Groups(groups::Command),
 }
@@ -71,7 +70,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     }
 }
 
-/// A node for one command, and the log through it.
+/// One command's client node and log client.
 struct Session {
     client: Client,
     log: Log,
@@ -84,26 +83,24 @@ impl Session {
         Ok(Self { client, log })
     }
 
-    /// The log, with the whole time of the command for each operation: for commands that end when
-    /// they are told to.
-    fn lasting(&self) -> Log {
+    /// Returns a log client that applies the full timeout to each operation, for long-running commands.
+    fn long_running(&self) -> Log {
         Log::new(&self.client.node).with_timeout(self.client.timeout())
     }
 
-    /// Waits for the end of something that changes nothing.
-    async fn ask<T, E: Into<Trouble>>(
+    /// Awaits a read-only operation and closes the session.
+    async fn read<T, E: Into<LogError>>(
         self,
-        question: impl Future<Output = Result<T, E>>,
+        query: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Failure> {
-        let result = question.await;
+        let result = query.await;
         let within = self.client.timeout();
         self.client.close().await;
         result.map_err(|error| error.into().failure(Effect::None, within))
     }
 
-    /// Waits for the end of a change. A signal ends the wait and not the change, so that it is said
-    /// what is not known.
-    async fn change<T, E: Into<Trouble>>(
+    /// Awaits a change and closes the session. A signal cancels the wait but not the change, so the outcome is reported as unknown.
+    async fn change<T, E: Into<LogError>>(
         self,
         change: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Failure> {
@@ -114,44 +111,44 @@ impl Session {
     }
 }
 
-async fn changed<T, E: Into<Trouble>>(
+async fn changed<T, E: Into<LogError>>(
     change: impl Future<Output = Result<T, E>>,
     within: std::time::Duration,
 ) -> Result<T, Failure> {
     tokio::select! {
         biased;
         result = change => result.map_err(|error| error.into().change_failed(within)),
-        () = interrupted() => Err(cut_off()),
+        () = interrupted() => Err(change_interrupted()),
     }
 }
 
-/// The wait for a change was interrupted.
-fn cut_off() -> Failure {
-    let message = "interrupted; the change may have been made, or be made yet";
-    Failure::new(Exit::Unknown, message).next(LOOK)
+/// The failure for an interrupted wait for a change.
+fn change_interrupted() -> Failure {
+    let message = "interrupted; the change may have been applied, or may still be";
+    Failure::new(Exit::Unknown, message).next(CHECK_FIRST)
 }
 
-/// An option has a value that it cannot have.
+/// The failure for an option value that is out of range.
 fn out_of_limits(option: &str, limits: &str) -> Failure {
-    Failure::new(Exit::Usage, format!("{option} is outside its limits: {limits}"))
+    Failure::new(Exit::Usage, format!("{option} is out of range: {limits}"))
 }
 
 /// Why an operation on the log failed.
 #[derive(Debug)]
-struct Trouble {
+struct LogError {
     code: ErrorCode,
     effect: Effect,
     message: String,
 }
 
-impl Trouble {
+impl LogError {
     fn failure(&self, effect: Effect, within: std::time::Duration) -> Failure {
         if self.code == ErrorCode::NoReplica {
-            let message = format!("no node that has the log was found within {within:?}");
+            let message = format!("no node that runs the log was found within {within:?}");
             return Failure::coded(Exit::Unreachable, self.code, message)
                 .next("start one: zmesh serve --id NAME --data-dir DIR");
         }
-        // The code goes before the message anyway.
+        // `Failure` already prints the code in front of the message.
         let code = format!("{}: ", self.code);
         let message = self.message.strip_prefix(&code).unwrap_or(&self.message);
         let failure = Failure::coded(exit(self.code, effect), self.code, message);
@@ -160,7 +157,7 @@ impl Trouble {
         } else if self.code == ErrorCode::TopicUnknown {
             failure.next("see `zmesh log topics`")
         } else if [ErrorCode::OtherCluster, ErrorCode::TopicRemade].contains(&self.code) {
-            failure.next("to read all that is there, begin with --from first")
+            failure.next("use --from first to read all available records")
         } else if self.code == ErrorCode::GroupNotFound {
             failure.next("see `zmesh log groups list TOPIC`")
         } else {
@@ -172,24 +169,24 @@ impl Trouble {
         let failure = self.failure(self.effect, within);
         match self.effect {
             Effect::None => failure.adding("nothing was changed"),
-            Effect::Unknown => failure.next(LOOK),
+            Effect::Unknown => failure.next(CHECK_FIRST),
         }
     }
 }
 
-/// Limits do not pass by waiting: they are refusals, though the same may succeed later.
+/// Waiting does not clear a limit, so limit errors count as refusals even though a later attempt may succeed.
 fn exit(code: ErrorCode, effect: Effect) -> Exit {
     let limits = [ErrorCode::GroupFull, ErrorCode::GroupLimit, ErrorCode::LogLimit];
     if limits.contains(&code) { Exit::Refused } else { Exit::of(code, effect) }
 }
 
-impl From<Error> for Trouble {
+impl From<Error> for LogError {
     fn from(error: Error) -> Self {
         Self { code: error.code(), effect: error.effect(), message: error.to_string() }
     }
 }
 
-impl From<GroupError> for Trouble {
+impl From<GroupError> for LogError {
     fn from(error: GroupError) -> Self {
         Self { code: error.code(), effect: error.effect(), message: error.to_string() }
     }

@@ -1,7 +1,6 @@
-//! Diagnostics of the process, on standard error.
+//! Log output of the process, on standard error.
 //!
-//! What nobody takes costs those lines and nothing else: a full disk, a reader that has gone, and one
-//! that hangs, for which a thread of its own waits. What was lost is told when lines are taken again.
+//! A full disk, a closed reader or a stalled reader only causes lines to be dropped; a dedicated thread does the blocking writes. The number of dropped lines is logged once writes succeed again.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
@@ -17,22 +16,22 @@ use zmesh::config::LogFormat;
 
 use super::failure::{Exit, Failure};
 
-/// Bytes of lines that wait for standard error; further lines are lost.
-const WAITING_BYTES_MAX: usize = 1 << 20;
-/// How long a process that ends waits until its last lines are written.
+/// Maximum bytes queued for standard error; further lines are dropped.
+const QUEUED_BYTES_MAX: usize = 1 << 20;
+/// Time that an exiting process waits for its last lines to be written.
 const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The lines of this process.
+/// The line queue of this process.
 static LINES: Lines = Lines::new();
 
-/// What takes the spans of this process.
+/// The layer that receives the spans of this process.
 pub(super) type Spans = Box<dyn Layer<Registry> + Send + Sync>;
 
-/// Sends what is logged from here on to standard error.
+/// Starts writing log output to standard error.
 ///
 /// # Errors
 ///
-/// The filter cannot be understood; nothing is logged.
+/// Fails if the filter is invalid; nothing is logged then.
 pub(super) fn start(
     level: &str,
     format: LogFormat,
@@ -42,10 +41,10 @@ pub(super) fn start(
     let filter = check(level)?;
     let writer = thread::Builder::new().name("log".to_owned());
     writer.spawn(|| LINES.write_to(io::stderr())).map_err(|error| {
-        Failure::new(Exit::Refused, format!("cannot start a thread for the log: {error}"))
-            .next("raise the limit of processes")
+        Failure::new(Exit::Refused, format!("cannot start the logging thread: {error}"))
+            .next("raise the process limit")
     })?;
-    // What cannot be logged would be told on standard error, by a macro that panics if that fails.
+    // Internal errors would be reported on standard error by a macro that panics if the write fails.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(|| &LINES);
     let lines = match format {
         LogFormat::Json => lines.json().boxed(),
@@ -55,7 +54,7 @@ pub(super) fn start(
     Ok(())
 }
 
-/// Waits until what was logged is written, but not for a reader that hangs.
+/// Flushes queued lines, with a timeout in case the reader has stalled.
 pub(super) fn finish() {
     LINES.finish(LAST_LINES_TIMEOUT);
 }
@@ -64,7 +63,7 @@ pub(super) fn finish() {
 pub(super) fn check(level: &str) -> Result<EnvFilter, Failure> {
     let refused = |reason: String| {
         Failure::new(Exit::Usage, format!("log level {level:?}: {reason}"))
-            .next("use error, warn, info, debug, trace, or such as info,zmesh=debug")
+            .next("use error, warn, info, debug, trace, or a filter such as info,zmesh=debug")
     };
     let directives = level.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let directives: Result<Vec<_>, _> = directives.map(directive).collect();
@@ -72,8 +71,7 @@ pub(super) fn check(level: &str) -> Result<EnvFilter, Failure> {
     EnvFilter::try_new(filter).map_err(|error| refused(error.to_string()))
 }
 
-/// One part of a filter as the crate reads it. A single word that is no level would be the name of a part of
-/// the program, and turn off the log of all others.
+/// Normalizes one filter directive. A single word that is not a level is rejected, because it would be parsed as a target and disable logging for all other targets.
 fn directive(text: &str) -> Result<String, String> {
     if text.contains(['[', '{']) {
         return Ok(text.to_owned());
@@ -84,11 +82,11 @@ fn directive(text: &str) -> Result<String, String> {
     let level = known_level(text);
     match level.parse::<LevelFilter>().is_ok() || text.contains("::") || text == "zmesh" {
         true => Ok(level),
-        false => Err(format!("{text} is no level; for a part of the program say {text}=trace")),
+        false => Err(format!("{text} is not a log level; to select a module, use {text}=trace")),
     }
 }
 
-/// The usual level of that name; other programs have other names for some.
+/// Maps level names used by other programs to those of `tracing`.
 fn known_level(text: &str) -> String {
     let level = text.to_ascii_lowercase();
     match level.as_str() {
@@ -101,7 +99,7 @@ fn known_level(text: &str) -> String {
     }
 }
 
-/// Lines on their way to a writer. Each call of [`Write::write`] is one.
+/// A queue of lines for a writer. Each call of [`Write::write`] enqueues one line.
 struct Lines {
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -110,9 +108,9 @@ struct Lines {
 struct Queue {
     waiting: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// Whether one is being written.
+    /// Whether a line is being written.
     is_writing: bool,
-    /// Lines that found no room, or that the writer did not take.
+    /// Lines dropped because the queue was full or the write failed.
     lost: u64,
 }
 
@@ -122,21 +120,18 @@ impl Lines {
         Self { queue: Mutex::new(queue), changed: Condvar::new() }
     }
 
-    /// Writes all lines that come, for ever.
+    /// Writes queued lines forever.
     fn write_to(&self, mut writer: impl Write) {
-        let mut is_cut = false;
+        let mut is_truncated = false;
         loop {
             let mut line = self.take();
-            if is_cut {
+            if is_truncated {
                 line.insert(0, b'\n');
             }
             let (written, result) = write(&mut writer, &line);
-            is_cut = (is_cut && written == 0) || (written > 0 && written < line.len());
+            is_truncated = (is_truncated && written == 0) || (written > 0 && written < line.len());
             if let Some(lost) = self.written(result.is_ok()) {
-                tracing::warn!(
-                    lines = lost,
-                    "lines of this log are lost: they could not be written"
-                );
+                tracing::warn!(lines = lost, "dropped log lines that could not be written");
             }
         }
     }
@@ -153,7 +148,7 @@ impl Lines {
         }
     }
 
-    /// Takes note of what became of a line; says how many were lost before one that was written.
+    /// Records the result of a write. After a successful write, returns how many lines were dropped before it.
     fn written(&self, is_written: bool) -> Option<u64> {
         let mut queue = self.queue.lock();
         queue.is_writing = false;
@@ -175,7 +170,7 @@ impl Lines {
 impl Write for &Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut queue = self.queue.lock();
-        if queue.bytes + line.len() > WAITING_BYTES_MAX {
+        if queue.bytes + line.len() > QUEUED_BYTES_MAX {
             queue.lost += 1;
         } else {
             queue.bytes += line.len();
@@ -190,7 +185,7 @@ impl Write for &Lines {
     }
 }
 
-/// Writes as much as is taken; says how much that was.
+/// Writes as much of the line as possible, and returns the number of bytes written.
 fn write(writer: &mut impl Write, line: &[u8]) -> (usize, io::Result<()>) {
     let mut written = 0;
     while written < line.len() {
@@ -210,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    /// Who asks for warnings gets them, in whatever words.
+    /// Common aliases of a level are accepted.
     #[test]
     fn levels_are_understood_or_refused() {
         for (given, meant) in [
@@ -228,9 +223,9 @@ mod tests {
         }
     }
 
-    /// A file on a disk with so many bytes of room.
+    /// A file on a disk with limited free space.
     struct Disk {
-        room: Receiver<usize>,
+        capacity: Receiver<usize>,
         left: usize,
         written: Sender<Vec<u8>>,
     }
@@ -238,8 +233,8 @@ mod tests {
     impl Write for Disk {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             if self.left == 0 {
-                // Like a reader that hangs, until somebody says how it goes on.
-                self.left = self.room.recv().unwrap();
+                // Block like a stalled reader until the test provides the next capacity.
+                self.left = self.capacity.recv().unwrap();
                 if self.left == 0 {
                     return Err(ErrorKind::StorageFull.into());
                 }
@@ -255,32 +250,31 @@ mod tests {
         }
     }
 
-    /// A line that finds no room is lost, alone: who logs neither waits nor fails, and the next line
-    /// begins on a line of its own.
+    /// Only the line that does not fit is lost: the caller neither blocks nor fails, and the next line starts on a new line.
     #[test]
-    fn line_that_cannot_be_written_costs_that_line() {
+    fn failed_write_drops_only_that_line() {
         let lines: &'static Lines = Box::leak(Box::new(Lines::new()));
-        let (more, room) = mpsc::channel();
+        let (more, capacity) = mpsc::channel();
         let (written, taken) = mpsc::channel();
-        thread::spawn(move || lines.write_to(Disk { room, left: 0, written }));
+        thread::spawn(move || lines.write_to(Disk { capacity, left: 0, written }));
         for line in ["first\n", "second\n", "third\n"] {
             (&mut &*lines).write_all(line.as_bytes()).unwrap();
         }
         lines.finish(Duration::from_millis(1));
-        assert!(taken.try_recv().is_err(), "it hangs, and nobody waits for it");
-        for room in [9, 0, 7] {
-            more.send(room).unwrap();
+        assert!(taken.try_recv().is_err(), "the writer is stalled and callers do not wait");
+        for capacity in [9, 0, 7] {
+            more.send(capacity).unwrap();
         }
         lines.finish(Duration::from_secs(60));
         assert_eq!(taken.try_iter().collect::<Vec<_>>().concat(), b"first\nsec\nthird\n");
     }
 
-    /// Whoever logs without end beside a reader that hangs does not fill the memory.
+    /// Logging to a stalled reader uses bounded memory.
     #[test]
-    fn lines_that_wait_have_a_limit() {
+    fn line_queue_is_bounded() {
         let lines = Lines::new();
         for _ in 0..100 {
-            (&mut &lines).write_all(&[b'x'; WAITING_BYTES_MAX / 50]).unwrap();
+            (&mut &lines).write_all(&[b'x'; QUEUED_BYTES_MAX / 50]).unwrap();
         }
         let queue = lines.queue.lock();
         assert_eq!((queue.waiting.len(), queue.lost), (50, 50));

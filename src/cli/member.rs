@@ -1,8 +1,6 @@
-//! `zmesh member`: who takes part in the replicated services.
+//! `zmesh member`: manages the membership of the replicated services.
 //!
-//! A node is a member of every service of its cluster or of none, so each change is made for one
-//! service after the other. Every change may be asked for again: what is so already counts as done.
-//! A command that stopped half way is finished by running it again.
+//! A node is a member of either all services of its cluster or none, so each change is applied to one service after another. Every change is idempotent: a command that stopped halfway is completed by running it again.
 
 use std::time::Duration;
 
@@ -18,29 +16,29 @@ use super::output::Record;
 use super::progress::Progress;
 use super::{Connect, Context};
 
-/// Entries a member may lack and still have caught up: under load it always lacks some.
+/// Maximum lag, in entries, at which a member counts as caught up. Under load it always lags a little.
 const LAG_MAX: u64 = 1_000;
-/// Wait between two looks at how far a member is.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a node that is to be added may take to be seen.
-const SEEN_WITHIN: Duration = Duration::from_secs(5);
-/// What to do when a command stopped half way.
-const AGAIN: &str = "see `zmesh member list`, and run the command again: what is done stays done";
+/// Interval between polls of a member's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time to wait for a new node to appear in the mesh.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The suggested next step when a command stopped halfway.
+const AGAIN: &str = "see `zmesh member list`, and run the command again: completed steps are kept";
 
-/// What to do with the members.
+/// Subcommands of `zmesh member`.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List the members of every service, and how far each is.
+    /// List the members of every service and their replication progress.
     List(ListArgs),
-    /// Add a node that was started with `serve --join`, and wait until it has caught up.
+    /// Add a node started with `serve --join` as a learner, and wait until it has caught up.
     Add(AddArgs),
-    /// Let a member that has caught up vote.
+    /// Promote a learner that has caught up to voter.
     Promote(NodeArgs),
-    /// Remove a member for good; its directory can never come back.
+    /// Remove a member permanently; its data directory cannot be reused.
     Remove(NodeArgs),
-    /// Put a new node in the place of a member: add, catch up, promote, remove.
+    /// Replace a member with a new node: add, catch up, promote, remove.
     Replace(ReplaceArgs),
-    /// Make a voter the leader.
+    /// Transfer leadership to a voter.
     Transfer(TransferArgs),
 }
 
@@ -55,9 +53,9 @@ pub(super) struct ListArgs {
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.default_value("10m")))]
 pub(super) struct AddArgs {
-    /// The node.
+    /// Name of the node to add.
     node: NodeId,
-    /// Let it vote as soon as it has caught up.
+    /// Promote the node to voter once it has caught up.
     #[arg(long)]
     promote: bool,
     #[command(flatten)]
@@ -68,7 +66,7 @@ pub(super) struct AddArgs {
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.default_value("30s")))]
 pub(super) struct NodeArgs {
-    /// The member.
+    /// Name of the member.
     node: NodeId,
     #[command(flatten)]
     connect: Connect,
@@ -78,9 +76,9 @@ pub(super) struct NodeArgs {
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.default_value("10m")))]
 pub(super) struct ReplaceArgs {
-    /// The member that goes; it need not be up.
+    /// Member to remove; it need not be running.
     old: NodeId,
-    /// The node that takes its place.
+    /// Node that replaces it.
     new: NodeId,
     #[command(flatten)]
     connect: Connect,
@@ -90,9 +88,9 @@ pub(super) struct ReplaceArgs {
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.default_value("30s")))]
 pub(super) struct TransferArgs {
-    /// The voter.
+    /// Voter to transfer leadership to.
     node: NodeId,
-    /// Only of this service, such as `kv` [default: all].
+    /// Transfer only this service, such as `kv` [default: all].
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
     #[command(flatten)]
@@ -117,14 +115,14 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     done
 }
 
-/// The services of the mesh, and whoever works on their members.
+/// Admin clients for the services of the mesh.
 struct Members<'a> {
     client: &'a Client,
     context: &'a Context,
     services: Vec<Admin>,
 }
 
-/// One change of the members.
+/// One membership change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Step {
     Add,
@@ -134,7 +132,7 @@ enum Step {
 }
 
 impl Step {
-    /// What the member is afterwards.
+    /// Returns the member's state after this step.
     const fn result(self) -> &'static str {
         match self {
             Self::Add => "learner",
@@ -160,10 +158,9 @@ impl<'a> Members<'a> {
         client.settle().await;
         let services = Admin::services(&client.node);
         if services.is_empty() {
-            let message = "no node runs a replica of a cluster that has begun";
-            return Err(Failure::coded(Exit::Unreachable, ErrorCode::NoReplica, message).next(
-                "see `zmesh status --all`: a cluster begins when all of its members are up",
-            ));
+            let message = "no node runs a replica of a formed cluster";
+            return Err(Failure::coded(Exit::Unreachable, ErrorCode::NoReplica, message)
+                .next("see `zmesh status --all`: a cluster forms when all of its members are up"));
         }
         let services = services.iter().map(|service| Admin::new(&client.node, service)).collect();
         Ok(Self { client, context, services })
@@ -204,7 +201,7 @@ impl<'a> Members<'a> {
     }
 
     async fn add(&self, node: &NodeId, promote: bool) -> Result<(), Failure> {
-        self.is_seen(node).await?;
+        self.wait_for_node(node).await?;
         self.each(Step::Add, node).await?;
         self.catch_up(node).await?;
         match promote {
@@ -218,32 +215,34 @@ impl<'a> Members<'a> {
             return Err(unknown(node));
         }
         self.each(Step::Remove, node).await?;
-        self.say(&format!("stop {node}, if it runs: its directory cannot come back"))
+        self.print_text(&format!(
+            "stop {node} if it is running: its data directory cannot be reused"
+        ))
     }
 
     async fn replace(&self, old: &NodeId, new: &NodeId) -> Result<(), Failure> {
         if old == new {
-            let message = "a member cannot take its own place";
+            let message = "a member cannot replace itself";
             return Err(Failure::new(Exit::Usage, message)
                 .next("give the new node another name, and its own empty directory"));
         }
-        let old_is_there = self.is_member(old).await?;
-        if !old_is_there && !self.is_member(new).await? {
+        let old_is_member = self.is_member(old).await?;
+        if !old_is_member && !self.is_member(new).await? {
             return Err(unknown(old));
         }
         self.add(new, true).await?;
-        match old_is_there {
+        match old_is_member {
             true => self.remove(old).await,
-            false => self.say(&format!("{old} was removed before")),
+            false => self.print_text(&format!("{old} was already removed")),
         }
     }
 
-    /// Waits a little until a node is seen that can be added.
-    async fn is_seen(&self, node: &NodeId) -> Result<(), Failure> {
-        let within = SEEN_WITHIN.min(self.client.time_left());
+    /// Waits briefly until the node appears in the mesh with a replica of every service.
+    async fn wait_for_node(&self, node: &NodeId) -> Result<(), Failure> {
+        let within = DISCOVERY_TIMEOUT.min(self.client.time_left());
         let runs = async {
             while !self.services.iter().all(|service| service.runs(node)) {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         if tokio::time::timeout(within, runs).await.is_ok() {
@@ -251,12 +250,11 @@ impl<'a> Members<'a> {
         }
         let lacking = self.services.iter().filter(|service| !service.runs(node));
         let lacking: Vec<_> = lacking.map(Admin::service).collect();
-        let message = format!(
-            "{node} is not in the mesh, or has no directory for {} there",
-            lacking.join(", ")
-        );
+        let message =
+            format!("{node} is not in the mesh, or has no replica of {}", lacking.join(", "));
         let next = format!(
-            "start it: zmesh serve --id {node} --join --data-dir DIR --peer ADDRESS, DIR being empty"
+            "start it: zmesh serve --id {node} --join --data-dir DIR --peer ADDRESS (DIR must be \
+             empty)"
         );
         Err(Failure::coded(Exit::Refused, ErrorCode::MemberUnknown, message).next(next))
     }
@@ -274,7 +272,7 @@ impl<'a> Members<'a> {
         Ok(rosters)
     }
 
-    /// Makes a change for one service after the other; stops at the first that does not take it.
+    /// Applies a change to each service in turn, stopping at the first failure.
     async fn each(&self, step: Step, node: &NodeId) -> Result<(), Failure> {
         for (number, service) in self.services.iter().enumerate() {
             let left = self.client.time_left();
@@ -286,7 +284,7 @@ impl<'a> Members<'a> {
             };
             match done {
                 Ok(_) => self.report(service.service(), node, step)?,
-                // Another run has removed it here and stopped at a later service.
+                // An earlier run removed the node from this service and stopped at a later one.
                 Err(error) if step == Step::Remove && error.code() == ErrorCode::MemberUnknown => {
                     self.report(service.service(), node, step)?;
                 }
@@ -296,7 +294,7 @@ impl<'a> Members<'a> {
         Ok(())
     }
 
-    /// Which services have the change, and which have not.
+    /// Builds an error that lists the services that do and do not have the change.
     fn stopped(&self, step: Step, node: &NodeId, number: usize, error: &ClientError) -> Failure {
         let names = |services: &[Admin]| {
             let names: Vec<_> = services.iter().map(Admin::service).collect();
@@ -318,25 +316,26 @@ impl<'a> Members<'a> {
         failure.adding(&known)
     }
 
-    /// Waits until a member has nearly everything, and says how far it is.
+    /// Waits until a member has nearly caught up, showing its progress.
     async fn catch_up(&self, node: &NodeId) -> Result<(), Failure> {
         for service in &self.services {
             let mut progress = Progress::new(self.context.out);
             let name = service.service();
             loop {
                 if self.client.time_left().is_zero() {
-                    let message = format!("{node} has not caught up with {name}; it goes on");
+                    let message =
+                        format!("{node} has not caught up with {name} yet; replication continues");
                     return Err(Failure::coded(Exit::Unreachable, ErrorCode::MemberLags, message)
-                        .next("run the command again to wait on; --timeout waits longer"));
+                        .next("run the command again to keep waiting, or increase --timeout"));
                 }
-                // What fails is looked at again.
+                // Errors are retried on the next poll.
                 let roster = service.members(self.client.time_left()).await;
                 if let Ok(roster) = roster
-                    && follow(&roster, node, &mut progress)
+                    && show_progress(&roster, node, &mut progress)
                 {
                     break;
                 }
-                tokio::time::sleep(LOOK_INTERVAL.min(self.client.time_left())).await;
+                tokio::time::sleep(POLL_INTERVAL.min(self.client.time_left())).await;
             }
         }
         Ok(())
@@ -353,8 +352,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Says something to people.
-    fn say(&self, text: &str) -> Result<(), Failure> {
+    /// Prints a message, unless the output is JSON.
+    fn print_text(&self, text: &str) -> Result<(), Failure> {
         match self.context.out.is_json() {
             true => Ok(()),
             false => self.context.out.text(text),
@@ -362,33 +361,33 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Shows how far a member is; whether it has caught up.
-fn follow(roster: &Roster, node: &NodeId, progress: &mut Progress) -> bool {
+/// Shows a member's progress, and returns whether it has caught up.
+fn show_progress(roster: &Roster, node: &NodeId, progress: &mut Progress) -> bool {
     let Some(member) = roster.member(node) else { return false };
     if member.voter {
         return true;
     }
-    // Only the leader knows; without one there is nothing to show.
-    let Some(how) = member.progress else { return false };
-    if how.snapshot_bytes_total > 0 {
+    // Only the leader tracks progress; without one there is nothing to show.
+    let Some(follower) = member.progress else { return false };
+    if follower.snapshot_bytes_total > 0 {
         let what = format!("{}: snapshot to {node}, bytes", roster.service);
-        progress.set(&what, how.snapshot_bytes, how.snapshot_bytes_total);
+        progress.set(&what, follower.snapshot_bytes, follower.snapshot_bytes_total);
     } else {
         let what = format!("{}: entries on {node}", roster.service);
-        progress.set(&what, roster.commit.saturating_sub(how.lag), roster.commit);
+        progress.set(&what, roster.commit.saturating_sub(follower.lag), roster.commit);
     }
-    how.active && how.state == FollowerState::Replicating && how.lag <= LAG_MAX
+    follower.active && follower.state == FollowerState::Replicating && follower.lag <= LAG_MAX
 }
 
 fn unknown(node: &NodeId) -> Failure {
-    let message = format!("{node} is no member");
+    let message = format!("{node} is not a member");
     Failure::coded(Exit::Refused, ErrorCode::MemberUnknown, message).next("see `zmesh member list`")
 }
 
-/// A refusal or a loss, with what can be done about it.
+/// Converts a client error, adding a suggested next step.
 fn failed(service: &str, error: &ClientError, effect: Effect) -> Failure {
     let code = error.code();
-    // The code goes before the message anyway.
+    // `Failure` already prints the code in front of the message.
     let message = if let ClientError::Refused { message, .. }
     | ClientError::Unknown { message, .. } = error
     {
@@ -398,9 +397,9 @@ fn failed(service: &str, error: &ClientError, effect: Effect) -> Failure {
     };
     let failure = Failure::coded(Exit::of(code, effect), code, message);
     failure.next(if code == ErrorCode::QuorumAtRisk {
-        "bring the silent members back first"
+        "restore the unresponsive members first"
     } else if code == ErrorCode::MemberExists {
-        "remove the member of this name first, or give the node another name"
+        "remove the member with this name first, or give the node another name"
     } else if code == ErrorCode::NotVoter {
         "promote it first"
     } else {
@@ -429,14 +428,14 @@ impl Record for Row {
         };
         let dash = || "-".to_owned();
         let (lag, state) = match self.member.progress {
-            Some(how) if !how.active => (how.lag.to_string(), "silent".to_owned()),
-            Some(how) => {
-                let state = match how.state {
+            Some(follower) if !follower.active => (follower.lag.to_string(), "silent".to_owned()),
+            Some(follower) => {
+                let state = match follower.state {
                     FollowerState::Probing => "probing",
                     FollowerState::Replicating => "replicating",
                     FollowerState::Snapshot => "snapshot",
                 };
-                (how.lag.to_string(), state.to_owned())
+                (follower.lag.to_string(), state.to_owned())
             }
             None => (dash(), dash()),
         };

@@ -1,4 +1,4 @@
-//! Sends the spans of this process to a collector, in builds that can.
+//! Exports the spans of this process to a collector, in builds with the `otlp` feature.
 
 #[cfg(feature = "otlp")]
 mod exporter;
@@ -13,7 +13,7 @@ use super::failure::{Exit, Failure};
 #[cfg(not(feature = "otlp"))]
 use super::logging::Spans;
 
-/// There is none in this build.
+/// Placeholder for builds without the `otlp` feature.
 #[cfg(not(feature = "otlp"))]
 #[derive(Debug)]
 pub(super) enum Exporter {}
@@ -22,7 +22,7 @@ pub(super) enum Exporter {}
 impl Exporter {
     pub(super) fn start(_address: &str, _node: &NodeId) -> Result<Self, Failure> {
         Err(Failure::new(Exit::Usage, "this zmesh was built without OTLP")
-            .next("build it with the feature `otlp`, or leave node.otlp (--otlp) out"))
+            .next("build it with the feature `otlp`, or remove node.otlp (--otlp)"))
     }
 
     pub(super) fn layer(&self) -> Spans {

@@ -1,8 +1,6 @@
-//! What goes to standard output, and how.
+//! Formatting of standard output.
 //!
-//! A single text is printed as it is, records are a table of aligned columns. `--json` makes JSON
-//! of everything, one object in a line. Colours follow `--color`, `NO_COLOR` and whether there is a
-//! terminal.
+//! Text is printed verbatim and records as a table with aligned columns. With `--json`, everything is printed as JSON, one object per line. Colours depend on `--color`, `NO_COLOR` and whether the output is a terminal.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -20,17 +18,17 @@ pub(crate) struct Output {
     color: ColorChoice,
 }
 
-/// Something that can be a row of a table.
+/// A value that can be printed as a table row.
 pub(crate) trait Record: Serialize {
-    /// The titles of the columns.
+    /// The column titles.
     const COLUMNS: &'static [&'static str];
 
-    /// One text per column.
+    /// Returns one string per column.
     fn cells(&self) -> Vec<String>;
 }
 
 impl Output {
-    /// Output as the flags ask for it.
+    /// Creates the output from the `--json` and `--color` flags.
     pub(crate) fn new(json: bool, color: ColorChoice) -> Self {
         Self { json, terminal: io::stdout().is_terminal(), color }
     }
@@ -40,7 +38,7 @@ impl Output {
         self.json
     }
 
-    /// The colours that `--color` asks for.
+    /// Returns the `--color` choice.
     pub(crate) fn color(self) -> ColorChoice {
         self.color
     }
@@ -54,8 +52,7 @@ impl Output {
             .map_err(|error| failure::stdout(&error))
     }
 
-    /// Writes bytes as they are; on a terminal a newline follows, so that the prompt is not glued
-    /// to them.
+    /// Writes bytes verbatim. On a terminal, appends a newline so that the prompt starts on its own line.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
         let newline: &[u8] = if self.terminal { b"\n" } else { b"" };
         let mut stream = io::stdout().lock();
@@ -63,14 +60,14 @@ impl Output {
         written.and_then(|()| stream.flush()).map_err(|error| failure::stdout(&error))
     }
 
-    /// Writes bytes as they are and nothing else, on a terminal as well.
+    /// Writes bytes verbatim with no trailing newline, even on a terminal.
     pub(crate) fn raw(self, bytes: &[u8]) -> Result<(), Failure> {
         let mut stream = io::stdout().lock();
         let written = stream.write_all(bytes).and_then(|()| stream.flush());
         written.map_err(|error| failure::stdout(&error))
     }
 
-    /// Whether somebody looks at a terminal.
+    /// Whether standard output is a terminal.
     pub(crate) fn is_terminal(self) -> bool {
         self.terminal
     }
@@ -79,7 +76,7 @@ impl Output {
     pub(crate) fn json(self, value: &impl Serialize) -> Result<(), Failure> {
         let mut line = serde_json::to_vec(value).expect("our own records have string keys");
         line.push(b'\n');
-        // Not as text for a terminal, of which some characters are taken away.
+        // Bypass the terminal text stream, which strips some characters.
         self.raw(&line)
     }
 
@@ -116,7 +113,7 @@ mod tests {
         }
     }
 
-    /// Columns line up and no line ends in blanks, so that pasted output is clean.
+    /// Columns are aligned and lines have no trailing whitespace, so that pasted output is clean.
     #[test]
     fn table_has_aligned_columns() {
         let text = table(&[Row("a", 1), Row("long", 20)]);

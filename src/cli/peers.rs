@@ -1,4 +1,4 @@
-//! `zmesh peers`: whom a node is linked to, and whom it should be linked to.
+//! `zmesh peers`: lists a node's peers and its missing links.
 
 use serde::Serialize;
 use zmesh::status::{self, Overview, Peer};
@@ -16,8 +16,7 @@ pub(super) struct Args {
     connect: Connect,
 }
 
-/// Prints one record per peer of the node that `connect` leads to, this command left out, and then what it
-/// has no link to.
+/// Prints one record per peer of the connected node, excluding this command, followed by the addresses that the node has no link to.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let own = client.node.id().clone();
@@ -35,8 +34,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         true => Ok(()),
         false => {
             unlinked::print(unlinked.iter().map(|it| (&status.node, it)), context.out)?;
-            let strangers = unlinked::strangers(&status).into_iter();
-            strangers.map(|remark| format!("\n{remark}")).try_for_each(|it| context.out.text(&it))
+            let remarks = unlinked::dial_only_remark(&status).into_iter();
+            remarks.map(|remark| format!("\n{remark}")).try_for_each(|it| context.out.text(&it))
         }
     }
 }
@@ -45,16 +44,16 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 struct Row {
     #[serde(flatten)]
     peer: Peer,
-    /// Why there is no link.
+    /// The reason why there is no link.
     #[serde(skip_serializing_if = "Option::is_none")]
     unlinked: Option<String>,
 }
 
 impl Row {
-    /// An address without a link has the fields of a peer too, for programs that expect them.
+    /// Builds the row for an address without a link. It has the peer fields too, for programs that expect them.
     fn missing(unlinked: &Unlinked) -> Self {
         let peer = Peer {
-            node: NodeId::new("-").expect("a dash is a name"),
+            node: NodeId::new("-").expect("a dash is a valid node id"),
             incarnation: Incarnation::UNKNOWN.to_string(),
             address: Some(unlinked.address.clone()),
             directions: Vec::new(),
@@ -74,7 +73,7 @@ impl Record for Row {
         let peer = &self.peer;
         let address = peer.address.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
         let directions: Vec<_> = peer.directions.iter().map(|way| direction(*way)).collect();
-        // Those of the system are for machines.
+        // System labels are omitted from the table.
         let labels = peer.labels.iter().filter(|(name, _)| !name.starts_with('_'));
         let labels: Vec<_> = labels.map(|(name, value)| format!("{name}={value}")).collect();
         vec![

@@ -1,8 +1,6 @@
-//! A process that was started earlier, perhaps by another command, told apart from a stranger
-//! that got its number since.
+//! Identifies a process that was started earlier, possibly by another command, even if its PID has been reused.
 //!
-//! A process number alone is reused; together with the moment at which the process started it is
-//! not. Every signal is preceded by a comparison of both. [`all`] lists who is whose child.
+//! PIDs are reused, but the pair of PID and start time is unique. Both are compared before every signal. [`all`] lists the process tree.
 
 use std::io;
 use std::time::Duration;
@@ -12,30 +10,30 @@ use serde::{Deserialize, Serialize};
 use zmesh_base::platform::process::started;
 pub(super) use zmesh_base::platform::process::{Listed, all, find, has_variable, is_ignored};
 
-/// How often a process that is not our child is looked at while we wait for its end.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval between polls while waiting for a process that is not our child to exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// One process, for all time.
+/// The unique identity of a process.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Process {
-    /// The number, which the system may give to another process later.
+    /// The PID, which the system may reuse later.
     pub(super) pid: u32,
-    /// When it started, in the system's own words.
+    /// The start time, in a system-specific format.
     started: String,
 }
 
 impl Process {
-    /// The process that has this number at the moment.
+    /// Returns the process that currently has this PID.
     pub(super) fn of(pid: u32) -> Option<Self> {
         Some(Self { pid, started: started(pid)? })
     }
 
-    /// Whether this process, and not a stranger with its number, runs.
+    /// Whether this process, rather than another with the same PID, is running.
     pub(super) fn is_running(&self) -> bool {
         started(self.pid).as_ref() == Some(&self.started)
     }
 
-    /// Sends a signal, and says whether there was a process to send it to.
+    /// Sends a signal, and returns whether the process was running.
     ///
     /// # Errors
     ///
@@ -54,11 +52,11 @@ impl Process {
         }
     }
 
-    /// Waits until the process has ended, and says whether it did in time.
+    /// Waits for the process to exit, and returns whether it did in time.
     pub(super) async fn ended(&self, within: Duration) -> bool {
         let end = async {
             while self.is_running() {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(within, end).await.is_ok()
@@ -71,26 +69,26 @@ mod tests {
 
     use super::*;
 
-    /// The number alone must never be enough to kill: it may be a stranger's by the time.
+    /// A PID alone must never be enough to kill a process, because it may have been reused.
     #[tokio::test]
-    async fn stranger_with_the_same_number_is_left_alone() {
+    async fn process_with_a_reused_pid_is_not_signalled() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let process = Process::of(child.id()).unwrap();
-        let stranger = Process { started: "1@another-boot".to_owned(), ..process.clone() };
+        let reused = Process { started: "1@another-boot".to_owned(), ..process.clone() };
 
-        assert!(!stranger.is_running());
-        assert!(!stranger.signal(Signal::KILL).unwrap());
+        assert!(!reused.is_running());
+        assert!(!reused.signal(Signal::KILL).unwrap());
         assert!(process.is_running(), "the process was killed in place of another");
 
         assert!(process.signal(Signal::KILL).unwrap());
-        assert!(process.ended(Duration::from_secs(10)).await, "a process not waited for has ended");
+        assert!(process.ended(Duration::from_secs(10)).await, "a zombie counts as exited");
         child.wait().unwrap();
         assert!(!process.signal(Signal::KILL).unwrap());
     }
 
-    /// Whoever ends a command together with its children has to find them.
+    /// Terminating a command together with its children requires finding them.
     #[test]
-    fn child_is_listed_until_it_has_ended() {
+    fn child_is_listed_until_it_exits() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let (pid, own) = (Pid::from_child(&child), rustix::process::getpid());
         let listed = all().into_iter().find(|it| it.pid == pid).unwrap();

@@ -1,5 +1,4 @@
-//! How far long work is: a bar for somebody at a terminal, a line now and then for a file or a pipe,
-//! nothing with `--json`. Always on standard error, so that the output stays what it is.
+//! Progress of long-running work: a bar on a terminal, periodic lines for a file or a pipe, and nothing with `--json`. It always goes to standard error, so that standard output is unaffected.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -9,10 +8,10 @@ use zmesh::{Clock, Time};
 
 use super::output::Output;
 
-/// Time between two lines where there is no terminal.
+/// Interval between progress lines when there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The progress of one piece of work. Dropping it removes the bar.
+/// The progress of one task. Dropping it removes the bar.
 #[derive(Debug)]
 pub(super) struct Progress {
     shown: Shown,
@@ -27,7 +26,7 @@ enum Shown {
 }
 
 impl Progress {
-    /// Progress as it suits standard error and `--json`.
+    /// Selects the display according to standard error and `--json`.
     pub(super) fn new(out: Output) -> Self {
         let shown = match (out.is_json(), io::stderr().is_terminal()) {
             (true, _) => Shown::Nothing,
@@ -37,7 +36,7 @@ impl Progress {
         Self { shown, clock: Clock::start() }
     }
 
-    /// As [`new`](Self::new), but nothing where there is no terminal: for what runs every night.
+    /// Like [`new`](Self::new), but silent without a terminal, for commands that run as scheduled jobs.
     pub(super) fn at_terminal(out: Output) -> Self {
         let progress = Self::new(out);
         match progress.shown {
@@ -46,7 +45,7 @@ impl Progress {
         }
     }
 
-    /// Says what is being done, and how much of it is done.
+    /// Updates the current activity and its progress.
     pub(super) fn set(&mut self, what: &str, done: u64, total: u64) {
         match &mut self.shown {
             Shown::Nothing => {}
@@ -59,7 +58,7 @@ impl Progress {
                 let now = self.clock.now();
                 let line = format!("{what}: {done} of {total}");
                 if now >= *next && line != *last {
-                    // Nobody misses it if it cannot be said.
+                    // Progress output is best effort.
                     drop(writeln!(io::stderr().lock(), "{line}"));
                     (*last, *next) = (line, now + LINE_INTERVAL);
                 }
@@ -78,7 +77,7 @@ impl Drop for Progress {
 
 fn bar() -> ProgressBar {
     let style = ProgressStyle::with_template("{msg} [{bar:30}] {pos} of {len}");
-    let style = style.expect("the template is right").progress_chars("=> ");
+    let style = style.expect("the template is valid").progress_chars("=> ");
     ProgressBar::with_draw_target(Some(0), ProgressDrawTarget::stderr()).with_style(style)
 }
 
@@ -86,14 +85,14 @@ fn bar() -> ProgressBar {
 mod tests {
     use super::*;
 
-    /// The template is text that only a start of the bar reads.
+    /// The template is only parsed when a bar is created.
     #[test]
-    fn bar_takes_any_progress() {
+    fn bar_accepts_any_progress() {
         let mut progress = Progress { shown: Shown::Bar(bar()), clock: Clock::start() };
         for (done, total) in [(0, 0), (5, 3), (u64::MAX, u64::MAX)] {
             progress.set("work", done, total);
         }
-        let Shown::Bar(bar) = &progress.shown else { panic!("it was a bar") };
+        let Shown::Bar(bar) = &progress.shown else { panic!("expected a bar") };
         assert_eq!((bar.position(), bar.length()), (u64::MAX, Some(u64::MAX)));
     }
 }

@@ -1,4 +1,4 @@
-//! `zmesh publish`: one message to everybody who subscribes to its subject.
+//! `zmesh publish`: publishes one message to all subscribers of its subject.
 
 use serde_json::{Value, json};
 use zmesh::log::Log;
@@ -13,15 +13,15 @@ use super::{Connect, Context};
 /// Arguments of `zmesh publish`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The subject, such as orders.eu.created.
+    /// Subject, such as orders.eu.created.
     subject: String,
-    /// The message, sent as it is [default: empty]; `-` reads it from standard input.
+    /// Message, sent verbatim [default: empty]; `-` reads it from standard input.
     #[arg(allow_negative_numbers = true)]
     value: Option<String>,
-    /// The message is JSON: send it as MessagePack, for programs that read typed values.
+    /// Parse the message as JSON and send it as MessagePack, for subscribers that expect typed values.
     #[arg(long)]
     message_pack: bool,
-    /// Append it to this topic of the log as well, for those who subscribe later.
+    /// Also append the message to this topic, for later subscribers.
     #[arg(long, value_name = "TOPIC")]
     keep: Option<String>,
     #[command(flatten)]
@@ -30,8 +30,7 @@ pub(super) struct Args {
     connect: Connect,
 }
 
-/// Publishes the message. This command is linked to nodes that listen, and others like it are as well: so the
-/// first of these nodes publishes for it.
+/// Publishes the message through the first connected node. This command has no direct link to subscribers that do not listen, such as other CLI commands.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let value = match args.value.as_deref() {
         Some("-") => standard_input()?,
@@ -39,8 +38,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
     let typed: Option<Value> = match args.message_pack {
         true => Some(serde_json::from_slice(&value).map_err(|error| {
-            Failure::new(Exit::Usage, format!("the message is no JSON: {error}"))
-                .next("quote it for the shell, as in '{\"a\": 1}', or leave out --message-pack")
+            Failure::new(Exit::Usage, format!("the message is not valid JSON: {error}"))
+                .next("quote it for the shell, as in '{\"a\": 1}', or omit --message-pack")
         })?),
         false => None,
     };

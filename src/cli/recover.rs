@@ -1,8 +1,6 @@
-//! `zmesh recover`: when more than half of the members are gone for good, what one of them has becomes
-//! the beginning of a new cluster.
+//! `zmesh recover`: creates a new cluster from one member's data after a majority of members is permanently lost.
 //!
-//! Whether that is everything that was acknowledged nobody can tell, so it is never done without a
-//! word. The old directories stay as they are, and their members cannot mix with the new cluster.
+//! That member may lack acknowledged writes, so recovery always requires confirmation. The old directories are left unchanged, and their members cannot join the new cluster.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -23,21 +21,21 @@ use super::{Context, check};
 /// Arguments of `zmesh recover`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Data directories of members that are left; of several, the one that has most is taken.
+    /// Data directories of the surviving members; the most up-to-date one is used.
     #[arg(required = true)]
     dirs: Vec<PathBuf>,
-    /// The new data directory; it must not exist, or be empty.
+    /// New data directory; it must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// Say that the other members are gone for good, and that what only they had is lost.
+    /// Confirm that the other members are permanently lost, along with any data that only they had.
     #[arg(long, required = true)]
     force: bool,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long)]
     yes: bool,
 }
 
-/// One directory, with the replicas in it by the names of their services.
+/// One data directory and its replicas, by service name.
 struct Candidate {
     dir: PathBuf,
     replicas: BTreeMap<String, Report>,
@@ -48,37 +46,38 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let mut candidates = Vec::new();
     for dir in &args.dirs {
-        candidates.push(look_at(&disk, dir)?);
+        candidates.push(inspect(&disk, dir)?);
     }
     let best = choose(candidates)?;
     confirm(args, &best)?;
     for (service, report) in &best.replicas {
         let to = args.to.join(service);
-        let recovered = bring_over(&disk, service, &report.dir, &to)?;
+        let recovered = recover_service(&disk, service, &report.dir, &to)?;
         print(service, &recovered, context)?;
     }
     for service in empty_groups(&best) {
         print_empty(service, context)?;
     }
-    keep_groups(disk.as_ref(), &best.dir, &args.to)?;
+    copy_group_count(disk.as_ref(), &best.dir, &args.to)?;
     let node = best.replicas.values().find_map(|report| report.node.clone());
     let node = node.map_or_else(|| "NAME".to_owned(), |node| node.to_string());
     match context.out.is_json() {
         true => Ok(()),
         false => context.out.text(&format!(
-            "start it: zmesh serve --id {node} --data-dir {}; others join it as new members",
+            "start it: zmesh serve --id {node} --data-dir {}; other nodes can then join as new \
+             members",
             args.to.display()
         )),
     }
 }
 
-/// Copies the number of groups, durably: with another one the topics would not be found.
-fn keep_groups(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Failure> {
+/// Durably copies the number of log groups; with a different number, topics would not be found.
+fn copy_group_count(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Failure> {
     let (from, file) = (from.join(GROUPS_FILE), to.join(GROUPS_FILE));
     let copy = || {
         let groups = match std::fs::read(&from) {
             Ok(groups) => groups,
-            // The directory of one replica has none.
+            // The directory of a single replica has no such file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -92,7 +91,7 @@ fn keep_groups(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Failure> {
     })
 }
 
-/// Groups of the log that the directory was made for and holds nothing of: they begin anew.
+/// Returns the log groups that the directory is configured for but has no data of. They start empty.
 fn empty_groups(best: &Candidate) -> Vec<&'static str> {
     let groups = std::fs::read_to_string(best.dir.join(GROUPS_FILE)).unwrap_or_default();
     let groups = groups.trim().parse::<u16>().unwrap_or(0).min(log::GROUPS_MAX);
@@ -102,71 +101,72 @@ fn empty_groups(best: &Candidate) -> Vec<&'static str> {
 fn print_empty(service: &str, context: &Context) -> Result<(), Failure> {
     match context.out.is_json() {
         true => context.out.json(&json!({ "service": service, "index": null })),
-        false => context.out.text(&format!("{service}: nothing was found, so it begins empty")),
+        false => context.out.text(&format!("{service}: no data found, starting empty")),
     }
 }
 
-fn look_at(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Candidate, Failure> {
+fn inspect(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Candidate, Failure> {
     let mut replicas = BTreeMap::new();
     for replica in check::replicas(dir)? {
         let report = verify(disk, &replica)?;
         if let Some((file, offset, reason)) = report.damages().next() {
             let message = format!("{} is damaged at byte {offset}: {reason}", file.file.display());
             return Err(Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message).next(
-                "name the directory of another member, or see what can be done: zmesh repair",
+                "use the directory of another member, or list the repair options: zmesh repair",
             ));
         }
         let service = replica.strip_prefix(dir).ok().and_then(Path::file_name);
         let service = service.map(|name| name.to_string_lossy().into_owned());
-        // The directory of one replica may be named as well.
+        // The argument may also be the directory of a single replica.
         let service = service.unwrap_or_else(|| kv::SERVICE.to_owned());
         replicas.insert(service, report);
     }
     Ok(Candidate { dir: dir.to_path_buf(), replicas })
 }
 
-/// The directory whose replicas have at least as much as those of every other.
+/// Returns the directory that is at least as up to date as all others for every service.
 fn choose(candidates: Vec<Candidate>) -> Result<Candidate, Failure> {
     let last = |candidate: &Candidate, service: &str| {
         let report = candidate.replicas.get(service);
         report.map_or((0, 0), |report| (report.last_term, report.last_index))
     };
-    let has_most = |candidate: &Candidate| {
+    let is_most_recent = |candidate: &Candidate| {
         candidates.iter().all(|other| {
             let mut services = other.replicas.keys();
             services.all(|service| last(candidate, service) >= last(other, service))
         })
     };
-    let best = candidates.iter().position(has_most);
+    let best = candidates.iter().position(is_most_recent);
     let Some(best) = best else {
-        let message = "none of the directories has most of every service";
+        let message = "no directory is the most up to date for every service";
         return Err(Failure::new(Exit::Refused, message)
-            .next("compare them with `zmesh check`, and name the one to begin with"));
+            .next("compare them with `zmesh check`, and pass only the one to recover from"));
     };
     if let Some(empty) = candidates[best].replicas.values().find(|it| it.cluster.is_none()) {
-        let message = format!("{} has not got its data from the others yet", empty.dir.display());
+        let message =
+            format!("{} has not received its data from the other members yet", empty.dir.display());
         return Err(
-            Failure::new(Exit::Refused, message).next("name the directory of another member")
+            Failure::new(Exit::Refused, message).next("use the directory of another member")
         );
     }
     let mut candidates = candidates;
     Ok(candidates.swap_remove(best))
 }
 
-/// Asks at a terminal; elsewhere only the word counts.
+/// Prompts for confirmation on a terminal; otherwise requires `--yes`.
 fn confirm(args: &Args, best: &Candidate) -> Result<(), Failure> {
     if args.yes {
         return Ok(());
     }
     let refused = || {
         Failure::new(Exit::Usage, "not confirmed; nothing was done")
-            .next("--yes does it without asking")
+            .next("use --yes to skip the prompt")
     };
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(refused());
     }
     let question = format!(
-        "Begin a new cluster with what is in {}? What only other members have is lost. [y/N] ",
+        "Create a new cluster from {}? Data that only other members have will be lost. [y/N] ",
         best.dir.display()
     );
     let mut stderr = io::stderr().lock();
@@ -179,7 +179,7 @@ fn confirm(args: &Args, best: &Candidate) -> Result<(), Failure> {
     }
 }
 
-fn bring_over(
+fn recover_service(
     disk: &Arc<dyn Disk>,
     service: &str,
     from: &Path,
@@ -209,9 +209,10 @@ fn print(service: &str, recovered: &Recovered, context: &Context) -> Result<(), 
 impl From<RecoverError> for Failure {
     fn from(error: RecoverError) -> Self {
         if let RecoverError::NotEmpty { .. } = error {
-            return Self::from_error(Exit::Usage, &error).next("name another directory with --to");
+            return Self::from_error(Exit::Usage, &error)
+                .next("choose another directory with --to");
         }
         Self::from_error(Exit::Refused, &error)
-            .next("empty the new directory before you try again; the old ones are as they were")
+            .next("empty the new directory before retrying; the old ones are unchanged")
     }
 }

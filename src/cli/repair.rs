@@ -1,7 +1,6 @@
-//! `zmesh repair`: what can be done about a damaged data directory, and doing it when asked.
+//! `zmesh repair`: plans and applies repairs to a damaged data directory.
 //!
-//! Without `--apply` nothing is changed. Nothing is ever deleted: files that are in the way get a name
-//! that ends in `.damaged-N`.
+//! Without `--apply` nothing is changed. Nothing is ever deleted: damaged files are quarantined under a name that ends in `.damaged-N`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,22 +20,18 @@ use super::{Context, check};
 /// Arguments of `zmesh repair`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Data directory of a node that does not run.
+    /// Data directory of a stopped node.
     dir: PathBuf,
-    /// Do it; otherwise it is only said what would be done.
+    /// Apply the repairs; without this flag they are only listed.
     #[arg(long)]
     apply: bool,
-    /// Cut the end of the log where it is damaged, if it lies above what is known to be committed and
-    /// synced. Acknowledged entries may be lost: only for a node that is alone in its cluster.
+    /// Truncate the WAL at the damage, if that is past everything known to be committed and synced. May lose acknowledged entries: use only in a single-node cluster.
     #[arg(long, conflicts_with = "rejoin")]
     cut_unsynced: bool,
-    /// Put the whole directory aside, so that the node gets everything from the other members: the next
-    /// start takes its place among them again.
+    /// Quarantine the whole directory, so that on its next start the node rejoins and gets all data from the other members.
     #[arg(long)]
     rejoin: bool,
-    /// Do so although every file is sound: the directory, or a file in it, comes from a copy (a backup, an
-    /// image of the machine) and lacks what the node has confirmed since, or its state is not that of the
-    /// others. As itself the node must not vote again.
+    /// Rejoin even if all files are intact. Use this if the directory or a file in it was restored from a backup or machine image and lacks writes that the node acknowledged later, or if its state has diverged. Such a node must not vote again under its old identity.
     #[arg(long, requires = "rejoin")]
     even_if_sound: bool,
 }
@@ -61,7 +56,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
 }
 
-/// Repairs one replica after the other.
+/// Repairs each replica in turn.
 fn repair(
     args: &Args,
     disk: &Arc<dyn Disk>,
@@ -86,11 +81,10 @@ fn repair(
     let failure = |message: String| Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message);
     if !args.apply && possible > 0 {
         return Err(failure(format!("{shown} is damaged; nothing was changed"))
-            .next("do what is said above: run the command again with --apply"));
+            .next("to perform the steps above, run the command again with --apply"));
     }
-    Err(failure(format!("{shown} cannot be repaired by itself")).next(format!(
-        "if other members are up, join again: zmesh repair {shown} --rejoin --apply"
-    )))
+    Err(failure(format!("{shown} cannot be repaired locally"))
+        .next(format!("if other members are up, rejoin: zmesh repair {shown} --rejoin --apply")))
 }
 
 fn print(
@@ -115,10 +109,10 @@ fn print(
             }
             Action::Cut { file, offset, copy, reason } => {
                 let (file, copy) = (file.display(), copy.display());
-                format!("{would}copy {file} to {copy}, and cut it at byte {offset}: {reason}")
+                format!("{would}copy {file} to {copy}, and truncate it at byte {offset}: {reason}")
             }
             Action::Hopeless { file, reason } => {
-                format!("cannot do anything about {}: {reason}", file.display())
+                format!("cannot repair {}: {reason}", file.display())
             }
             Action::Rename { file, to } => {
                 format!("{would}rename {} back to {}", file.display(), to.display())
@@ -132,7 +126,7 @@ fn print(
     Ok(())
 }
 
-/// Puts the directory aside. The node is a member of every service or of none, so all of it goes.
+/// Quarantines the whole directory, because a node is a member of either all services or none.
 fn rejoin(
     args: &Args,
     disk: &Arc<dyn Disk>,
@@ -140,13 +134,13 @@ fn rejoin(
     context: &Context,
 ) -> Result<(), Failure> {
     let dir = &args.dir;
-    let aside = name_aside(&plain(dir), Path::exists);
+    let aside = name_aside(&without_trailing_slash(dir), Path::exists);
     let node = reports.iter().find_map(|report| report.node.clone());
-    // The new directory has to be for as many groups of the log.
+    // The new directory must have the same number of log groups.
     let groups = std::fs::read_to_string(dir.join(GROUPS_FILE)).ok();
     let by_itself = reports.iter().all(|report| may_rejoin(disk, &report.dir));
     if args.apply {
-        set_aside(dir, &aside, reports)?;
+        quarantine(dir, &aside, reports)?;
         if by_itself {
             prepare(disk, (&aside, dir), reports)?;
         }
@@ -159,10 +153,10 @@ fn rejoin(
     } else {
         let would = if args.apply { "" } else { "would " };
         let (from, to) = (dir.display(), aside.display());
-        context.out.text(&format!("{would}rename {from} to {to}, and begin {from} anew"))?;
+        context.out.text(&format!("{would}rename {from} to {to}, and recreate {from}"))?;
         context.out.text(&match by_itself {
-            true => "then start the node as before, while the other members are up: it takes its \
-                     place again and gets everything from them"
+            true => "then start the node as before, while the other members are up: it rejoins \
+                     and gets all data from them"
                 .to_owned(),
             false => steps(node.as_ref(), groups.as_deref().map(str::trim), dir),
         })?;
@@ -177,7 +171,7 @@ fn rejoin(
     }
 }
 
-/// Has every replica take its place again when the node is started on the new directory.
+/// Prepares every replica to rejoin when the node starts on the new directory.
 fn prepare(
     disk: &Arc<dyn Disk>,
     (aside, dir): (&Path, &Path),
@@ -186,7 +180,7 @@ fn prepare(
     let failed = |error: std::io::Error| {
         let (dir, aside) = (dir.display(), aside.display());
         Failure::new(Exit::Refused, format!("cannot write to {dir}: {error}"))
-            .next(format!("delete {dir}, give {aside} its name back, and run the command again"))
+            .next(format!("delete {dir}, rename {aside} back, and run the command again"))
     };
     for report in reports {
         let replica = report.dir.strip_prefix(dir).unwrap_or_else(|_| Path::new(""));
@@ -202,7 +196,7 @@ fn prepare(
     disk.sync_dir(dir).map_err(failed)
 }
 
-/// How the node comes back if nothing in its directory tells who it was.
+/// Returns the manual rejoin steps for a node whose identity cannot be read from its directory.
 fn steps(node: Option<&NodeId>, groups: Option<&str>, dir: &Path) -> String {
     let node = node.map_or("NODE", NodeId::as_str);
     let groups = groups.map(|groups| format!(" --log-groups {groups}")).unwrap_or_default();
@@ -215,13 +209,13 @@ fn steps(node: Option<&NodeId>, groups: Option<&str>, dir: &Path) -> String {
     )
 }
 
-fn set_aside(dir: &Path, aside: &Path, reports: &[Report]) -> Result<(), Failure> {
+fn quarantine(dir: &Path, aside: &Path, reports: &[Report]) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
         let (from, to) = (dir.display(), aside.display());
         Failure::new(Exit::Refused, format!("cannot rename {from} to {to}: {error}"))
-            .next("a mount point cannot be renamed: name a directory in it as --data-dir")
+            .next("a mount point cannot be renamed: use a subdirectory of it as --data-dir")
     };
-    // Held until the directory is out of the way, so that no replica starts on it meanwhile.
+    // Hold the locks until the directory is renamed, so that no replica starts on it meanwhile.
     let mut held: Vec<Box<dyn DiskLock>> = Vec::new();
     for report in reports {
         let lock = RealDisk.try_lock(&report.dir.join("lock")).map_err(failed)?;
@@ -234,8 +228,8 @@ fn set_aside(dir: &Path, aside: &Path, reports: &[Report]) -> Result<(), Failure
     RealDisk.sync_dir(parent.unwrap_or_else(|| Path::new("."))).map_err(failed)
 }
 
-/// The path without a slash at its end, which would be in the way of another name.
-fn plain(dir: &Path) -> PathBuf {
+/// Strips a trailing slash, so that a suffix can be appended to the name.
+fn without_trailing_slash(dir: &Path) -> PathBuf {
     dir.components().collect()
 }
 
@@ -245,6 +239,6 @@ impl From<RepairError> for Failure {
             return error.into();
         }
         Self::from_error(Exit::Refused, &error)
-            .next("run the command again: what is done stays done")
+            .next("run the command again: completed steps are kept")
     }
 }

@@ -1,4 +1,4 @@
-//! `zmesh request`: one request to one node, to any, or to all that match.
+//! `zmesh request`: sends a request to one node, to any matching node, or to all matching nodes.
 
 use std::io::{self, Read};
 
@@ -24,42 +24,42 @@ pub(super) struct Args {
     connect: Connect,
 }
 
-/// What is sent, and to whom. The same for requests and ticks.
+/// A message and its recipients, shared by requests and ticks.
 #[derive(Debug, clap::Args)]
 pub(super) struct Message {
-    /// The subject, such as math.sum.
+    /// Subject, such as math.sum.
     pub(super) subject: String,
-    /// The payload: JSON, sent as MessagePack [default: null]; `-` reads it from standard input.
+    /// JSON payload, sent as MessagePack [default: null]; `-` reads it from standard input.
     #[arg(allow_negative_numbers = true)]
     payload: Option<String>,
-    /// Send the bytes of the payload as they are.
+    /// Send the payload as raw bytes.
     #[arg(long)]
     raw: bool,
-    /// The node it is for [default: the node that --connect leads to].
+    /// Send to this node [default: the node reached by --connect].
     #[arg(long, value_name = "NAME", conflicts_with_all = ["any", "all"])]
     to: Option<NodeId>,
-    /// One of the nodes that match, chosen at random: role=math,cores>=4; "" matches every node.
+    /// Send to one random node that matches a label filter, such as role=math,cores>=4; "" matches every node.
     #[arg(long, value_name = "FILTER", conflicts_with = "all")]
     any: Option<Filter>,
-    /// Every node that matches.
+    /// Send to every node that matches a label filter.
     #[arg(long, value_name = "FILTER")]
     all: Option<Filter>,
     #[command(flatten)]
     headers: HeaderArgs,
 }
 
-/// Bytes of a payload that are read from standard input; JSON may be longer than what is sent.
+/// Maximum bytes read from standard input; JSON can be longer than the encoded payload.
 const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 pub(super) fn standard_input() -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
-    // One byte more than is taken is enough to be refused.
+    // Read one byte past the limit to detect oversized input.
     let read = io::stdin().lock().take(INPUT_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| {
         Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
     })?;
     match bytes.len() as u64 > INPUT_BYTES_MAX {
-        true => Err(Failure::new(Exit::Usage, "standard input has more than 64 MiB")),
+        true => Err(Failure::new(Exit::Usage, "standard input exceeds 64 MiB")),
         false => Ok(bytes),
     }
 }
@@ -72,7 +72,7 @@ pub(super) enum Payload {
 }
 
 impl Message {
-    /// The payload, read before anybody is dialed.
+    /// Reads and parses the payload. Called before connecting.
     pub(super) fn payload(&self) -> Result<Payload, Failure> {
         let text = match self.payload.as_deref() {
             Some("-") => standard_input()?,
@@ -84,7 +84,7 @@ impl Message {
             return Ok(Payload::Raw(text.into()));
         }
         let refused = |reason: String| {
-            Failure::new(Exit::Usage, format!("the payload is no JSON: {reason}"))
+            Failure::new(Exit::Usage, format!("the payload is not valid JSON: {reason}"))
                 .next("quote it for the shell, as in '{\"a\": 1}', or send bytes with --raw")
         };
         let text = text::decode(&text).map_err(|error| refused(error.to_string()))?;
@@ -92,12 +92,12 @@ impl Message {
         Ok(Payload::MessagePack(value))
     }
 
-    /// A node that puts the headers on what it sends.
+    /// Returns a node handle that attaches the headers to its messages.
     pub(super) fn sender(&self, client: &Client) -> Result<Node, Failure> {
         Ok(client.node.with_headers(self.headers.headers()?))
     }
 
-    /// The nodes it is for; at least one.
+    /// Returns the recipients; at least one.
     pub(super) async fn targets(&self, client: &Client) -> Result<Vec<NodeId>, Failure> {
         if let Some(id) = &self.to {
             client.joined(id).await?;
@@ -145,7 +145,7 @@ async fn send(message: &Message, payload: &Payload, client: &Client) -> Result<R
         };
         (node, request.timeout(within))
     });
-    // All are sent before the first is awaited.
+    // Send all requests before awaiting any.
     let sent: Vec<_> =
         requests.map(|(node, request)| (node, IntoFuture::into_future(request))).collect();
     let mut replies = Vec::new();
@@ -155,7 +155,7 @@ async fn send(message: &Message, payload: &Payload, client: &Client) -> Result<R
     Ok(replies)
 }
 
-/// MessagePack is printed as JSON, and bytes as they are unless JSON is asked for.
+/// Prints MessagePack as JSON, and raw bytes verbatim unless `--json` is given.
 fn print(reply: &Undecoded, out: Output) -> Result<(), Failure> {
     match reply.format {
         Format::Raw if !out.is_json() => out.bytes(&reply.payload),
@@ -163,7 +163,7 @@ fn print(reply: &Undecoded, out: Output) -> Result<(), Failure> {
     }
 }
 
-/// One line for each node; fails as the first of them that failed.
+/// Prints one line per node, and returns the first error.
 fn print_all(replies: Replies, out: Output) -> Result<(), Failure> {
     let mut first = None;
     for (node, reply) in replies {

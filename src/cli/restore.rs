@@ -1,7 +1,6 @@
-//! `zmesh restore`: a dump, written into a cluster.
+//! `zmesh restore`: imports a dump into a cluster.
 //!
-//! All of it is read and checked before anything is written. What comes from a pipe can be read only once,
-//! so it is kept in a file that has no name until it is restored.
+//! The whole dump is validated before anything is written. A pipe can be read only once, so its contents are spooled to an unnamed temporary file.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -17,27 +16,25 @@ use zmesh::log::{Log, PAGE_ROWS_MAX};
 use zmesh::{Effect, ErrorCode};
 
 use super::client::Client;
-use super::dump::{has_log, in_time, in_words};
+use super::dump::{has_log, summarize, with_deadline};
 use super::failure::{Exit, Failure};
 use super::progress::Progress;
 use super::{Connect, Context};
 
-/// What to do when it was cut off.
-const AGAIN: &str = "run the command again with --merge: it goes on from there";
-/// What to do when a copy has no room.
-const ROOM: &str = "name a directory with more room: TMPDIR=DIR zmesh restore ...";
-/// Bytes that are read at once.
+/// The suggested next step after an interrupted restore.
+const AGAIN: &str = "run the command again with --merge to resume";
+/// The suggested next step when there is no space for the spool file.
+const NO_SPACE: &str = "use a directory with more free space: TMPDIR=DIR zmesh restore ...";
+/// Size of the read buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Arguments of `zmesh restore`.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.default_value("1h")))]
 pub(super) struct Args {
-    /// The dump; `-` is standard input. All of it is read and checked before anything is written: what
-    /// comes from a pipe is kept in /var/tmp meanwhile, or in the directory that TMPDIR names.
+    /// Dump file, or `-` for standard input. It is fully validated before anything is written; piped input is spooled to TMPDIR, or /var/tmp by default.
     file: PathBuf,
-    /// Write into a store that has keys: those of the dump replace them. A topic that has records must
-    /// have those of the dump, such as after a restore that was interrupted, and gets the rest.
+    /// Restore into a non-empty cluster. Keys in the dump overwrite existing keys. A non-empty topic must match the start of the dump's topic, as after an interrupted restore, and receives the remaining records.
     #[arg(long)]
     merge: bool,
     #[command(flatten)]
@@ -53,7 +50,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     restored?;
     match context.out.is_json() {
         true => context.out.json(&json!({ "restored": counts })),
-        false => context.out.text(&format!("restored {}", in_words(&counts))),
+        false => context.out.text(&format!("restored {}", summarize(&counts))),
     }
 }
 
@@ -66,8 +63,8 @@ async fn restore(
 ) -> Result<(), Failure> {
     if counts.topics > 0 && !has_log(client).await {
         let message =
-            "the dump has topics, and no node of this mesh has a log; nothing was written";
-        return Err(Failure::new(Exit::Refused, message).next("start nodes that have a log"));
+            "the dump has topics, but no node in this mesh runs the log; nothing was written";
+        return Err(Failure::new(Exit::Refused, message).next("start nodes with the log enabled"));
     }
     let mut import = Import::new(&client.node);
     if args.merge {
@@ -76,13 +73,13 @@ async fn restore(
         && (counts.keys == 0 || is_empty(client).await?)
         && let Some(topic) = topic_in_use(client, source).await?
     {
-        // Before any key is written.
+        // Fail before any key is written.
         return Err(failed(&ImportError::TopicInUse { topic }).adding("nothing was written"));
     }
-    let reader = source.again()?;
+    let reader = source.rewind()?;
     let mut progress = Progress::at_terminal(context.out);
-    let mut told = |what: &str, done, total| progress.set(what, done, total);
-    let restored = in_time(client, import.run(reader, counts, &mut told)).await;
+    let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
+    let restored = with_deadline(client, import.run(reader, counts, &mut on_progress)).await;
     let (failure, effect) = match restored {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error)) => (failed(&error), error.effect()),
@@ -91,18 +88,18 @@ async fn restore(
     let written = import.written();
     Err(match (written == Counts::default(), effect) {
         (true, Effect::None) => failure.adding("nothing was written"),
-        (true, Effect::Unknown) => failure.adding("nothing is known to be written"),
-        (false, _) => failure.adding(&format!("{} have been written", in_words(&written))),
+        (true, Effect::Unknown) => failure.adding("no write is known to have succeeded"),
+        (false, _) => failure.adding(&format!("{} have been written", summarize(&written))),
     })
 }
 
-/// Whether the store has no keys. If it has some, the import refuses before it writes anything.
+/// Whether the store has no keys. If it has any, the import fails before writing anything.
 async fn is_empty(client: &Client) -> Result<bool, Failure> {
     let state = Kv::new(&client.node).state().await;
     Ok(state.map_err(|error| failed(&ImportError::Kv(error)))?.keys == 0)
 }
 
-/// A topic of the dump that has had records in this cluster.
+/// Returns a topic in the dump that has already had records in this cluster.
 async fn topic_in_use(client: &Client, source: &Source) -> Result<Option<String>, Failure> {
     let (log, mut used) = (Log::new(&client.node), BTreeSet::new());
     let mut after = String::new();
@@ -113,7 +110,7 @@ async fn topic_in_use(client: &Client, source: &Source) -> Result<Option<String>
         after.clone_from(last);
         used.extend(page.into_iter().filter(|(_, view)| view.next > 0).map(|(topic, _)| topic));
     }
-    let mut reader = source.again()?;
+    let mut reader = source.rewind()?;
     while !used.is_empty() {
         let item = reader.next().map_err(|error| refused(&source.name, reader.lines(), &error))?;
         match item {
@@ -129,9 +126,8 @@ fn failed(error: &ImportError) -> Failure {
     if let ImportError::Kv(error) = error {
         let failure = Failure::from_code(error.code(), error.effect(), error);
         return match error.code() == ErrorCode::QuotaExceeded {
-            true => {
-                failure.next("raise it with `zmesh kv limits`, and run the command with --merge")
-            }
+            true => failure
+                .next("raise the limit with `zmesh kv limits`, and run the command with --merge"),
             false => failure.next(AGAIN),
         };
     }
@@ -140,21 +136,20 @@ fn failed(error: &ImportError) -> Failure {
     }
     let failure = Failure::from_error(Exit::Refused, error);
     if let ImportError::StoreInUse { .. } = error {
-        let next = "restore into an empty cluster; with --merge, keys lose what they have now to \
-                    what the dump has";
+        let next = "restore into an empty cluster, or use --merge to overwrite existing keys";
         return failure.next(next);
     }
     if let ImportError::TopicInUse { .. } = error {
-        let next = "restore into an empty cluster, or go on with what was interrupted: --merge";
+        let next = "restore into an empty cluster, or resume an interrupted restore with --merge";
         return failure.next(next);
     }
     if let ImportError::TopicDiffers { .. } = error {
-        return failure.next("restore into an empty cluster: this topic has a history of its own");
+        return failure.next("restore into an empty cluster: this topic has different records");
     }
     failure.next(AGAIN)
 }
 
-/// A dump that can be read again from where it begins.
+/// A dump that can be re-read from its start.
 #[derive(Debug)]
 struct Source {
     name: String,
@@ -163,7 +158,7 @@ struct Source {
 }
 
 impl Source {
-    /// Reads a whole dump, so that half of one is never written anywhere.
+    /// Validates a whole dump, so that a partial one is never restored.
     fn checked(file: &Path, context: &Context) -> Result<(Self, Counts), Failure> {
         let is_stdin = file == Path::new("-");
         let name = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
@@ -175,23 +170,24 @@ impl Source {
         let mut file = opened.map_err(cannot)?;
         let found = file.metadata().map_err(cannot)?;
         let mut progress = Progress::at_terminal(context.out);
-        let mut told = |bytes| progress.set("bytes checked", bytes, found.len().max(bytes));
+        let mut on_progress = |bytes| progress.set("bytes checked", bytes, found.len().max(bytes));
         if found.is_file() {
             let start = file.stream_position().map_err(cannot)?;
-            let counts = check(&name, &file, &mut told)?;
+            let counts = check(&name, &file, &mut on_progress)?;
             return Ok((Self { name, file, start }, counts));
         }
-        let folder = spool_folder();
+        let folder = spool_dir();
         let spool = tempfile::tempfile_in(&folder).map_err(|error| {
-            let message = format!("cannot keep a copy of {name} in {}: {error}", folder.display());
-            Failure::new(Exit::Refused, message).next(ROOM)
+            let message = format!("cannot spool {name} to {}: {error}", folder.display());
+            Failure::new(Exit::Refused, message).next(NO_SPACE)
         })?;
-        let counts = check(&name, Tee { from: file, to: &spool, folder: &folder }, &mut told)?;
+        let counts =
+            check(&name, Tee { from: file, to: &spool, folder: &folder }, &mut on_progress)?;
         Ok((Self { name, file: spool, start: 0 }, counts))
     }
 
-    /// Reads it from its beginning on.
-    fn again(&self) -> Result<Reader<BufReader<&File>>, Failure> {
+    /// Returns a reader positioned at the start of the dump.
+    fn rewind(&self) -> Result<Reader<BufReader<&File>>, Failure> {
         let mut file = &self.file;
         let found = file.seek(SeekFrom::Start(self.start)).map_err(DumpError::Io);
         let reader = found.and_then(|_| Reader::new(BufReader::with_capacity(BUFFER_BYTES, file)));
@@ -199,35 +195,39 @@ impl Source {
     }
 }
 
-/// Where what comes from a pipe is kept: a directory that is on a disk, where the system has one.
-fn spool_folder() -> PathBuf {
+/// Returns the directory for spooling piped input, preferring one that is on disk.
+fn spool_dir() -> PathBuf {
     let on_disk = || Some(PathBuf::from("/var/tmp")).filter(|folder| folder.is_dir());
     env::var_os("TMPDIR").map(PathBuf::from).or_else(on_disk).unwrap_or_else(env::temp_dir)
 }
 
-fn check(name: &str, input: impl Read, told: &mut dyn FnMut(u64)) -> Result<Counts, Failure> {
+fn check(
+    name: &str,
+    input: impl Read,
+    on_progress: &mut dyn FnMut(u64),
+) -> Result<Counts, Failure> {
     let input = BufReader::with_capacity(BUFFER_BYTES, input);
     let mut reader = Reader::new(input).map_err(|error| refused(name, 1, &error))?;
-    reader.check(told).map_err(|error| refused(name, reader.lines(), &error))
+    reader.check(on_progress).map_err(|error| refused(name, reader.lines(), &error))
 }
 
-/// Why a dump is not even begun to be restored.
+/// Converts an error that prevents the restore from starting.
 fn refused(name: &str, line: u64, error: &DumpError) -> Failure {
     let (message, nothing) = (format!("{name}: {error}"), "nothing was written");
     let refused = |message| Failure::new(Exit::Refused, message).adding(nothing);
     if let DumpError::Io(error) = error {
         return match error.kind() == ErrorKind::StorageFull {
-            true => refused(message).next(ROOM),
+            true => refused(message).next(NO_SPACE),
             false => refused(message),
         };
     }
     if let DumpError::Newer { .. } = error {
-        return refused(message).next("start a newer zmesh");
+        return refused(message).next("use a newer version of zmesh");
     }
     if let DumpError::Packed { unpack, .. } = error {
         return refused(message).next(format!("{unpack} FILE | zmesh restore -"));
     }
-    // Others say the line themselves.
+    // The other errors already include the line number.
     let message = match matches!(error, DumpError::Cut | DumpError::Damaged { .. }) {
         true => format!("{name}, line {line}: {error}"),
         false => message,
@@ -235,7 +235,7 @@ fn refused(name: &str, line: u64, error: &DumpError) -> Failure {
     Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message).adding(nothing)
 }
 
-/// Keeps a copy of what is read.
+/// Copies everything that is read to a file.
 struct Tee<'a> {
     from: File,
     to: &'a File,
@@ -246,7 +246,7 @@ impl Read for Tee<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(buffer)?;
         self.to.write_all(&buffer[..count]).map_err(|error| {
-            let message = format!("cannot keep a copy in {}: {error}", self.folder.display());
+            let message = format!("cannot spool to {}: {error}", self.folder.display());
             io::Error::new(error.kind(), message)
         })?;
         Ok(count)

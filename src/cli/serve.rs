@@ -1,23 +1,12 @@
-//! `zmesh serve`: one node, and its replicas if it has a data directory, until a signal.
+//! `zmesh serve`: runs one node, with its replicas if it has a data directory, until it is signalled.
 //!
-//! # Contract with whoever starts it
+//! # Contract with the parent process
 //!
-//! - Standard output carries exactly one line, written when the node is bound and takes requests:
-//!   `ready node=NAME address=ADDRESS`, or with `--json`
-//!   `{"ready":true,"node":"NAME","address":"ADDRESS"}`. A replica that does not sync every write
-//!   adds ` sync=MODE`, or `"sync":"MODE"`; a node with HTTP adds ` http=HOST:PORT`, or
-//!   `"http":"HOST:PORT"`, and so with `redis`, `tcp_kv` and `tcp_log`. Only with `--print` something follows it:
-//!   a line for each tick. Otherwise a starter may close its end of the pipe. Diagnostics go to
-//!   standard error.
-//! - The line does not wait for a leader: a replica that comes back alone is ready, and has no
-//!   quorum. Writes wait for one, up to their deadline.
-//! - SIGTERM, SIGINT and SIGHUP stop the node in order: it takes no more requests and answers those
-//!   that it has, what it leads is handed on, the log is synced and closed, peers are told; exit code
-//!   0. Under `nohup`, SIGHUP is ignored.
-//! - With `--exit-with-parent`, the end of standard input means the same as SIGTERM: a starter
-//!   holds the other end of the pipe, which closes however the starter dies.
-//! - A replica that cannot go on ends the process: exit code 5 if its files are damaged, 2 if the
-//!   directory is not this node's or is in use, 1 if the disk failed.
+//! - Standard output carries exactly one line, written once the node is bound and accepts requests: `ready node=NAME address=ADDRESS`, or with `--json` `{"ready":true,"node":"NAME","address":"ADDRESS"}`. A replica that does not sync every write adds ` sync=MODE`, or `"sync":"MODE"`; a node with HTTP adds ` http=HOST:PORT`, or `"http":"HOST:PORT"`, and likewise for `redis`, `tcp_kv` and `tcp_log`. Only `--print` adds further output: one line per tick. Otherwise the parent may close its end of the pipe. Log output goes to standard error.
+//! - The line does not wait for a leader: a replica that restarts on its own is ready but has no quorum. Writes wait for a quorum until their deadline.
+//! - SIGTERM, SIGINT and SIGHUP stop the node gracefully: it stops accepting requests, finishes those in flight, transfers leadership, syncs and closes the WAL, notifies its peers, and exits with code 0. Under `nohup`, SIGHUP is ignored.
+//! - With `--exit-with-parent`, EOF on standard input acts like SIGTERM. The parent holds the other end of the pipe, which closes however the parent dies.
+//! - A fatal replica error ends the process: exit code 5 if its files are damaged, 2 if the directory belongs to another node or is in use, 1 if the disk failed.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -49,24 +38,24 @@ use super::output::Output;
 use super::tcp::Tcp;
 use super::{Context, logging, print, process, version};
 
-/// The subject of the handler that sends back what it gets.
+/// The subject of the echo handler.
 const ECHO: &str = "zmesh.echo";
-/// Time in which a node that is asked to stop has answered what it has in hand.
-const FINISHING_MAX: Duration = Duration::from_secs(3);
-/// Time in which a replica that is asked to stop has synced and closed its log.
-const CLOSING_MAX: Duration = Duration::from_secs(5);
-/// Time between two warnings that the node is open.
+/// Time that a stopping node has to finish in-flight requests.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time that a stopping replica has to sync and close its WAL.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between warnings that the node is unprotected.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
-/// Echoes at work at once.
+/// Maximum number of concurrent echo requests.
 const ECHOES_MAX: usize = 1_024;
 
 /// Arguments of `zmesh serve`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Stop when standard input ends, so that no node outlives whoever started it.
+    /// Stop when standard input is closed, so that the node does not outlive its parent process.
     #[arg(long)]
     exit_with_parent: bool,
-    /// Print ticks whose subject matches, such as metrics.> (* is a word, > is the rest).
+    /// Print ticks whose subject matches, such as metrics.> (* matches one word, > all remaining words).
     #[arg(long, value_name = "PATTERN", value_parser = pattern)]
     print: Option<String>,
     #[command(flatten)]
@@ -75,19 +64,21 @@ pub(super) struct Args {
 
 fn pattern(text: &str) -> Result<String, String> {
     match Pattern::new(text) {
-        Ok(pattern) if pattern.as_str().starts_with('_') => Err("belongs to the system".to_owned()),
+        Ok(pattern) if pattern.as_str().starts_with('_') => {
+            Err("is reserved for system subjects".to_owned())
+        }
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }
 
-/// Where programs without zmesh are served, by what they speak.
+/// The listen addresses for non-zmesh clients, by protocol.
 type Addresses = BTreeMap<&'static str, SocketAddr>;
 
 /// Why a node stops.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum StopReason {
-    /// Standard input ended under `--exit-with-parent`.
+    /// Standard input was closed under `--exit-with-parent`.
     ParentGone,
     /// SIGINT, SIGTERM or SIGHUP.
     Signal,
@@ -114,11 +105,10 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let node = start(&config, &id, keyring.as_ref())?;
     match keyring {
         Some(keyring) => drop(tokio::spawn(keyring.follow(node.clone()))),
-        None => remind(&config),
+        None => warn_if_insecure(&config),
     }
     let host = config.replica.as_ref().map(|replica| host(&node, replica)).transpose()?;
-    // Replicas open their directories when their tasks are first run: one that is refused is never
-    // ready.
+    // Replicas open their directories when their tasks first run. Yield so that a node whose directory is rejected never reports ready.
     tokio::task::yield_now().await;
     let http = Http::start(&node, host.as_ref(), &config, build(&config))?;
     let tcp = Tcp::start(&node, host.as_ref(), &config, &http)?;
@@ -126,10 +116,10 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let addresses = http_address.into_iter().chain(tcp.addresses()).collect();
     let running = async {
         serve(&node, host.as_ref(), &config, args.print.as_deref(), context.out, &addresses)?;
-        tell(NotifyState::Ready);
-        let reason = stop.asked().await;
+        notify_systemd(NotifyState::Ready);
+        let reason = stop.requested().await;
         tracing::info!(?reason, "stopping");
-        tell(NotifyState::Stopping);
+        notify_systemd(NotifyState::Stopping);
         Ok(())
     };
     let ended = tokio::select! {
@@ -140,11 +130,11 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     http.stop().await;
     tcp.stop().await;
     if ended.is_ok() {
-        node.finish(FINISHING_MAX).await;
+        node.finish(DRAIN_TIMEOUT).await;
     }
     if let Some(host) = &host {
-        // A disk that hangs must not keep the process.
-        drop(tokio::time::timeout(CLOSING_MAX, host.close()).await);
+        // A hung disk must not keep the process from exiting.
+        drop(tokio::time::timeout(CLOSE_TIMEOUT, host.close()).await);
     }
     drop(host);
     node.stop().await;
@@ -152,22 +142,22 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     ended
 }
 
-/// Tells systemd, if that has started the node and wants to know.
-fn tell(state: NotifyState<'_>) {
+/// Notifies systemd, if it started the node and expects notifications.
+fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "systemd does not hear how the node is");
+        tracing::warn!(%error, "failed to notify systemd");
     }
 }
 
-/// Says every minute that the node is open to whoever reaches it, if it is.
-fn remind(config: &Config) {
+/// Warns every minute if other machines can reach the node without authentication.
+fn warn_if_insecure(config: &Config) {
     let NodeConfig { bind, insecure, .. } = &config.node;
     if *insecure && !bind.is_local() {
         let bind = bind.clone();
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(REMINDER_INTERVAL).await;
-                tracing::warn!(%bind, "open to whoever reaches it (node.insecure)");
+                tracing::warn!(%bind, "accepting unauthenticated connections (node.insecure)");
             }
         });
     }
@@ -228,7 +218,7 @@ fn not_started(error: &StartError) -> Failure {
     let failure = Failure::from_error(Exit::Usage, error);
     let StartError::Bind(BindError::Refused { reason, .. }) = error else { return failure };
     if reason.contains("in use") {
-        failure.next("stop what listens there, or choose another address with --bind")
+        failure.next("stop the process that listens there, or choose another address with --bind")
     } else if reason.contains("denied") {
         failure.next("ports below 1024 need privileges: choose another with --bind")
     } else {
@@ -257,7 +247,7 @@ fn host(node: &Node, replica: &ReplicaConfig) -> Result<Host, Failure> {
     settings.options.read_leases = replica.read_leases;
     let defaults = consensus::Options::default();
     settings.options.consensus = consensus::Options {
-        // Two steps in a heartbeat keep both intervals close to what was asked for.
+        // Two Raft ticks per heartbeat keep both intervals close to their configured values.
         tick_interval: defaults.tick_interval.min(replica.heartbeat_interval / 2),
         heartbeat_interval: replica.heartbeat_interval,
         election_timeout_min: replica.election_timeout,
@@ -276,9 +266,11 @@ impl From<HostError> for Failure {
         };
         let failure = Self::from_error(exit, &error);
         if let HostError::GroupsDiffer { found, .. } = error {
-            failure.next(format!("give --log-groups {found}, or another --data-dir"))
+            failure.next(format!("use --log-groups {found}, or another --data-dir"))
         } else if let HostError::Io { .. } = error {
-            failure.next("this node has to be able to write its --data-dir: see whose it is")
+            failure.next(
+                "the node needs write access to its --data-dir: check the owner and permissions",
+            )
         } else {
             failure
         }
@@ -287,12 +279,12 @@ impl From<HostError> for Failure {
 
 impl From<GroupsDisagree> for Failure {
     fn from(error: GroupsDisagree) -> Self {
-        let next = format!("give --log-groups {}, with an empty --data-dir", error.theirs);
+        let next = format!("use --log-groups {} with an empty --data-dir", error.theirs);
         Self::from_error(Exit::Usage, &error).next(next)
     }
 }
 
-/// What the node tells about this program.
+/// Returns the build information that the node reports in its status.
 fn build(config: &Config) -> Build {
     let version = version::version();
     Build {
@@ -306,7 +298,7 @@ fn build(config: &Config) -> Build {
     }
 }
 
-/// Registers what this program answers and says that the node is ready.
+/// Registers the built-in handlers and announces that the node is ready.
 fn serve(
     node: &Node,
     host: Option<&Host>,
@@ -333,7 +325,7 @@ async fn echo(call: Call) -> Outcome {
     Ok((call.format, call.payload))
 }
 
-/// Says on standard output that the node takes requests.
+/// Prints the `ready` line to standard output.
 fn announce(
     out: Output,
     node: &NodeId,
@@ -363,49 +355,48 @@ fn announce(
     }
 }
 
-/// Waits for the end of one of the replicas; for ever if there is none.
+/// Waits until a replica stops; never returns if there is none.
 async fn ended(node: &Node, host: Option<&Host>, config: Option<&ReplicaConfig>) -> Failure {
     let Some(host) = host else { return std::future::pending().await };
     tokio::select! {
         biased;
         (name, stopped) = host.stopped() => {
-            tracing::error!(replica = name, reason = stopped.reason, "a replica cannot go on");
+            tracing::error!(replica = name, reason = stopped.reason, "replica failed");
             failure(&stopped, config)
         }
         disagreement = host.disagreement(node) => disagreement.into(),
     }
 }
 
-/// What a replica that stopped by itself means for the process.
+/// Converts a replica's unexpected stop into the failure of the process.
 fn failure(stopped: &Stopped, config: Option<&ReplicaConfig>) -> Failure {
     let dir = config.map(|replica| replica.data_dir.display().to_string()).unwrap_or_default();
     match stopped.cause {
         StopCause::Asked | StopCause::Failed => {
-            let next = format!("look at the disk of {dir}, then start the node again");
+            let next = format!("check the disk of {dir}, then restart the node");
             Failure::coded(Exit::Refused, ErrorCode::IoError, &stopped.reason).next(next)
         }
         StopCause::Configuration => Failure::new(Exit::Usage, &stopped.reason)
             .next(format!("check --id, --members and --data-dir ({dir})")),
         StopCause::Corrupt => Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, &stopped.reason)
-            .next(format!("see what is damaged, and what can be done: zmesh repair {dir}")),
+            .next(format!("list the damage and the repair options: zmesh repair {dir}")),
     }
 }
 
-/// Waits for whatever asks a node to stop. Made before the node starts, so that a signal that
-/// arrives early is not lost.
+/// Waits for a shutdown request. Created before the node starts, so that an early signal is not lost.
 #[derive(Debug)]
 pub(super) struct Stop {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
-    /// The terminal has closed; none if whoever started us does not want that to matter.
+    /// SIGHUP; `None` if the signal was inherited as ignored.
     hangup: Option<tokio::signal::unix::Signal>,
     parent: mpsc::Receiver<()>,
-    /// There without `--exit-with-parent`, so that `parent` never ends.
+    /// Held without `--exit-with-parent`, so that `parent` never closes.
     _no_parent: Option<mpsc::Sender<()>>,
 }
 
 impl Stop {
-    /// Begins to listen for signals, and for the end of `parent` if there is one.
+    /// Starts listening for signals, and for EOF on `parent` if it is given.
     pub(super) fn new(parent: Option<impl Read + Send + 'static>) -> Result<Self, Failure> {
         let listen = |kind| {
             signal(kind).map_err(|error| {
@@ -420,7 +411,7 @@ impl Stop {
         let (held, ended) = mpsc::channel(1);
         let no_parent = match parent {
             Some(parent) => {
-                drop_at_end(parent, held);
+                drop_at_eof(parent, held);
                 None
             }
             None => Some(held),
@@ -431,7 +422,7 @@ impl Stop {
     /// Waits until the node should stop.
     ///
     /// Cancel safe: a signal that arrives between two calls is seen by the second.
-    pub(super) async fn asked(&mut self) -> StopReason {
+    pub(super) async fn requested(&mut self) -> StopReason {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -442,19 +433,18 @@ impl Stop {
             _ = hangup => StopReason::Signal,
             _ = self.interrupt.recv() => StopReason::Signal,
             _ = self.terminate.recv() => StopReason::Signal,
-            // Nothing is ever sent: it ends when the last sender is gone.
+            // Nothing is ever sent: this completes when the last sender is dropped.
             _ = self.parent.recv() => StopReason::ParentGone,
         }
     }
 }
 
-/// Drops `held` when `reader` ends or fails; what it carries is ignored.
+/// Drops `held` when `reader` reaches EOF or fails. The data is discarded.
 ///
-/// A thread of its own reads: it may be in the middle of a read when the node stops for another
-/// reason, and unlike a task of the runtime it holds nobody up then.
-fn drop_at_end(mut reader: impl Read + Send + 'static, held: mpsc::Sender<()>) {
+/// This uses a dedicated thread: the read may be blocked when the node stops for another reason, and unlike a runtime task, a thread does not delay shutdown.
+fn drop_at_eof(mut reader: impl Read + Send + 'static, held: mpsc::Sender<()>) {
     std::thread::spawn(move || {
-        // End and failure mean the same: nobody is there.
+        // EOF and an error both mean that the parent is gone.
         let _ = io::copy(&mut reader, &mut io::sink());
         drop(held);
     });
@@ -474,46 +464,47 @@ mod tests {
 
     const DEADLINE: Duration = Duration::from_secs(20);
 
-    /// Whoever looks at the log of an open node, however late, sees that it is one.
+    /// The warning repeats, so that it appears in any recent part of the log output.
     #[tokio::test(start_paused = true)]
-    async fn open_node_says_so_every_minute() {
+    async fn insecure_node_warns_every_minute() {
         let reminders = async |text: &str| {
             let log = tempfile::NamedTempFile::new().unwrap();
             let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(log.reopen().unwrap()));
             let _guard = tracing::subscriber::set_default(subscriber.finish());
-            remind(&Written::parse(Path::new("zmesh.toml"), text).unwrap().resolve().unwrap());
+            warn_if_insecure(
+                &Written::parse(Path::new("zmesh.toml"), text).unwrap().resolve().unwrap(),
+            );
             tokio::time::sleep(REMINDER_INTERVAL * 3 + Duration::from_secs(1)).await;
             let log = std::fs::read_to_string(log.path()).unwrap();
-            log.matches("open to whoever reaches it (node.insecure)").count()
+            log.matches("accepting unauthenticated connections (node.insecure)").count()
         };
         let open = "[node]\nbind = \"tcp://192.0.2.1:7700\"\ninsecure = true";
         assert_eq!(reminders("[node]\ninsecure = true").await, 0, "only this machine reaches it");
         assert_eq!(reminders(open).await, 3);
     }
 
-    async fn asked(stop: &mut Stop) -> StopReason {
-        tokio::time::timeout(DEADLINE, stop.asked()).await.unwrap()
+    async fn requested(stop: &mut Stop) -> StopReason {
+        tokio::time::timeout(DEADLINE, stop.requested()).await.unwrap()
     }
 
-    /// However a starter dies, its end of the pipe closes; what it says before means nothing.
-    /// A signal means the same as the end, and may come before anybody waits for it.
+    /// However the parent dies, its end of the pipe closes; data written before that is ignored. A signal has the same effect, even if it arrives before the wait starts.
     #[tokio::test]
-    async fn end_of_parent_and_signals_ask_to_stop() {
+    async fn parent_exit_and_signals_request_a_stop() {
         let (reader, mut writer) = io::pipe().unwrap();
         let mut child = Stop::new(Some(reader)).unwrap();
         writer.write_all(b"ignored").unwrap();
-        let early = tokio::time::timeout(Duration::from_millis(50), child.asked()).await;
+        let early = tokio::time::timeout(Duration::from_millis(50), child.requested()).await;
         assert!(early.is_err(), "stopped while the parent lived");
         drop(writer);
-        assert_eq!(asked(&mut child).await, StopReason::ParentGone);
-        assert_eq!(asked(&mut child).await, StopReason::ParentGone, "it stays gone");
+        assert_eq!(requested(&mut child).await, StopReason::ParentGone);
+        assert_eq!(requested(&mut child).await, StopReason::ParentGone, "the state is permanent");
 
-        let mut alone = Stop::new(None::<io::Empty>).unwrap();
-        // Whoever runs the tests under `nohup` does so to be left alone.
+        let mut without_parent = Stop::new(None::<io::Empty>).unwrap();
+        // Under `nohup`, SIGHUP is ignored and cannot be tested.
         let hangup = Some(Signal::HUP).filter(|hangup| !process::is_ignored(*hangup));
         for signal in [Signal::TERM, Signal::INT].into_iter().chain(hangup) {
             kill_process(getpid(), signal).unwrap();
-            assert_eq!(asked(&mut alone).await, StopReason::Signal);
+            assert_eq!(requested(&mut without_parent).await, StopReason::Signal);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `zmesh status`: how a node is, or all of them.
+//! `zmesh status`: shows the status of one node or all nodes.
 
 use serde::Serialize;
 use zmesh::consensus::Role;
@@ -8,14 +8,14 @@ use zmesh::{NodeId, Unlinked};
 
 use super::client::{self, Client};
 use super::failure::Failure;
-use super::keyring::TROUBLE_LABEL;
+use super::keyring::PROBLEM_LABEL;
 use super::output::{Output, Record};
 use super::{Connect, Context, unlinked};
 
 /// Arguments of `zmesh status`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Ask every node that the connected one knows, not it alone.
+    /// Show every node known to the connected node.
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -26,7 +26,7 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let own = client.node.id().clone();
-    let overviews = ask(args, &client).await;
+    let overviews = fetch(args, &client).await;
     client.close().await;
     let rows = overviews?.into_iter().map(|Overview { mut status, unlinked, .. }| {
         status.peers.retain(|peer| peer.node != own);
@@ -35,23 +35,23 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     print(&rows.collect::<Vec<_>>(), context.out)
 }
 
-async fn ask(args: &Args, client: &Client) -> Result<Vec<Overview>, Failure> {
+async fn fetch(args: &Args, client: &Client) -> Result<Vec<Overview>, Failure> {
     let first = status::overview(&client.node, &client.peer, client.time_left()).await?;
     if !args.all {
         return Ok(vec![first]);
     }
-    // Nodes without an address are commands such as this one.
+    // Nodes without an address are CLI commands such as this one.
     let others = first.status.peers.iter().filter(|peer| peer.address.is_some());
     let others: Vec<_> = others.map(|peer| peer.node.clone()).collect();
     let mut statuses = client::overviews(&client.node, others.clone(), client.time_left()).await;
     for silent in others.iter().filter(|id| !statuses.contains_key(*id)) {
-        tracing::warn!(node = %silent, "did not answer");
+        tracing::warn!(node = %silent, "did not respond");
     }
     statuses.insert(first.status.node.clone(), first);
     Ok(statuses.into_values().collect())
 }
 
-/// A table, and below it what does not fit into one; or the whole status as JSON.
+/// Prints a table followed by remarks, or the full status as JSON.
 fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     out.table_or_json(rows)?;
     if out.is_json() {
@@ -66,7 +66,7 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     rows.iter().flat_map(|row| remarks(&row.status)).try_for_each(|remark| out.text(&remark))
 }
 
-/// A table of the groups of the log on these nodes, if they run any.
+/// Prints a table of the log groups on these nodes, if they run any.
 pub(super) fn print_groups<'a>(
     statuses: impl Iterator<Item = &'a Status>,
     out: Output,
@@ -83,40 +83,41 @@ pub(super) fn print_groups<'a>(
     out.table_or_json(&groups)
 }
 
-/// What somebody should look at.
+/// Returns the conditions that need an operator's attention.
 fn remarks(status: &Status) -> Vec<String> {
     let node = &status.node;
     let mut remarks = Vec::new();
-    let of_store = status.replica.as_ref().map(replica_remarks).unwrap_or_default();
+    let store_remarks = status.replica.as_ref().map(replica_remarks).unwrap_or_default();
     for (group, replica) in status.log.iter().enumerate() {
-        // What is so for the store as well needs no line for each.
-        let own = replica_remarks(replica).into_iter().filter(|remark| !of_store.contains(remark));
+        // A remark that also applies to the store is not repeated for each log group.
+        let own =
+            replica_remarks(replica).into_iter().filter(|remark| !store_remarks.contains(remark));
         remarks.extend(own.map(|remark| format!("{node} (log group {group}){remark}")));
     }
-    let of_store = of_store.into_iter().map(|remark| format!("{node}{remark}"));
-    remarks.splice(0..0, of_store);
+    let store_remarks = store_remarks.into_iter().map(|remark| format!("{node}{remark}"));
+    remarks.splice(0..0, store_remarks);
     if let Some(mode @ ("interval" | "never")) = status.build.sync.as_deref() {
         remarks.push(format!(
-            "{node} does not sync every write (sync {mode}): a power cut may take some back"
+            "{node} does not sync every write (sync {mode}): a power failure can lose writes"
         ));
     }
     let (level, agreed) = (status.feature_level(), status.agreed_level());
     if status.running().is_some() && agreed < level {
         remarks.push(format!(
-            "{node} is ready for feature level {level}; the members stay at {agreed} until all of \
-             them run a zmesh that is"
+            "{node} is ready for feature level {level}; the cluster stays at {agreed} until all \
+             members are upgraded"
         ));
     }
     if status.build.read_leases {
         remarks.push(format!("{node} trusts the members' clocks for reads (read leases)"));
     }
-    if let Some(trouble) = status.labels.get(TROUBLE_LABEL) {
-        remarks.push(format!("{node}: its allow-list {trouble}"));
+    if let Some(problem) = status.labels.get(PROBLEM_LABEL) {
+        remarks.push(format!("{node}: its allow-list {problem}"));
     }
     if status.build.insecure && !status.encrypted {
         remarks.push(format!("{node} listens without encryption (--insecure)"));
     }
-    remarks.extend(unlinked::strangers(status));
+    remarks.extend(unlinked::dial_only_remark(status));
     let drops = status.drops.iter().filter(|(_, count)| **count > 0);
     let drops: Vec<_> = drops.map(|(name, count)| format!("{name} {count}")).collect();
     if !drops.is_empty() {
@@ -125,15 +126,15 @@ fn remarks(status: &Status) -> Vec<String> {
     remarks
 }
 
-/// What follows the name of whose replica it is.
+/// Returns the remarks about a replica, each worded to follow the node name.
 fn replica_remarks(replica: &ReplicaStatus) -> Vec<String> {
     match replica {
         ReplicaStatus::Doubtful => {
             let doubtful = " may have lost writes and stays out until the others have a leader; if \
-                            all went down at once, one directory has to be recovered by force";
+                            all went down together, run `zmesh recover` on one data directory";
             vec![doubtful.to_owned()]
         }
-        ReplicaStatus::Forming { missing } => vec![format!(" waits for {}", names(missing))],
+        ReplicaStatus::Forming { missing } => vec![format!(" is waiting for {}", names(missing))],
         ReplicaStatus::Stopped(stopped) => {
             vec![format!(": the replica has stopped: {}", stopped.reason)]
         }
@@ -141,7 +142,8 @@ fn replica_remarks(replica: &ReplicaStatus) -> Vec<String> {
             let full = " refuses writes: no space is left for the log".to_owned();
             let full = (!running.has_room).then_some(full);
             let damaged = running.damage.as_ref();
-            let damaged = damaged.map(|damage| format!(" goes on with a damaged file: {damage}"));
+            let damaged =
+                damaged.map(|damage| format!(" is running with a damaged file: {damage}"));
             let remarks = full.into_iter().chain(under_replicated(running)).chain(damaged);
             remarks.chain(running.divergence.iter().map(|it| differs(it))).collect()
         }
@@ -171,9 +173,9 @@ fn names(nodes: &[NodeId]) -> String {
 struct Row {
     #[serde(flatten)]
     status: Status,
-    /// What the members of the store have agreed on.
+    /// The feature level that the members of the store have agreed on.
     feature_level: u32,
-    /// Addresses that it was given and has no link to.
+    /// Configured addresses that the node has no link to.
     unlinked: Vec<Unlinked>,
 }
 
@@ -194,7 +196,7 @@ impl Record for Row {
     }
 }
 
-/// One group of the log on one node in the table.
+/// The table row for one log group on one node.
 #[derive(Debug, Serialize)]
 struct Group<'a> {
     node: &'a NodeId,
@@ -217,20 +219,20 @@ impl Record for Group<'_> {
     }
 }
 
-/// The replica in a table, with dashes for what there is not.
+/// The table cells of a replica, with dashes for missing values.
 pub(super) struct Replica {
     pub(super) role: String,
     pub(super) term: String,
     pub(super) leader: String,
     pub(super) commit: String,
     pub(super) applied: String,
-    /// Voters in sync of all voters, where that is known: on the leader.
+    /// In-sync voters out of all voters; only known on the leader.
     pub(super) in_sync: String,
     pub(super) lag: String,
 }
 
 impl Replica {
-    /// How the replica of the store on a node is, in words.
+    /// Returns the cells for a node's replica of the store.
     pub(super) fn of(status: &Status) -> Self {
         Self::of_replica(status.replica.as_ref())
     }
@@ -263,7 +265,7 @@ impl Replica {
         }
     }
 
-    /// A node without a replica at work.
+    /// Returns the cells for a node without a running replica.
     pub(super) fn none(role: &str) -> Self {
         let dash = || "-".to_owned();
         Self {

@@ -1,4 +1,4 @@
-//! `zmesh subscribe`: the messages of some subjects, until interrupted.
+//! `zmesh subscribe`: prints the messages that match a subject pattern, until interrupted.
 
 use std::time::Duration;
 
@@ -18,24 +18,24 @@ use super::{Connect, Context, interrupted};
 /// Arguments of `zmesh subscribe`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The subjects: `*` stands for one word, and `>` at the end for all that follow, as in 'orders.>'.
+    /// Subject pattern: `*` matches one word, and a final `>` all remaining words, as in 'orders.>'.
     pattern: String,
-    /// Share the messages with the other members of this group.
+    /// Join this queue group, whose subscribers share the messages.
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// What to do when the output is too slow for the messages.
+    /// What to do when the output cannot keep up with the messages.
     #[arg(long, value_name = "POLICY", default_value = "drop-oldest")]
     policy: Policy,
-    /// How long a publisher waits for the output with --policy block [default: 1s].
+    /// Maximum time a publisher is blocked with --policy block [default: 1s].
     #[arg(long, value_name = "DURATION")]
     wait: Option<Period>,
-    /// Read the messages from this topic of the log, to which `publish --keep` appends them.
+    /// Read the messages from this topic, to which `publish --keep` appends them.
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["group", "policy"])]
     topic: Option<String>,
-    /// Where to begin in the topic: `first`, `latest` (the last message of each subject), `now`, or an offset.
+    /// Start position in the topic: `first`, `latest` (the last message of each subject), `now`, or an offset.
     #[arg(long, value_name = "WHERE", default_value = "latest", value_parser = history)]
     from: History,
-    /// End after so many messages.
+    /// Exit after this many messages.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
@@ -44,13 +44,13 @@ pub(super) struct Args {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Policy {
-    /// Let the publishers wait, up to --wait.
+    /// Block publishers for up to --wait.
     Block,
-    /// Leave out the oldest messages.
+    /// Drop the oldest messages.
     DropOldest,
-    /// Leave out all but the latest message of each subject.
+    /// Keep only the latest message of each subject.
     KeepLatest,
-    /// End with an error.
+    /// Exit with an error.
     Fail,
 }
 
@@ -77,10 +77,10 @@ impl Args {
     }
 }
 
-/// Prints messages. The timeout is that of the connection; the subscription has none.
+/// Prints messages. The timeout applies to connecting; the subscription itself has none.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
-    // Publishers of other sites have to know it.
+    // Publishers in other sites must learn of this node.
     client.node.set_system_label(VISITOR_LABEL, None);
     let printed = tokio::select! {
         printed = print_all(args, &client, context.out) => printed,
@@ -111,7 +111,7 @@ async fn print_all(args: &Args, client: &Client, out: Output) -> Result<(), Fail
     Ok(())
 }
 
-/// The next message. Says what is missing before it.
+/// Returns the next message, reporting any messages lost before it.
 async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Message>, Failure> {
     loop {
         match subscription.next().await {
@@ -120,9 +120,9 @@ async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Mes
                 out.json(&json!({ "missed": count, "from": from }))?;
             }
             Err(loss @ (Loss::Missed { .. } | Loss::Removed { .. })) => tracing::warn!("{loss}"),
-            // Somebody who waits does not give up.
+            // A subscription outlasts transient errors.
             Err(Loss::Log(error)) if error.is_retryable() => {
-                tracing::warn!(%error, "nobody answers")
+                tracing::warn!(%error, "no response; retrying")
             }
             Err(Loss::Log(error)) => {
                 return Err(Failure::from_code(error.code(), Effect::None, &error));
@@ -135,7 +135,7 @@ async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Mes
     }
 }
 
-/// A line: on a terminal with subject and sender, and otherwise the value alone, byte for byte.
+/// Prints one line: with subject and sender on a terminal, otherwise only the verbatim value.
 fn print(message: &Message, out: Output) -> Result<(), Failure> {
     let (subject, from) = (message.subject(), &message.from);
     if out.is_json() {

@@ -1,4 +1,4 @@
-//! The store and a topic over plain TCP beside a node, if the configuration asks for it.
+//! Runs a node's plain TCP servers for the store and a topic, if they are configured.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use zmesh::tcp::{Server, ServerError, kv::Replies, log::Options};
 use super::failure::{Exit, Failure};
 use super::http::Http;
 
-/// What is served over plain TCP, if anything is.
+/// The running plain TCP servers, if any.
 #[derive(Debug, Default)]
 pub(super) struct Tcp {
     #[cfg(feature = "tcp")]
@@ -20,7 +20,7 @@ pub(super) struct Tcp {
 
 #[cfg(feature = "tcp")]
 impl Tcp {
-    /// Begins to serve as configured. `http` shows what is counted.
+    /// Starts the configured servers. `http` exports their metrics.
     pub(super) fn start(
         node: &Node,
         host: Option<&Host>,
@@ -63,12 +63,12 @@ impl Tcp {
         Ok(Self { servers })
     }
 
-    /// What is served where.
+    /// Returns the name and listen address of each server.
     pub(super) fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
         self.servers.iter().map(|(name, server)| (*name, server.address()))
     }
 
-    /// Answers what is under way, and ends.
+    /// Finishes in-flight requests and stops.
     pub(super) async fn stop(self) {
         for (_, server) in self.servers {
             server.stop().await;
@@ -87,7 +87,7 @@ impl Tcp {
         let settings = &config.settings().tcp;
         match settings.kv.is_some() || settings.log.is_some() || settings.redis.is_some() {
             true => Err(Failure::new(Exit::Usage, "this zmesh was built without plain TCP").next(
-                "build it with the feature `tcp`, or leave --redis, --tcp-kv and --tcp-log out",
+                "build it with the feature `tcp`, or remove --redis, --tcp-kv and --tcp-log",
             )),
             false => Ok(Self::default()),
         }

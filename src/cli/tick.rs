@@ -1,4 +1,4 @@
-//! `zmesh tick`: one one-way message to one node, to any, or to all that match.
+//! `zmesh tick`: sends a one-way message to one node, to any matching node, or to all matching nodes.
 
 use serde_json::json;
 use zmesh::{NodeId, TickError};
@@ -22,7 +22,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let payload = args.message.payload()?;
     let client = Client::connect(&args.connect).await?;
     let sent = send(&args.message, &payload, &client).await;
-    // Stopping sends what waits in the queues.
+    // Stopping the node flushes its queues.
     client.close().await;
     let sent = sent?;
     if context.out.is_json() {
@@ -32,7 +32,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.out.text(&format!("sent to {}", names.join(", ")))
 }
 
-/// Sends to each target, and returns them; fails if one of them could not be sent to.
+/// Sends to each target and returns the targets; fails if any send fails.
 async fn send(
     message: &Message,
     payload: &Payload,

@@ -1,4 +1,4 @@
-//! Links that are missing, as `zmesh peers` and `zmesh status` show them.
+//! Missing links, as shown by `zmesh peers` and `zmesh status`.
 
 use serde::Serialize;
 use zmesh::status::Status;
@@ -25,7 +25,7 @@ impl Record for Row<'_> {
     }
 }
 
-/// Prints a table of what these nodes have no link to, below another one; nothing if all is in order.
+/// Prints a table of these nodes' missing links below another table, or nothing if there are none.
 pub(super) fn print<'a>(
     unlinked: impl Iterator<Item = (&'a NodeId, &'a Unlinked)>,
     out: Output,
@@ -38,15 +38,15 @@ pub(super) fn print<'a>(
     out.table_or_json(&rows)
 }
 
-/// Says that some peers of a node cannot meet each other, if there are several that only dial.
-pub(super) fn strangers(status: &Status) -> Option<String> {
+/// Returns a remark if several of a node's peers do not listen and so cannot reach each other.
+pub(super) fn dial_only_remark(status: &Status) -> Option<String> {
     let only_dial = status.peers.iter().filter(|peer| peer.address.is_none());
     let names: Vec<&str> = only_dial.map(|peer| peer.node.as_str()).collect();
     let names: Vec<&str> = names.into_iter().filter(|name| !client::is_command(name)).collect();
     let (last, others) = names.split_last().filter(|(_, others)| !others.is_empty())?;
     let (others, node) = (others.join(", "), &status.node);
     Some(format!(
-        "{others} and {last} only dial: they reach {node} and not each other, unless one of them listens \
-         (bind)"
+        "{others} and {last} only dial: they can reach {node} but not each other, unless one of \
+         them listens (bind)"
     ))
 }

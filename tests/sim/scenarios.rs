@@ -66,6 +66,7 @@ mod full;
 mod journal;
 mod leases;
 mod levels;
+mod low_water_mark;
 mod parallel;
 mod thrifty;
 mod unsynced;

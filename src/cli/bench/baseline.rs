@@ -1,8 +1,6 @@
-//! What an operation is compared with: the same machine without us.
+//! Baselines: the cost of the underlying operation on the same machine without zmesh.
 //!
-//! What is written durably is compared with one append to a file and its sync, where the data of the
-//! cluster lies; what only travels, with a round trip of as many bytes over TCP between two threads.
-//! Both are measured right before and right after, since machines change.
+//! Durable writes are compared with one file append and sync in the cluster's data directory. Operations that only use the network are compared with a TCP round trip of the same size between two threads. Both are measured right before and right after the run, because machine performance drifts.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,10 +11,10 @@ use zmesh::Clock;
 
 use super::usage;
 
-/// Round trips of which the median is taken.
+/// Number of round trips from which the median is taken.
 const ROUND_TRIPS: usize = 400;
 
-/// Which one.
+/// The kind of baseline.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Baseline {
@@ -25,7 +23,7 @@ pub(super) enum Baseline {
 }
 
 impl Baseline {
-    /// Its median, in microseconds; none if it cannot be had.
+    /// Returns the median in microseconds, or `None` if it cannot be measured.
     pub(super) fn measure(self, dir: &Path, payload: usize) -> Option<f64> {
         match self {
             Self::DiskSync => usage::disk_sync_us(dir),
@@ -57,7 +55,7 @@ fn round_trip_us(bytes: usize) -> std::io::Result<f64> {
         stream.read_exact(&mut buffer)?;
         times.push((clock.now() - began).as_secs_f64() * 1e6);
     }
-    // It has answered all of them.
+    // The echo thread has answered every round trip.
     drop(echo.join());
     times.sort_by(f64::total_cmp);
     Ok(times[ROUND_TRIPS / 2])
@@ -67,7 +65,7 @@ fn round_trip_us(bytes: usize) -> std::io::Result<f64> {
 mod tests {
     use super::*;
 
-    /// Both are times that a machine can have.
+    /// Both baselines yield plausible times.
     #[test]
     fn baselines_are_measured() {
         let dir = tempfile::tempdir().unwrap();

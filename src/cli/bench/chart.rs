@@ -1,6 +1,6 @@
-//! Lines over a figure that was varied, as SVG that is readable on a light and on a dark page.
+//! Line charts over a swept parameter, as SVG that is readable on light and dark backgrounds.
 //!
-//! Pure, and used by the benchmarks of `benches` too.
+//! Pure, and also used by the benchmarks in `benches`.
 
 use std::fmt::Write as _;
 
@@ -10,36 +10,36 @@ pub(super) const LEFT: (f64, f64) = (70.0, 440.0);
 pub(super) const RIGHT: (f64, f64) = (540.0, 930.0);
 pub(super) const TOP: f64 = 40.0;
 pub(super) const BOTTOM: f64 = 215.0;
-/// How the lines of a chart look, in their order.
+/// The CSS classes of a chart's lines, in order.
 const CLASSES: [&str; 4] = ["line", "second", "third", "fourth"];
 
-/// Two charts over the same figure.
+/// Two charts over the same parameter.
 #[derive(Debug)]
 pub(super) struct Curve {
     pub(super) title: String,
-    /// What was varied.
+    /// The name of the swept parameter.
     pub(super) name: String,
     pub(super) left: Chart,
     pub(super) right: Chart,
 }
 
-/// Lines over one figure, both by powers of ten.
+/// Lines over one parameter, with logarithmic axes.
 #[derive(Debug)]
 pub(super) struct Chart {
-    /// What the lines are, in the order of blue, red, green and yellow.
+    /// Describes the lines, which are blue, red, green and yellow in that order.
     pub(super) legend: String,
-    /// How values are written along the side.
+    /// Formats the labels of the y axis.
     pub(super) unit: fn(f64) -> String,
-    /// Pairs of the figure and the value.
+    /// The points of each line, as pairs of parameter and value.
     pub(super) lines: Vec<Vec<(f64, f64)>>,
 }
 
-/// A picture of curves.
+/// Renders curves as an SVG image.
 pub(super) fn curves(curves: &[Curve]) -> String {
     svg(curves.iter().map(|curve| |out: &mut String| curve.draw(out)))
 }
 
-/// A picture of rows, one below the other.
+/// Renders vertically stacked rows as an SVG image.
 pub(super) fn svg(rows: impl ExactSizeIterator<Item = impl FnOnce(&mut String)>) -> String {
     let height = HEIGHT * rows.len() as f64 + 10.0;
     let mut out = format!(
@@ -71,26 +71,26 @@ impl Curve {
 impl Chart {
     fn draw(&self, out: &mut String, (from, to): (f64, f64), name: &str) {
         let points = || self.lines.iter().flatten();
-        let along = Scale::of(points().map(|(figure, _)| *figure));
-        let up = Scale::of(points().map(|(_, value)| *value));
-        let x = |figure: f64| from + along.share(figure) * (to - from);
-        let y = |value: f64| BOTTOM - up.share(value) * (BOTTOM - TOP);
+        let x_scale = Scale::of(points().map(|(parameter, _)| *parameter));
+        let y_scale = Scale::of(points().map(|(_, value)| *value));
+        let x = |parameter: f64| from + x_scale.share(parameter) * (to - from);
+        let y = |value: f64| BOTTOM - y_scale.share(value) * (BOTTOM - TOP);
         for (line, class) in self.lines.iter().zip(CLASSES) {
             let place =
-                |(figure, value): &(f64, f64)| format!("{:.1},{:.1}", x(*figure), y(*value));
+                |(parameter, value): &(f64, f64)| format!("{:.1},{:.1}", x(*parameter), y(*value));
             let places = line.iter().map(place).collect::<Vec<_>>().join(" ");
             let _infallible = writeln!(out, "<polyline class=\"{class}\" points=\"{places}\"/>");
         }
-        for (figure, _) in self.lines.first().into_iter().flatten() {
-            text(out, (x(*figure) - 6.0, BOTTOM + 16.0), "", &format!("{figure}"));
+        for (parameter, _) in self.lines.first().into_iter().flatten() {
+            text(out, (x(*parameter) - 6.0, BOTTOM + 16.0), "", &format!("{parameter}"));
         }
-        up.label(out, from - 62.0, self.unit);
+        y_scale.label(out, from - 62.0, self.unit);
         text(out, (from + 8.0, TOP + 4.0), "", &escape(&self.legend));
         text(out, (f64::midpoint(from, to), BOTTOM + 32.0), "", &escape(name));
     }
 }
 
-/// A scale by powers of ten, from one of them to another.
+/// A logarithmic scale between two powers of ten.
 #[derive(Debug)]
 pub(super) struct Scale {
     low: f64,
@@ -107,24 +107,24 @@ impl Scale {
         Self { low, high: high.ceil().max(low + 1.0) }
     }
 
-    /// Where a value lies, from 0 to 1.
+    /// Returns the position of a value on the scale, from 0 to 1.
     pub(super) fn share(&self, value: f64) -> f64 {
         (value.max(1.0).log10() - self.low) / (self.high - self.low)
     }
 
-    /// Writes its powers of ten along the left side.
-    pub(super) fn label(&self, out: &mut String, x: f64, word: impl Fn(f64) -> String) {
+    /// Draws the powers of ten as labels on the y axis.
+    pub(super) fn label(&self, out: &mut String, x: f64, format: impl Fn(f64) -> String) {
         let mut power = self.low;
         while power <= self.high {
             let value = 10_f64.powf(power);
             let y = BOTTOM - self.share(value) * (BOTTOM - TOP) + 4.0;
-            text(out, (x, y), "", &word(value));
+            text(out, (x, y), "", &format(value));
             power += 1.0;
         }
     }
 }
 
-/// Title and axes of a row.
+/// Draws the title and axes of a row.
 pub(super) fn frame(out: &mut String, title: &str) {
     text(out, (LEFT.0, 20.0), "title", &escape(title));
     for (from, to) in [LEFT, RIGHT] {

@@ -1,14 +1,13 @@
-//! Pictures of what was measured, as SVG that is readable on a light and on a dark page.
+//! Plots of benchmark results, as SVG that is readable on light and dark backgrounds.
 //!
-//! Pure. One row for each result: on the left the latencies up to the 99.99th percentile, on the
-//! right the course of time, in which a fail-over is a gap.
+//! Pure. Each result has one row: latencies up to the 99.99th percentile on the left, and throughput over time on the right, where a failover shows as a gap.
 
 use std::fmt::Write as _;
 
 use super::chart::{BOTTOM, LEFT, RIGHT, Scale, TOP, frame, svg, text, unit};
 use super::recorder::Row;
 
-/// Quantiles of the left picture.
+/// The quantiles of the latency chart.
 pub(super) const QUANTILES: [f64; 9] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999];
 
 /// One result.
@@ -17,11 +16,11 @@ pub(super) struct Panel {
     pub(super) title: String,
     /// Latencies in microseconds at [`QUANTILES`].
     pub(super) latencies: Vec<f64>,
-    /// Tenths of a second.
+    /// The timeline, in tenths of a second.
     pub(super) rows: Vec<Row>,
 }
 
-/// A picture of results.
+/// Renders results as an SVG image.
 pub(super) fn results(panels: &[Panel]) -> String {
     svg(panels.iter().map(|panel| |out: &mut String| panel.draw(out)))
 }
@@ -33,7 +32,7 @@ impl Panel {
         self.draw_time(out);
     }
 
-    /// Latency over quantile, both by powers of ten.
+    /// Draws latency by quantile on a logarithmic scale.
     fn draw_latencies(&self, out: &mut String) {
         let scale = Scale::of(self.latencies.iter().copied());
         let y = |us: f64| BOTTOM - scale.share(us) * (BOTTOM - TOP);
@@ -50,7 +49,7 @@ impl Panel {
         scale.label(out, 8.0, unit);
     }
 
-    /// Operations in each tenth of a second; red where some failed.
+    /// Draws the operations in each tenth of a second, in red where some failed.
     fn draw_time(&self, out: &mut String) {
         let most = self.rows.iter().map(|row| row.done).max().unwrap_or(0).max(1);
         let width = (RIGHT.1 - RIGHT.0) / self.rows.len().max(1) as f64;
@@ -58,7 +57,7 @@ impl Panel {
             let height = row.done as f64 / most as f64 * (BOTTOM - TOP);
             let class = if row.errors > 0 { "bad" } else { "bar" };
             let x = RIGHT.0 + at as f64 * width;
-            // An error without anything done is a thin line at the bottom.
+            // An interval with errors and no successes is a thin line at the bottom.
             let height = if row.errors > 0 { height.max(2.0) } else { height };
             let _infallible = writeln!(
                 out,
@@ -68,7 +67,7 @@ impl Panel {
                 (width * 0.9).max(0.2)
             );
         }
-        let per_second = format!("{} in a second", most * 10);
+        let per_second = format!("{} per second", most * 10);
         text(out, (RIGHT.0, TOP - 6.0), "", &per_second);
         let seconds = self.rows.len() as f64 / 10.0;
         text(out, (RIGHT.1 - 30.0, BOTTOM + 16.0), "", &format!("{seconds:.1} s"));
@@ -82,9 +81,9 @@ mod tests {
     use super::super::chart::{Chart, Curve, curves};
     use super::*;
 
-    /// A viewer that finds one number that is none shows nothing at all.
+    /// A single NaN makes an SVG viewer render nothing.
     #[test]
-    fn picture_has_no_number_that_is_none() {
+    fn svg_has_only_finite_numbers() {
         let row = Row { done: 5, longest: Duration::from_millis(3), errors: 1 };
         let full = Panel {
             title: "set <64> & more".to_owned(),

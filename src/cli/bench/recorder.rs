@@ -1,6 +1,6 @@
-//! What was measured: latencies, the course of time, and errors by kind.
+//! Records measurements: latencies, a timeline, and errors by kind.
 //!
-//! Pure. Memory is limited: histograms have a fixed size, and so many rows tell the course of time.
+//! Pure. Memory is bounded: histograms have a fixed size and the timeline has a maximum length.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,38 +8,37 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Longest latency that is told apart, in nanoseconds, and digits that are right.
+/// The highest trackable latency in nanoseconds, and the number of significant digits.
 const NANOS_MAX: u64 = 600_000_000_000;
 const DIGITS: u8 = 3;
-/// A row of the course of time, and how many there are at most: what comes after an hour counts, and
-/// has no row.
+/// The length of a timeline row and the maximum number of rows. Operations after one hour are counted but have no row.
 const ROW: Duration = Duration::from_millis(100);
 const ROWS_MAX: usize = 36_000;
 
-/// See the module.
+/// Collects the latencies, timeline and errors of one measurement.
 #[derive(Debug)]
 pub(super) struct Recorder {
     latencies: Histogram<u64>,
-    /// Since the last look.
+    /// Latencies since the last progress update.
     recent: Histogram<u64>,
     rows: Vec<Row>,
-    /// When the last one ended well, and the longest time from one to the next.
+    /// The time of the last success, and the longest gap between two successes.
     last: Option<Duration>,
     gap: Duration,
     errors: BTreeMap<&'static str, u64>,
 }
 
-/// A tenth of a second.
+/// One tenth of a second of the timeline.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Row {
-    /// Operations that ended in it.
+    /// Operations that completed in this interval.
     pub(super) done: u64,
-    /// The longest latency of them.
+    /// Their highest latency.
     pub(super) longest: Duration,
     pub(super) errors: u64,
 }
 
-/// Latencies in microseconds, and what was done.
+/// Summary statistics, with latencies in microseconds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Figures {
     pub(super) operations: u64,
@@ -53,7 +52,7 @@ pub(super) struct Figures {
 }
 
 fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, NANOS_MAX, DIGITS).expect("the bounds are in order")
+    Histogram::new_with_bounds(1, NANOS_MAX, DIGITS).expect("the bounds are valid")
 }
 
 impl Recorder {
@@ -68,7 +67,7 @@ impl Recorder {
         }
     }
 
-    /// An operation ended well, at a time since what counts began.
+    /// Records a successful operation. `at` is the time since the end of the warm-up.
     pub(super) fn done(&mut self, at: Duration, latency: Duration) {
         let nanos = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         self.latencies.saturating_record(nanos);
@@ -81,14 +80,14 @@ impl Recorder {
         }
     }
 
-    /// Operations of which nothing came, at no certain time.
+    /// Records operations that never completed and therefore have no timestamp.
     pub(super) fn missing(&mut self, code: &'static str, count: u64) {
         if count > 0 {
             *self.errors.entry(code).or_default() += count;
         }
     }
 
-    /// An operation failed.
+    /// Records a failed operation.
     pub(super) fn failed(&mut self, at: Duration, code: &'static str) {
         *self.errors.entry(code).or_default() += 1;
         if let Some(row) = self.row(at) {
@@ -107,8 +106,8 @@ impl Recorder {
         self.rows.get_mut(number)
     }
 
-    /// What was done since the last look, and the p99 of that.
-    pub(super) fn look(&mut self) -> (u64, Duration) {
+    /// Returns the number of operations since the last call and their p99 latency.
+    pub(super) fn take_recent(&mut self) -> (u64, Duration) {
         let seen = (self.recent.len(), Duration::from_nanos(self.recent.value_at_quantile(0.99)));
         self.recent.reset();
         seen
@@ -118,12 +117,12 @@ impl Recorder {
         &self.rows
     }
 
-    /// Latency in microseconds at each of these quantiles.
+    /// Returns the latency in microseconds at each of these quantiles.
     pub(super) fn quantiles<'a>(&'a self, at: &'a [f64]) -> impl Iterator<Item = f64> + 'a {
         at.iter().map(|quantile| self.latencies.value_at_quantile(*quantile) as f64 / 1e3)
     }
 
-    /// The longest time from one operation that ended well to the next.
+    /// Returns the longest gap between two successful operations.
     pub(super) fn longest_gap(&self) -> Duration {
         self.gap
     }
@@ -149,15 +148,14 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A stall in which nothing was sent shows all the same: those that were meant for it count from
-    /// when they were meant.
+    /// A stall shows even though nothing was sent during it, because latency is measured from the scheduled start.
     #[test]
     fn stall_shows_in_the_quantiles() {
         let mut recorder = Recorder::new();
-        // One each millisecond, and nothing ends from 500 to 700 ms.
-        for meant in 0..1_000_u32 {
-            let ended = if (500..700).contains(&meant) { 700 } else { meant } * MS + MS;
-            recorder.done(ended, ended - meant * MS);
+        // One operation per millisecond; none completes between 500 and 700 ms.
+        for scheduled in 0..1_000_u32 {
+            let ended = if (500..700).contains(&scheduled) { 700 } else { scheduled } * MS + MS;
+            recorder.done(ended, ended - scheduled * MS);
         }
         let figures = recorder.figures(Duration::from_secs(1));
         assert_eq!(figures.operations, 1_000);
@@ -167,7 +165,7 @@ mod tests {
         assert_eq!(recorder.rows()[7].longest, 201 * MS);
     }
 
-    /// Errors are counted by kind, and a look takes only what has come since the last.
+    /// Errors are counted by kind, and `take_recent` returns only operations since the previous call.
     #[test]
     fn errors_are_counted_by_kind() {
         let mut recorder = Recorder::new();
@@ -177,16 +175,16 @@ mod tests {
         recorder.missing("NOT_BEGUN", 7);
         recorder.missing("NOT_RECEIVED", 0);
         recorder.done(MS, MS);
-        assert_eq!(recorder.look().0, 1);
-        assert_eq!(recorder.look().0, 0);
+        assert_eq!(recorder.take_recent().0, 1);
+        assert_eq!(recorder.take_recent().0, 0);
         let figures = recorder.figures(Duration::from_secs(1));
         assert_eq!(figures.errors, [("NOT_BEGUN", 7), ("NO_QUORUM", 1), ("TIMEOUT", 2)].into());
         assert_eq!((figures.operations, recorder.rows()[0].errors), (1, 3));
     }
 
-    /// However long it runs, it takes no more memory.
+    /// Memory use does not grow with the length of the run.
     #[test]
-    fn course_of_time_is_limited() {
+    fn timeline_is_bounded() {
         let mut recorder = Recorder::new();
         recorder.done(Duration::MAX, MS);
         recorder.done(ROW * 35_999, MS);

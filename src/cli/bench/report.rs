@@ -1,4 +1,4 @@
-//! What a benchmark says: a table, lines of JSON, and pictures.
+//! Benchmark output: a table, JSON lines and plots.
 
 use std::collections::BTreeMap;
 
@@ -24,22 +24,22 @@ pub(super) struct Report {
     pub(super) outstanding: u16,
     pub(super) payload: usize,
     pub(super) keys: u64,
-    /// None for a closed loop.
+    /// `None` for a closed loop.
     pub(super) rate: Option<u32>,
     pub(super) transport: Kind,
-    /// Members; none for a cluster that was not started here.
+    /// Number of members; `None` for an external cluster.
     pub(super) nodes: Option<u16>,
     #[serde(flatten)]
     pub(super) figures: Figures,
-    /// The p50 to that of the baseline.
+    /// The p50 latency divided by the baseline.
     pub(super) ratio: Option<f64>,
     pub(super) baseline: Option<Baseline>,
     pub(super) baseline_us: Option<f64>,
-    /// Seconds of a processor for a million operations, by process.
+    /// CPU seconds per million operations, by process.
     pub(super) cpu_s_per_million: BTreeMap<String, f64>,
-    /// Memory at the end, by process.
+    /// Resident memory at the end, by process.
     pub(super) resident_bytes: BTreeMap<String, u64>,
-    /// The longest time without any operation that ended well.
+    /// The longest time without a successful operation.
     pub(super) longest_gap_ms: f64,
     /// Acknowledged writes that could not be read back; failover only.
     pub(super) lost: Option<u64>,
@@ -67,10 +67,10 @@ impl Record for Report {
         let Figures { per_second, p50_us, p90_us, p99_us, p999_us, max_us, errors, .. } =
             &self.figures;
         let whole = |figure: &f64| format!("{figure:.0}");
-        let at_once = u32::from(self.clients) * u32::from(self.outstanding);
+        let concurrency = u32::from(self.clients) * u32::from(self.outstanding);
         vec![
             self.scenario.name(),
-            at_once.to_string(),
+            concurrency.to_string(),
             self.rate.map_or_else(|| "-".to_owned(), |rate| rate.to_string()),
             self.payload.to_string(),
             whole(per_second),
@@ -86,7 +86,7 @@ impl Record for Report {
     }
 }
 
-/// Prints and draws everything; a lost write is a failure.
+/// Prints and plots all results. Fails if a write was lost.
 pub(super) fn finish(
     args: &Args,
     context: &Context,
@@ -105,7 +105,7 @@ pub(super) fn finish(
     if !context.out.is_json() {
         context.out.table_or_json(reports)?;
         if args.sweep.is_none() {
-            reports.iter().try_for_each(|report| context.out.text(&in_words(report)))?;
+            reports.iter().try_for_each(|report| context.out.text(&details(report)))?;
         }
         if let Some(report) = reports.last() {
             context.out.text(&format!("on {}", report.machine))?;
@@ -114,14 +114,14 @@ pub(super) fn finish(
     match reports.iter().filter_map(|report| report.lost).sum::<u64>() {
         0 => Ok(()),
         lost => {
-            let message = format!("{lost} acknowledged writes are lost");
+            let message = format!("{lost} acknowledged writes were lost");
             Err(Failure::coded(Exit::Corrupt, zmesh::ErrorCode::Corrupt, message)
                 .next("this must never happen: run again with --dir and keep the directory"))
         }
     }
 }
 
-/// One curve for each scenario, over the figure that was varied.
+/// Returns one curve per scenario over the swept parameter.
 fn curves(args: &Args, sweep: &Sweep, reports: &[Report]) -> Vec<Curve> {
     let curve = |scenario: &Scenario| {
         let of = reports.iter().filter(|report| report.scenario == *scenario);
@@ -148,15 +148,15 @@ fn curves(args: &Args, sweep: &Sweep, reports: &[Report]) -> Vec<Curve> {
     args.scenarios.iter().map(curve).collect()
 }
 
-/// What has no column.
-fn in_words(report: &Report) -> String {
+/// Describes the results that have no table column.
+fn details(report: &Report) -> String {
     let mut words = vec![format!("{}:", report.scenario.name())];
     if let (Some(baseline), Some(us)) = (report.baseline, report.baseline_us) {
         let of = match baseline {
-            Baseline::DiskSync => "a write and sync of the disk",
-            Baseline::TcpRoundTrip => "a round trip over TCP",
+            Baseline::DiskSync => "a disk write and sync",
+            Baseline::TcpRoundTrip => "a TCP round trip",
         };
-        words.push(format!("the ratio is p50 to {of}, {us:.0} us;"));
+        words.push(format!("the ratio is p50 divided by {of}, {us:.0} us;"));
     }
     let memory = report.resident_bytes.iter();
     let memory = memory.map(|(name, bytes)| format!("{name} {:.0} MiB", *bytes as f64 / 1048576.0));

@@ -1,31 +1,27 @@
-//! When operations begin.
+//! Schedules the start of operations.
 //!
-//! Closed: each of those at work begins the next operation when its last one has ended. Open: so many
-//! begin in a second, whatever became of those before; the latency of an operation counts from when
-//! it was meant to begin, so that one that had to wait behind a stall has the stall in it. Without
-//! that a benchmark leaves out just the requests that a stall would have hit (Gil Tene's coordinated
-//! omission).
+//! In a closed loop, each worker starts its next operation when the previous one completes. In an open loop, operations start at a fixed rate regardless of earlier ones, and latency is measured from the scheduled start, so that it includes any time spent behind a stall. Otherwise a benchmark omits exactly the requests that a stall would have hit (Gil Tene's coordinated omission).
 //!
-//! Pure: times are since the beginning.
+//! Pure: times are relative to the start of the run.
 
 use std::time::Duration;
 
-/// See the module.
+/// The rate and time window of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
-    /// Operations begun in a second; none for closed.
+    /// Operations started per second; `None` for a closed loop.
     pub(super) rate: Option<u32>,
-    /// Before this, operations are not counted.
+    /// Operations before this time are not counted.
     pub(super) warm_up: Duration,
-    /// After this, none begins.
+    /// No operation starts after this time.
     pub(super) end: Duration,
 }
 
 impl Schedule {
-    /// When the operation with this number, from 0, is meant to begin, if it is asked for at `now`.
+    /// Returns the scheduled start of operation `number`, counted from 0, when requested at `now`.
     pub(super) fn intended(&self, number: u64, now: Duration) -> Option<Duration> {
         let at = match self.rate {
-            // In nanoseconds; at a million in a second the number has room for centuries.
+            // Computed in nanoseconds, which lasts for centuries at a million operations per second.
             Some(rate) => {
                 let nanos = u128::from(number) * 1_000_000_000 / u128::from(rate.max(1));
                 Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -35,23 +31,22 @@ impl Schedule {
         (at < self.end).then_some(at)
     }
 
-    /// How many were meant to begin in the time that counts up to `now`, and have numbers from `next`
-    /// on: nobody had time for them.
+    /// Returns how many operations from number `next` on were scheduled in the measured window up to `now`, but never started because no worker was free.
     pub(super) fn not_begun(&self, next: u64, now: Duration) -> u64 {
         let Some(rate) = self.rate else { return 0 };
-        let meant_before = |time: Duration| {
+        let scheduled_before = |time: Duration| {
             let nanos = time.min(self.end).as_nanos() * u128::from(rate);
             u64::try_from(nanos.div_ceil(1_000_000_000)).unwrap_or(u64::MAX)
         };
-        meant_before(now).saturating_sub(next.max(meant_before(self.warm_up)))
+        scheduled_before(now).saturating_sub(next.max(scheduled_before(self.warm_up)))
     }
 
-    /// Whether an operation that was meant to begin then counts.
+    /// Whether an operation scheduled at this time is counted.
     pub(super) fn counts(&self, at: Duration) -> bool {
         (self.warm_up..self.end).contains(&at)
     }
 
-    /// Time in which operations count.
+    /// Returns the length of the measured window.
     pub(super) fn counted(&self) -> Duration {
         self.end - self.warm_up
     }
@@ -63,8 +58,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// An open loop is as fast as it was asked to be, and its times do not depend on when anybody
-    /// asks for them; a closed one begins when it is asked.
+    /// An open loop keeps its rate no matter when its times are requested; a closed loop starts on request.
     #[test]
     fn open_loop_keeps_its_times() {
         let open = Schedule { rate: Some(1_000), warm_up: SECOND, end: 3 * SECOND };
@@ -74,8 +68,8 @@ mod tests {
         assert_eq!(times[1_500], Duration::from_millis(1_500));
         assert_eq!(times.iter().filter(|at| open.counts(**at)).count(), 2_000);
         assert_eq!(open.counted(), 2 * SECOND);
-        assert_eq!(open.not_begun(2_900, 9 * SECOND), 100, "the end is where it stops");
-        assert_eq!(open.not_begun(10, 9 * SECOND), 2_000, "what is before the warm-up counts not");
+        assert_eq!(open.not_begun(2_900, 9 * SECOND), 100, "nothing is scheduled after the end");
+        assert_eq!(open.not_begun(10, 9 * SECOND), 2_000, "the warm-up is not counted");
         assert_eq!(open.not_begun(1_500, SECOND + SECOND / 2), 0);
 
         let closed = Schedule { rate: None, ..open };

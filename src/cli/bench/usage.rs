@@ -1,4 +1,4 @@
-//! What processes used, and what machine it is: from `/proc`, as far as it tells.
+//! Process resource usage and machine information, read from `/proc` where available.
 
 use std::fs::read_to_string;
 use std::path::Path;
@@ -7,15 +7,15 @@ use std::time::Duration;
 use serde::Serialize;
 use zmesh::Clock;
 
-/// Bytes of the writes by which the disk is described, and how many.
+/// The size and number of the writes used to measure the disk.
 const DISK_BYTES: usize = 4_096;
 const DISK_WRITES: usize = 40;
 
-/// Processor time of a process so far; none where the system does not tell.
+/// Returns the CPU time of a process so far, or `None` if the system does not report it.
 pub(super) fn cpu(process: u32) -> Option<Duration> {
     let mut nanos = 0_u64;
     for task in std::fs::read_dir(format!("/proc/{process}/task")).ok()? {
-        // A thread may end between the listing and the look.
+        // A thread may exit between the listing and the read.
         let schedule = read_to_string(task.ok()?.path().join("schedstat")).unwrap_or_default();
         nanos += schedule.split(' ').next().and_then(|first| first.parse().ok()).unwrap_or(0);
     }
@@ -30,18 +30,18 @@ pub(super) fn resident(process: u32) -> Option<u64> {
     Some(kib * 1_024)
 }
 
-/// What everything was measured on.
+/// The machine that ran the benchmark.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Machine {
     cores: usize,
     kernel: String,
-    /// The median time to write 4 KiB and sync them, where the cluster's data lies.
+    /// The median time to write and sync 4 KiB in the cluster's data directory.
     pub(super) disk_sync_us: Option<f64>,
     version: &'static str,
 }
 
 impl Machine {
-    /// Describes this machine, and the disk of a directory if there is one of the cluster.
+    /// Describes this machine, and the disk of the cluster directory if there is one.
     pub(super) fn describe(dir: Option<&Path>) -> Self {
         let kernel = read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         Self {

@@ -1,6 +1,6 @@
-//! Those who do the operations.
+//! The workers that run the benchmark's operations.
 //!
-//! A client is a node of its own; it has so many operations outstanding at once, each in a task.
+//! Each client is a separate node, with one task per outstanding operation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,22 +21,22 @@ use super::recorder::Recorder;
 use super::schedule::Schedule;
 use super::{Scenario, Stop};
 
-/// The subject of the handler of `zmesh serve` that sends back what it gets.
+/// The subject of the echo handler of `zmesh serve`.
 const ECHO: &str = "zmesh.echo";
-/// Where ticks go.
+/// The subject that ticks are sent to.
 const SINK: &str = "bench.tick";
-/// Ticks on their way at most: fewer than a queue has room for.
+/// Maximum number of in-flight ticks; less than the queue capacity.
 const TICKS_MAX: u64 = 1_024;
-/// The longest that one operation may take.
-const OPERATION_MAX: Duration = Duration::from_secs(30);
-/// Time in which all that is on its way arrives, at the end.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// Operations of one transaction when keys are filled.
+/// Timeout of one operation.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time to wait for in-flight messages at the end of a run.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Operations per transaction when preloading keys.
 const FILL: u64 = 100;
-/// Bytes of the time that payloads of ticks and followed records begin with.
+/// Size of the timestamp at the start of tick and tail payloads.
 const STAMP_BYTES: usize = 8;
 
-/// What is done, and how much of it.
+/// The parameters of one measurement.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) scenario: Scenario,
@@ -44,35 +44,35 @@ pub(super) struct Plan {
     pub(super) outstanding: u16,
     pub(super) payload: usize,
     pub(super) keys: u64,
-    /// Reads of a hundred operations, in `mixed`.
+    /// Percentage of reads in `mixed`.
     pub(super) reads: u8,
     pub(super) acks: Acks,
     pub(super) stale: bool,
     pub(super) seed: u64,
-    /// Of the clients.
+    /// The clients' transport.
     pub(super) transport: Kind,
     pub(super) schedule: Schedule,
 }
 
-/// What all tasks share.
+/// State shared by all tasks.
 #[derive(Debug)]
 pub(super) struct Shared {
     plan: Plan,
-    /// What keys and the topic begin with.
+    /// The key prefix and topic name.
     name: String,
     clock: Clock,
     began: Time,
     next: AtomicU64,
     stops: AtomicBool,
     pub(super) recorder: Mutex<Recorder>,
-    /// Numbers of the writes that were acknowledged, where these are read back.
+    /// Numbers of the acknowledged writes, in scenarios that verify them.
     acknowledged: Mutex<Vec<u64>>,
-    /// Messages that were sent, of which somebody else hears.
+    /// Messages sent whose latency is recorded by the receiver.
     sent: AtomicU64,
     received: AtomicU64,
 }
 
-/// Operations under way.
+/// A running workload.
 pub(super) struct Work {
     pub(super) shared: Arc<Shared>,
     nodes: Vec<Node>,
@@ -80,7 +80,7 @@ pub(super) struct Work {
     followers: JoinSet<()>,
 }
 
-/// What one task works with.
+/// The state of one task.
 #[derive(Clone)]
 struct Client {
     shared: Arc<Shared>,
@@ -88,12 +88,12 @@ struct Client {
     peer: NodeId,
     kv: Kv,
     topic: Topic,
-    /// Where ticks go.
+    /// The node that receives the ticks.
     sink: NodeId,
 }
 
 impl Work {
-    /// Connects the clients, fills what is to be read, and begins.
+    /// Connects the clients, preloads the keys to be read, and starts the workload.
     pub(super) async fn start(
         plan: Plan,
         name: String,
@@ -105,25 +105,25 @@ impl Work {
         let mut nodes = Vec::new();
         for _ in 0..plan.clients {
             let node = client(plan.transport)?;
-            if !client::joins(&node, peer, OPERATION_MAX).await {
-                let message = format!("{peer} did not answer within {OPERATION_MAX:?}");
+            if !client::joins(&node, peer, OPERATION_TIMEOUT).await {
+                let message = format!("{peer} did not respond within {OPERATION_TIMEOUT:?}");
                 return Err(Failure::new(Exit::Unreachable, message));
             }
             nodes.push(node);
         }
-        let kv = Kv::new(&nodes[0]).with_timeout(OPERATION_MAX);
+        let kv = Kv::new(&nodes[0]).with_timeout(OPERATION_TIMEOUT);
         if matches!(plan.scenario, Scenario::Get | Scenario::Mixed)
             && let Err(failure) = fill(&kv, &plan, &name, stop).await
         {
-            // Somebody else's cluster is not to keep half of it.
+            // Do not leave partial data behind in an external cluster.
             while let Ok(true) = clear_some(&kv, &name).await {}
             return Err(failure);
         }
-        let usual = TopicOptions::default();
-        if plan.scenario.writes_records() && plan.payload > usual.record_bytes_max as usize {
+        let defaults = TopicOptions::default();
+        if plan.scenario.writes_records() && plan.payload > defaults.record_bytes_max as usize {
             let record_bytes_max = u32::try_from(plan.payload).unwrap_or(u32::MAX);
-            let topic = Log::new(&nodes[0]).with_timeout(OPERATION_MAX).topic(name.clone());
-            let created = topic.create(TopicOptions { record_bytes_max, ..usual }).await;
+            let topic = Log::new(&nodes[0]).with_timeout(OPERATION_TIMEOUT).topic(name.clone());
+            let created = topic.create(TopicOptions { record_bytes_max, ..defaults }).await;
             created.map_err(|error| Failure::from_error(Exit::Refused, &error))?;
         }
         let shared = Arc::new(Shared {
@@ -148,18 +148,18 @@ impl Work {
         if self.shared.plan.scenario == Scenario::Tick {
             sink = Some(self.sink(&self.nodes[0].status().cluster).await?);
         } else if self.shared.plan.scenario == Scenario::Tail {
-            let log = Log::new(&self.nodes[0]).with_timeout(OPERATION_MAX);
+            let log = Log::new(&self.nodes[0]).with_timeout(OPERATION_TIMEOUT);
             let tail = log.topic(self.shared.name.clone()).tail(Start::First);
             self.followers.spawn(follow(Arc::clone(&self.shared), tail));
         }
         let plan = self.shared.plan.clone();
         for (number, node) in self.nodes.iter().take(usize::from(plan.clients)).enumerate() {
-            let log = Log::new(node).with_timeout(OPERATION_MAX);
+            let log = Log::new(node).with_timeout(OPERATION_TIMEOUT);
             let client = Client {
                 shared: Arc::clone(&self.shared),
                 node: node.clone(),
                 peer: peer.clone(),
-                kv: Kv::new(node).with_timeout(OPERATION_MAX).with_acks(plan.acks),
+                kv: Kv::new(node).with_timeout(OPERATION_TIMEOUT).with_acks(plan.acks),
                 topic: log.topic(self.shared.name.clone()),
                 sink: sink.clone().unwrap_or_else(|| peer.clone()),
             };
@@ -171,25 +171,25 @@ impl Work {
         Ok(())
     }
 
-    /// A node of this process that hears the ticks, and that all clients are linked to.
+    /// Starts a node in this process that receives the ticks, and connects all clients to it.
     async fn sink(&mut self, cluster: &str) -> Result<NodeId, Failure> {
         let id = format!("cli-sink-{}", uuid::Uuid::new_v4().simple());
         let builder = Node::builder(&id[..25]).cluster(cluster).bind("tcp://127.0.0.1:0");
         let builder = builder.transport_kind(self.shared.plan.transport);
         let sink = builder.start().map_err(|error| Failure::from_error(Exit::Refused, &error))?;
         let shared = Arc::clone(&self.shared);
-        let heard = move |call: Call| {
-            shared.heard(&call.payload);
+        let handler = move |call: Call| {
+            shared.record_arrival(&call.payload);
             std::future::ready(Ok(Bytes::new()))
         };
-        let registered = sink.on(SINK).tick_raw(heard);
+        let registered = sink.on(SINK).tick_raw(handler);
         registered.map_err(|error| Failure::from_error(Exit::Refused, &error))?;
         let address = sink.address().expect("it is bound").clone();
         for node in &self.nodes {
             let dialed = node.connect(address.clone());
             dialed.map_err(|error| Failure::from_error(Exit::Refused, &error))?;
-            if !client::joins(node, sink.id(), OPERATION_MAX).await {
-                return Err(Failure::new(Exit::Unreachable, "the receiver of ticks is silent"));
+            if !client::joins(node, sink.id(), OPERATION_TIMEOUT).await {
+                return Err(Failure::new(Exit::Unreachable, "the tick receiver did not respond"));
             }
         }
         let id = sink.id().clone();
@@ -197,28 +197,27 @@ impl Work {
         Ok(id)
     }
 
-    /// Lets everybody finish what they are at, and waits for what is on its way. What was meant to
-    /// begin by now and has not is counted: it would have been the slowest.
+    /// Lets the tasks finish their operations and waits for in-flight messages. Operations that were scheduled but never started are counted, because they would have been the slowest.
     pub(super) async fn end(&mut self) {
         let (shared, now) = (Arc::clone(&self.shared), self.shared.elapsed());
         let not_begun = shared.plan.schedule.not_begun(shared.next.load(Ordering::Relaxed), now);
         shared.stops.store(true, Ordering::Relaxed);
         while self.tasks.join_next().await.is_some() {}
         let drained = async {
-            while shared.on_the_way() > 0 {
+            while shared.in_flight() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        drop(tokio::time::timeout(DRAIN_MAX, drained).await);
+        drop(tokio::time::timeout(DRAIN_TIMEOUT, drained).await);
         self.followers.shutdown().await;
         let mut recorder = shared.recorder.lock();
         recorder.missing("NOT_BEGUN", not_begun);
-        recorder.missing("NOT_RECEIVED", shared.on_the_way());
+        recorder.missing("NOT_RECEIVED", shared.in_flight());
     }
 
-    /// Acknowledged writes that cannot be read back.
+    /// Returns the number of acknowledged writes that cannot be read back.
     pub(super) async fn lost(&self) -> Result<u64, Failure> {
-        let kv = Kv::new(&self.nodes[0]).with_timeout(OPERATION_MAX);
+        let kv = Kv::new(&self.nodes[0]).with_timeout(OPERATION_TIMEOUT);
         let acknowledged = std::mem::take(&mut *self.shared.acknowledged.lock());
         let mut lost = 0;
         for chunk in acknowledged.chunks(64) {
@@ -241,13 +240,13 @@ impl Work {
 
     /// Removes what was written, and closes the nodes.
     pub(super) async fn clean_up(self, keeps: bool) {
-        let kv = Kv::new(&self.nodes[0]).with_timeout(OPERATION_MAX);
+        let kv = Kv::new(&self.nodes[0]).with_timeout(OPERATION_TIMEOUT);
         if !keeps && self.shared.plan.scenario.writes_keys() {
-            // What is left does not matter to anybody.
+            // Cleanup is best effort.
             while let Ok(true) = clear_some(&kv, &self.shared.name).await {}
         }
         if !keeps && self.shared.plan.scenario.writes_records() {
-            let log = Log::new(&self.nodes[0]).with_timeout(OPERATION_MAX);
+            let log = Log::new(&self.nodes[0]).with_timeout(OPERATION_TIMEOUT);
             drop(log.topic(self.shared.name.clone()).delete().await);
         }
         let stops = self.nodes.into_iter().map(|node| async move { node.stop().await });
@@ -255,7 +254,7 @@ impl Work {
     }
 }
 
-/// Clears some keys with a prefix; says whether there are more.
+/// Clears a batch of keys with a prefix, and returns whether more remain.
 async fn clear_some(kv: &Kv, prefix: &str) -> Result<bool, zmesh::kv::Error> {
     let range = KeyRange::prefix(prefix.to_owned());
     let cleared = kv.txn().then(Operation::ClearRange { range }).await?;
@@ -264,11 +263,11 @@ async fn clear_some(kv: &Kv, prefix: &str) -> Result<bool, zmesh::kv::Error> {
 
 async fn fill(kv: &Kv, plan: &Plan, name: &str, stop: &Stop) -> Result<(), Failure> {
     let value = Bytes::from(vec![0xA5; plan.payload]);
-    // One entry has room for a few hundred KiB of them.
+    // One Raft entry holds a few hundred KiB.
     let batch = (256 * 1024 / (plan.payload as u64 + 64)).clamp(1, FILL);
     for first in (0..plan.keys).step_by(usize::try_from(batch).unwrap_or(1)) {
         if *stop.borrow() {
-            return Err(Failure::new(Exit::Refused, "interrupted while keys were written"));
+            return Err(Failure::new(Exit::Refused, "interrupted while preloading keys"));
         }
         let numbers = first..(first + batch).min(plan.keys);
         let set = |number| Operation::set(key(name, number), value.clone());
@@ -284,7 +283,7 @@ fn key(name: &str, number: u64) -> String {
 }
 
 impl Shared {
-    /// Time since the beginning.
+    /// Returns the time since the start of the run.
     pub(super) fn elapsed(&self) -> Duration {
         self.clock.now() - self.began
     }
@@ -293,8 +292,8 @@ impl Shared {
         key(&self.name, number)
     }
 
-    /// Messages that were sent and that nobody has heard of.
-    fn on_the_way(&self) -> u64 {
+    /// Returns the number of messages sent but not yet received.
+    fn in_flight(&self) -> u64 {
         let received = self.received.load(Ordering::Relaxed);
         self.sent.load(Ordering::Relaxed).saturating_sub(received)
     }
@@ -314,15 +313,15 @@ impl Shared {
         }
     }
 
-    /// A message arrived that begins with the time at which it was sent.
-    fn heard(&self, payload: &[u8]) {
+    /// Records the arrival of a message that starts with its send time.
+    fn record_arrival(&self, payload: &[u8]) {
         self.received.fetch_add(1, Ordering::Relaxed);
         if let Some(stamp) = payload.first_chunk::<STAMP_BYTES>() {
             self.done(Duration::from_nanos(u64::from_le_bytes(*stamp)));
         }
     }
 
-    /// A payload; it begins with a time where somebody else looks at it.
+    /// Builds a payload, which starts with a timestamp if the receiver records the latency.
     fn payload(&self, began: Duration) -> Bytes {
         let mut out = BytesMut::with_capacity(self.plan.payload.max(STAMP_BYTES));
         if matches!(self.plan.scenario, Scenario::Tick | Scenario::Tail) {
@@ -333,12 +332,12 @@ impl Shared {
     }
 }
 
-/// Hears of every record of the topic.
+/// Receives every record of the topic.
 async fn follow(shared: Arc<Shared>, mut tail: Tail) {
     loop {
         match tail.next().await {
-            Ok(stored) => shared.heard(stored.value()),
-            // The topic comes with its first record, and replicas come and go.
+            Ok(stored) => shared.record_arrival(stored.value()),
+            // The topic is created by its first record, and replicas can be temporarily unavailable.
             Err(error) if error.is_retryable() => {}
             Err(error) => return shared.failed(shared.elapsed(), error.code()),
         }
@@ -352,23 +351,23 @@ impl Client {
             let (number, now) = (shared.next.fetch_add(1, Ordering::Relaxed), shared.elapsed());
             let Some(at) = schedule.intended(number, now) else { return };
             let began = match at.checked_sub(now).filter(|wait| !wait.is_zero()) {
-                // It is on time; that a timer is late by up to a millisecond is not the cluster's.
+                // On schedule: up to a millisecond of timer delay must not be attributed to the cluster.
                 Some(wait) => {
                     tokio::time::sleep(wait).await;
                     shared.elapsed()
                 }
-                // It had to wait for somebody to have time, and that counts.
+                // Behind schedule: the wait for a free worker counts as latency.
                 None => at,
             };
             if let Err(code) = self.once(number, began, &mut rng).await {
                 shared.failed(began, code);
-                // Whatever refuses at once would otherwise be all that is measured.
+                // Back off, or immediate rejections would dominate the measurement.
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }
     }
 
-    /// One operation, from which the next one of this task waits.
+    /// Runs one operation; the task's next operation waits for it.
     async fn once(
         &self,
         number: u64,
@@ -396,7 +395,7 @@ impl Client {
             Scenario::Tail => {
                 let appended = self.topic.append(Record::new(payload)).await;
                 appended.map_err(|error| error.code())?;
-                // Whoever follows says how long it took.
+                // The tailing reader records the latency.
                 shared.sent.fetch_add(1, Ordering::Relaxed);
                 return Ok(());
             }
@@ -418,10 +417,10 @@ impl Client {
         found.map_err(|error| error.code())
     }
 
-    /// Sends a tick, with not too many on their way.
+    /// Sends a tick, limiting the number in flight.
     async fn tick(&self, payload: Bytes) -> Result<(), zmesh::ErrorCode> {
         let shared = &self.shared;
-        while shared.on_the_way() >= TICKS_MAX {
+        while shared.in_flight() >= TICKS_MAX {
             if shared.stops.load(Ordering::Relaxed) {
                 return Ok(());
             }

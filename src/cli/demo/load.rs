@@ -1,8 +1,6 @@
-//! The load of the demonstration: writers that record every write that was acknowledged.
+//! The demo's load generator: writers that record every acknowledged write.
 //!
-//! Each writer writes keys of its own, one after the other, and goes on to the next only when the
-//! last is acknowledged. So a count per writer says exactly which keys must be there, and what
-//! they hold follows from their names.
+//! Each writer writes its own keys in sequence, and moves to the next only when the previous one is acknowledged. One count per writer therefore determines exactly which keys must exist, and each value is derived from its key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,28 +13,28 @@ use tokio::time::MissedTickBehavior;
 use zmesh::kv::Kv;
 use zmesh::{Clock, Effect, Node, Time};
 
-/// One attempt of a write, after which it is tried again. Longer than any fail-over should take.
-const ATTEMPT_MAX: Duration = Duration::from_secs(5);
-/// Wait after an attempt that was refused.
+/// Timeout of one write attempt before it is retried. Longer than any failover should take.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay after a failed attempt.
 const RETRY_WAIT: Duration = Duration::from_millis(10);
-/// Longest latency that the histogram tells apart, in microseconds, and its digits.
+/// The histogram's highest trackable latency in microseconds, and its significant digits.
 const LATENCY_US_MAX: u64 = 600_000_000;
 const LATENCY_DIGITS: u8 = 3;
-/// Reads at work at once when everything is read back.
+/// Maximum number of concurrent reads during verification.
 const READS_MAX: usize = 64;
 
-/// What the writers do.
+/// The parameters of the load.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
-    /// Writers at work at once.
+    /// Number of concurrent writers.
     pub(super) writers: u16,
-    /// Writes that one writer begins in a second, at most.
+    /// Minimum interval between one writer's writes.
     pub(super) interval: Duration,
-    /// Bytes of each value.
+    /// Size of each value in bytes.
     pub(super) value_bytes: usize,
 }
 
-/// Writers at work, until they are [stopped](Self::stop).
+/// Writers that run until they are [stopped](Self::stop).
 #[derive(Debug)]
 pub(super) struct Load {
     shared: Arc<Shared>,
@@ -51,7 +49,7 @@ struct Shared {
     acknowledged: Notify,
 }
 
-/// What has been acknowledged, and how the rest went.
+/// The acknowledged writes and the failed attempts.
 #[derive(Clone, Debug)]
 struct State {
     stopping: bool,
@@ -60,18 +58,18 @@ struct State {
     unknown: u64,
     refused: u64,
     latencies: Histogram<u64>,
-    /// An acknowledgement of an attempt that began after this is waited for.
+    /// Watch for the acknowledgement of an attempt that started after this time.
     since: Option<Time>,
-    /// When it came.
+    /// The time of that acknowledgement.
     first_after: Option<Time>,
 }
 
-/// Everything the load did.
+/// The results of the load.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
     plan: Plan,
     acknowledged: Vec<u64>,
-    /// Attempts whose outcome was unknown; each was made again with the same key and value.
+    /// Attempts whose outcome was unknown; each was retried with the same key and value.
     pub(super) unknown: u64,
     /// Attempts that certainly had no effect.
     pub(super) refused: u64,
@@ -83,7 +81,7 @@ impl Load {
     /// Starts the writers.
     pub(super) fn start(node: &Node, clock: Clock, plan: Plan) -> Self {
         let latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, LATENCY_DIGITS)
-            .expect("the bounds are in order and the digits few");
+            .expect("the bounds and precision are valid");
         let state = State {
             stopping: false,
             acknowledged: vec![0; usize::from(plan.writers)],
@@ -97,25 +95,25 @@ impl Load {
         let shared = Arc::new(shared);
         let mut writers = JoinSet::new();
         for writer in 0..usize::from(plan.writers) {
-            let kv = Kv::new(node).with_timeout(ATTEMPT_MAX);
+            let kv = Kv::new(node).with_timeout(ATTEMPT_TIMEOUT);
             writers.spawn(write(Arc::clone(&shared), kv, writer));
         }
         Self { shared, writers }
     }
 
-    /// Writes that have been acknowledged.
+    /// Returns the number of acknowledged writes.
     pub(super) fn acknowledged(&self) -> u64 {
         self.shared.state.lock().acknowledged.iter().sum()
     }
 
-    /// From here on, an acknowledgement of an attempt that begins after `since` is looked for.
+    /// Starts watching for the acknowledgement of an attempt that starts after `since`.
     pub(super) fn watch(&self, since: Time) {
         let mut state = self.shared.state.lock();
         state.since = Some(since);
         state.first_after = None;
     }
 
-    /// Waits for what [`watch`](Self::watch) looks for, and says when it came.
+    /// Waits for the acknowledgement selected by [`watch`](Self::watch), and returns its time.
     pub(super) async fn first_after(&self) -> Time {
         loop {
             let acknowledged = self.shared.acknowledged.notified();
@@ -126,7 +124,7 @@ impl Load {
         }
     }
 
-    /// Lets each writer finish the write it is at.
+    /// Lets each writer finish its current write.
     pub(super) async fn stop(mut self) -> Record {
         self.shared.state.lock().stopping = true;
         while self.writers.join_next().await.is_some() {}
@@ -141,7 +139,7 @@ impl Load {
     }
 }
 
-/// One writer.
+/// Runs one writer.
 async fn write(shared: Arc<Shared>, kv: Kv, writer: usize) {
     let mut beat = tokio::time::interval(shared.plan.interval);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -188,7 +186,7 @@ impl Shared {
 }
 
 impl Record {
-    /// Writes that were acknowledged.
+    /// Returns the number of acknowledged writes.
     pub(super) fn acknowledged(&self) -> u64 {
         self.acknowledged.iter().sum()
     }
@@ -197,9 +195,9 @@ impl Record {
     ///
     /// # Errors
     ///
-    /// A key could not be read, with the reason in words; nothing is known about the rest.
+    /// Returns the reason if a key could not be read; the remaining keys are then unverified.
     pub(super) async fn lost(&self, node: &Node) -> Result<u64, String> {
-        let kv = Kv::new(node).with_timeout(ATTEMPT_MAX);
+        let kv = Kv::new(node).with_timeout(ATTEMPT_TIMEOUT);
         let keys = self.acknowledged.iter().enumerate();
         let mut keys =
             keys.flat_map(|(writer, count)| (0..*count).map(move |number| key(writer, number)));
@@ -232,7 +230,7 @@ fn key(writer: usize, number: u64) -> String {
     format!("demo/{writer}/{number}")
 }
 
-/// The key again and again, up to the length that was asked for.
+/// Repeats the key up to the requested length.
 fn value(key: &str, bytes: usize) -> Vec<u8> {
     key.bytes().cycle().take(bytes).collect()
 }
@@ -241,7 +239,7 @@ fn value(key: &str, bytes: usize) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Two keys with the same value could stand in for each other, and hide a lost write.
+    /// Two keys with the same value could be confused and hide a lost write.
     #[test]
     fn values_differ_with_their_keys() {
         assert_eq!(value("ab", 5), b"ababa");

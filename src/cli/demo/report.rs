@@ -1,4 +1,4 @@
-//! What the demonstration says: a line for each event, and a closing table.
+//! Demo output: one line per event, and a summary table.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl Reporter {
         self.clock.now()
     }
 
-    /// Prints one event: `text` for people, its name and `fields` for programs.
+    /// Prints one event: `text`, or its name and `fields` with `--json`.
     pub(super) fn event(&self, name: &str, text: &str, fields: Value) -> Result<(), Failure> {
         let at = self.now().since_start().as_secs_f64();
         if !self.out.is_json() {
@@ -41,7 +41,7 @@ impl Reporter {
         self.out.json(&object)
     }
 
-    /// Prints the closing table, or the last JSON line.
+    /// Prints the summary as a table or as the last JSON line.
     pub(super) fn result(&self, result: &Summary) -> Result<(), Failure> {
         match self.out.is_json() {
             true => self.out.json(result),
@@ -50,25 +50,25 @@ impl Reporter {
     }
 }
 
-/// What came of it. Times are in milliseconds.
+/// The results of the demo. Times are in milliseconds.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Summary {
     event: &'static str,
     /// Writes that were acknowledged.
     pub(super) acknowledged: u64,
-    /// Attempts whose outcome was unknown; each was made again.
+    /// Attempts whose outcome was unknown; each was retried.
     pub(super) unknown: u64,
-    /// Attempts that certainly had no effect; each was made again.
+    /// Attempts that certainly had no effect; each was retried.
     pub(super) refused: u64,
     /// Acknowledged writes that could not be read back.
     pub(super) lost: u64,
-    /// The longest time from a kill to the next acknowledgement of a write begun after it.
+    /// The longest time from a kill to the first acknowledgement of a write started after it.
     pub(super) failover_ms: f64,
-    /// That time for each kill.
+    /// The failover time of each kill.
     pub(super) failovers_ms: Vec<f64>,
-    /// The longest time in which a restarted node had everything that was there when it was back.
+    /// The longest time that a restarted node needed to catch up.
     pub(super) catch_up_ms: f64,
-    /// Acknowledged writes in a second, the pauses included.
+    /// Acknowledged writes per second, including pauses.
     pub(super) writes_per_second: f64,
     pub(super) latency_p50_ms: f64,
     pub(super) latency_p99_ms: f64,
@@ -125,12 +125,12 @@ impl Summary {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a rate for people to read")]
+#[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
 fn acknowledged_per_second(acknowledged: u64, loaded: Duration) -> f64 {
     (acknowledged as f64 / loaded.as_secs_f64()).round()
 }
 
-/// Milliseconds with one digit after the point.
+/// Converts to milliseconds, rounded to one decimal place.
 pub(super) fn millis(time: Duration) -> f64 {
     (time.as_secs_f64() * 1e4).round() / 10.0
 }

@@ -7,21 +7,19 @@ use zmesh::kv::Kv;
 use super::super::failure::{Exit, Failure};
 use super::super::kv::Store;
 use super::super::{Connect, Context};
-use super::{failed, input, of_store, open};
+use super::{failed, input, open, split_store_error};
 
-/// What to do when a change may have been made.
-const LOOK: &str = "look with `zmesh doc get` before you try again";
+/// The suggested next step when the outcome of a change is unknown.
+const CHECK_FIRST: &str = "check with `zmesh doc get` before retrying";
 
 /// Arguments of `zmesh doc patch`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct PatchArgs {
-    /// The document.
+    /// Document name.
     document: String,
-    /// The patch, such as '[{"op":"replace","path":"/title","value":"Plan B"}]'; `-` reads it from standard
-    /// input.
+    /// JSON Patch, such as '[{"op":"replace","path":"/title","value":"Plan B"}]'; `-` reads it from standard input.
     patch: String,
-    /// The version from which the patch was made [default: the present one]. It is refused if somebody has
-    /// changed the same part since.
+    /// Version that the patch is based on [default: the current version]. The patch is rejected if the same part has changed since.
     #[arg(long, value_name = "VERSION")]
     on: Option<u64>,
     #[command(flatten)]
@@ -31,12 +29,12 @@ pub(in crate::cli) struct PatchArgs {
 /// Arguments of `zmesh doc set`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct SetArgs {
-    /// The document: letters, digits, `.`, `_` and `-`.
+    /// Document name: letters, digits, `.`, `_` and `-`.
     document: String,
-    /// What it is to be, as JSON; `-` reads it from standard input.
+    /// New content as JSON; `-` reads it from standard input.
     #[arg(allow_negative_numbers = true)]
     value: String,
-    /// Only if this is still its version; 0 if there must be none.
+    /// Write only if the document is at this version; 0 if it must not exist.
     #[arg(long, value_name = "VERSION")]
     on: Option<u64>,
     #[command(flatten)]
@@ -46,7 +44,7 @@ pub(in crate::cli) struct SetArgs {
 /// Arguments of `zmesh doc delete`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct DeleteArgs {
-    /// The document.
+    /// Document name.
     document: String,
     #[command(flatten)]
     connect: Connect,
@@ -106,8 +104,8 @@ async fn write<T>(
     kv: &Kv,
     change: impl IntoFuture<Output = Result<T, Error>>,
 ) -> Result<T, Failure> {
-    let written = store.write(kv, of_store(change)).await.map_err(|failure| {
-        if failure.exit() == Exit::Unknown { failure.next(LOOK) } else { failure }
+    let written = store.write(kv, split_store_error(change)).await.map_err(|failure| {
+        if failure.exit() == Exit::Unknown { failure.next(CHECK_FIRST) } else { failure }
     });
     written?.map_err(failed)
 }

@@ -1,4 +1,4 @@
-//! `zmesh kv lease`: leases, and the keys that go with them.
+//! `zmesh kv lease`: manages leases, to which keys can be attached.
 
 use std::time::Duration;
 
@@ -12,42 +12,42 @@ use super::super::output::Record;
 use super::super::{Connect, Context};
 use super::Store;
 
-/// Leases that are asked for at once.
+/// Leases per page.
 const PAGE: u32 = 1_000;
-/// Seconds.
+/// Seconds per day.
 const DAY: u64 = 24 * 3600;
 
-/// What to do with leases.
+/// Subcommands of `zmesh kv lease`.
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli) enum Command {
-    /// Open a lease and print its id; its keys are cleared when it was not kept alive for its time.
+    /// Grant a lease and print its ID; its keys are deleted if it is not renewed within its TTL.
     Grant(GrantArgs),
-    /// Make the time of a lease begin anew.
+    /// Renew a lease, restarting its TTL.
     Keep(IdArgs),
-    /// End a lease and clear its keys.
+    /// Revoke a lease and delete its keys.
     Revoke(IdArgs),
-    /// List the leases that there are.
+    /// List leases.
     List(ListArgs),
 }
 
 /// Arguments of `zmesh kv lease grant`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct GrantArgs {
-    /// How long it lasts without being kept alive, such as `30s`; 100 ms to a year.
+    /// Time to live without renewal, such as `30s`; 100ms to one year.
     #[arg(value_name = "DURATION", value_parser = ttl)]
     ttl: Period,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// The store would take the nearest time that it allows, and nobody would know.
+/// Rejects a TTL that is out of range, which the store would silently clamp.
 fn ttl(text: &str) -> Result<Period, String> {
     match Period::read(text)? {
-        // A year may be a quarter of a day longer.
+        // Compare whole days, because `1year` parses as 365.25 days.
         Period(time)
             if time < LEASE_TTL_MIN || time.as_secs() / DAY > LEASE_TTL_MAX.as_secs() / DAY =>
         {
-            Err("a lease lasts from 100ms to 1year".to_owned())
+            Err("the TTL must be from 100ms to 1year".to_owned())
         }
         ttl => Ok(ttl),
     }
@@ -56,7 +56,7 @@ fn ttl(text: &str) -> Result<Period, String> {
 /// Arguments of `zmesh kv lease keep` and `revoke`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct IdArgs {
-    /// The id that `grant` has printed.
+    /// Lease ID, as printed by `grant`.
     id: u64,
     #[command(flatten)]
     connect: Connect,

@@ -1,4 +1,4 @@
-//! Entries, changes and the size of the store, as people and programs read them.
+//! Prints entries, changes and the store's size as text or JSON.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ impl Row {
         let mut json = entry(found);
         let mut value = text(&found.value);
         if is_key_only {
-            // Not read is not the same as empty.
+            // Omit the value, because not read is different from empty.
             json.as_object_mut().map(|fields| (fields.remove("value"), fields.remove("encoding")));
             value = String::new();
         }
@@ -42,7 +42,7 @@ impl Record for Row {
     }
 }
 
-/// An object about a key, with the key as the commands take it: how it is written is said if it is no text.
+/// Adds a key to a JSON object in the form that commands accept, with `key_encoding` if it is not UTF-8.
 pub(super) fn keyed(key: &[u8], mut line: Value) -> Value {
     let (key, encoding) = encoded(key);
     if encoding == "base64" {
@@ -52,7 +52,7 @@ pub(super) fn keyed(key: &[u8], mut line: Value) -> Value {
     line
 }
 
-/// A key with everything that is known about it.
+/// Returns a key with its value and metadata as JSON.
 pub(super) fn entry(entry: &Entry) -> Value {
     let (value, encoding) = encoded(&entry.value);
     let mut line = keyed(
@@ -71,7 +71,7 @@ pub(super) fn entry(entry: &Entry) -> Value {
     line
 }
 
-/// A change: one line, `REVISION set KEY VALUE` or `REVISION clear KEY`, or one line of JSON.
+/// Prints a change as `REVISION set KEY VALUE`, `REVISION clear KEY`, or one line of JSON.
 pub(super) fn event(event: &Event, context: &Context) -> Result<(), Failure> {
     let revision = event.revision;
     if !context.out.is_json() {
@@ -113,7 +113,7 @@ pub(super) fn state(state: &State, context: &Context) -> Result<(), Failure> {
     ))
 }
 
-/// Bytes on one line, whatever they are.
+/// Renders arbitrary bytes on one line, escaping control characters.
 pub(super) fn text(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     match text.chars().any(char::is_control) {

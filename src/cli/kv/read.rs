@@ -8,24 +8,23 @@ use super::super::failure::{Exit, Failure};
 use super::super::{Connect, Context};
 use super::{KeyCoding, Store, print};
 
-/// Changes that are printed at most if nothing else is said.
+/// Default maximum number of changes to print.
 const HISTORY_LIMIT: u32 = 1_000;
 
 /// Arguments of `zmesh kv get`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct GetArgs {
-    /// The key.
+    /// Key to read.
     key: String,
     #[command(flatten)]
     coding: KeyCoding,
-    /// Ask the connected node alone: faster, works without a quorum, and may be out of date.
+    /// Read locally from the connected node: faster and works without a quorum, but may be stale.
     #[arg(long, conflicts_with_all = ["at_least", "revision"])]
     stale: bool,
-    /// Ask the connected node alone, as soon as it has come to this revision: one's own writes are
-    /// seen.
+    /// Read locally from the connected node once it has applied this revision, to read your own writes.
     #[arg(long, value_name = "REVISION")]
     at_least: Option<u64>,
-    /// As it was at this revision.
+    /// Read the value as of this revision.
     #[arg(long, value_name = "REVISION")]
     revision: Option<u64>,
     #[command(flatten)]
@@ -35,23 +34,23 @@ pub(in crate::cli) struct GetArgs {
 /// Arguments of `zmesh kv list`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ListArgs {
-    /// Only keys that begin with this.
+    /// List only keys with this prefix.
     prefix: Option<String>,
     #[command(flatten)]
     coding: KeyCoding,
-    /// So many at most [default: all].
+    /// Maximum number of keys to list [default: all].
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
-    /// Without the values.
+    /// Omit the values.
     #[arg(long)]
     keys_only: bool,
-    /// The last keys first.
+    /// List in descending key order.
     #[arg(long)]
     reverse: bool,
-    /// As they were at this revision.
+    /// List the keys as of this revision.
     #[arg(long, value_name = "REVISION")]
     revision: Option<u64>,
-    /// Print only how many there are now.
+    /// Print only the current number of keys.
     #[arg(long, conflicts_with_all = ["limit", "keys_only", "reverse", "revision"])]
     count: bool,
     #[command(flatten)]
@@ -61,14 +60,14 @@ pub(in crate::cli) struct ListArgs {
 /// Arguments of `zmesh kv history`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct HistoryArgs {
-    /// The key.
+    /// Key whose history to print.
     key: String,
     #[command(flatten)]
     coding: KeyCoding,
-    /// Only changes after this revision.
+    /// Print only changes after this revision.
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     after: u64,
-    /// So many at most, the oldest first.
+    /// Maximum number of changes to print, oldest first.
     #[arg(long, value_name = "COUNT", default_value_t = HISTORY_LIMIT)]
     limit: u32,
     #[command(flatten)]

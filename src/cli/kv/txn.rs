@@ -1,4 +1,4 @@
-//! `zmesh kv txn`: several operations in one, as JSON from standard input.
+//! `zmesh kv txn`: runs a transaction read as JSON from standard input.
 
 use serde_json::{Value, json};
 use zmesh::ErrorCode;
@@ -8,14 +8,14 @@ use super::super::failure::{Exit, Failure};
 use super::super::{Connect, Context};
 use super::{Fenced, Store, print, stdin};
 
-/// Bytes that are read.
+/// Maximum bytes read from standard input.
 const INPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-const EXAMPLE: &str = r#"The transaction is one JSON object; every part may be left out:
+const EXAMPLE: &str = r#"The transaction is one JSON object; every part is optional:
   {
     "if": [
       {"key": "a", "revision": 7},     also created, version, lease: equal to
-      {"key": "a", "absent": true},    false: it has a value
+      {"key": "a", "absent": true},    false: the key exists
       {"key": "a", "value": "text"}    or "not_value"
     ],
     "then": [
@@ -25,7 +25,7 @@ const EXAMPLE: &str = r#"The transaction is one JSON object; every part may be l
     ],
     "else": [{"get": "a"}]
   }
-A key or a value that is no text is written in base64, with "key_encoding" or "encoding": "base64".
+Write binary keys and values in base64, with "key_encoding" or "encoding": "base64".
 Prints one JSON object with the result of each operation. Exit code 1 if a condition does not hold
 and there is no "else"."#;
 
@@ -42,15 +42,15 @@ pub(in crate::cli) struct Args {
 /// Runs `zmesh kv txn`.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let script = script::transaction(&stdin(INPUT_BYTES_MAX)?).map_err(|error| {
-        Failure::new(Exit::Usage, format!("standard input is no transaction: {error}"))
+        Failure::new(Exit::Usage, format!("standard input is not a valid transaction: {error}"))
             .next("see `zmesh kv txn --help`")
     })?;
     let Transaction { conditions, then, otherwise } = script;
-    let (has_other, counters) = (!otherwise.is_empty(), counters(&then, &otherwise));
+    let (has_else, counters) = (!otherwise.is_empty(), counters(&then, &otherwise));
     let store = Store::connect(&args.connect).await?;
-    let kv = store.kv_of(&args.fenced);
+    let kv = store.fenced_kv(&args.fenced);
     let mut txn = kv.txn();
-    // First, so that nothing else is looked at for one who has lost the lock.
+    // Check the fencing token first, so that nothing else is evaluated for a client that has lost the lock.
     if let Some(fence) = &args.fenced.fence {
         txn = txn.fenced_by(fence);
     }
@@ -60,13 +60,14 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let settled = store.write(&kv, txn).await;
     store.close().await;
     let settled = settled.map_err(|failure| match failure.is(ErrorCode::NotANumber) {
-        true => failure.adding(&format!("it is one of {counters}")),
+        true => failure.adding(&format!("the failing operation is one of {counters}")),
         false => failure,
     })?;
-    if let (Some(unmet), false) = (settled.unmet, has_other) {
+    if let (Some(unmet), false) = (settled.unmet, has_else) {
         let number = unmet.condition + 1 - u8::from(args.fenced.fence.is_some());
         let message = format!(
-            "condition {number} does not hold: the key is at revision {} (0: it has no value); nothing was written",
+            "condition {number} does not hold: the key is at revision {} (0 if it does not \
+             exist); nothing was written",
             unmet.current
         );
         return Err(Failure::coded(Exit::Refused, ErrorCode::CasFailed, message));
@@ -74,7 +75,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.out.json(&report(&settled))
 }
 
-/// The steps that need a number, and their keys.
+/// Lists the `add` operations and their keys, for error messages.
 fn counters(then: &[Operation], otherwise: &[Operation]) -> String {
     let named = |(part, steps): (&'static str, &[Operation])| {
         let steps = steps.iter().enumerate().filter_map(move |(at, step)| {

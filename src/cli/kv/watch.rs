@@ -1,4 +1,4 @@
-//! `zmesh kv watch`: every change of some keys, until interrupted.
+//! `zmesh kv watch`: prints changes to a key or a prefix until interrupted.
 
 use zmesh::kv::{Error, Event, KeyRange, Revision, Watch};
 
@@ -9,28 +9,27 @@ use super::{KeyCoding, Store, print, read_failed};
 /// Arguments of `zmesh kv watch`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Args {
-    /// The key; all keys if there is none.
+    /// Key to watch; all keys if omitted.
     key: Option<String>,
-    /// All keys that begin with it.
+    /// Watch all keys that have KEY as a prefix.
     #[arg(long, requires = "key")]
     prefix: bool,
     #[command(flatten)]
     coding: KeyCoding,
-    /// Begin with the first change after this revision [default: now]. REVISION@CLUSTER is refused
-    /// where the cluster is another one.
+    /// Start with the first change after this revision [default: now]. REVISION@CLUSTER is rejected by any other cluster.
     #[arg(long, value_name = "REVISION")]
     after: Option<Revision>,
-    /// With what was there before; with --json only.
+    /// Include the previous value of each key; only with --json.
     #[arg(long)]
     previous: bool,
-    /// End after so many changes.
+    /// Exit after this many changes.
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// Runs `zmesh kv watch`. The timeout is that of the connection; the watch has none.
+/// Runs `zmesh kv watch`. The timeout applies to connecting; the watch itself has none.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let key = args.key.as_ref().map(|key| args.coding.key(key)).transpose()?;
     let range = match (key, args.prefix) {
@@ -42,9 +41,9 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let watched = tokio::select! {
         watched = watch(&store, range, args, context) => watched,
         () = interrupted() => match args.limit {
-            // It was to go on until then.
+            // Without a limit, an interrupt is the normal way to stop.
             None => Ok(()),
-            Some(_) => Err(Failure::new(Exit::Refused, "interrupted before the end")),
+            Some(_) => Err(Failure::new(Exit::Refused, "interrupted before completion")),
         },
     };
     store.close().await;
@@ -75,12 +74,13 @@ async fn watch(
     Ok(())
 }
 
-/// The next change, however long the store cannot be reached.
+/// Returns the next change, retrying for as long as the store is unreachable.
 async fn next(watch: &mut Watch) -> Result<Event, Error> {
     loop {
         match watch.next().await {
             Err(error) if error.is_retryable() => {
-                tracing::warn!(%error, "cannot reach the store; the watch goes on when it can");
+                tracing::warn!(%error, "cannot reach the store; the watch resumes when it is \
+                                        available");
             }
             answer => return answer,
         }

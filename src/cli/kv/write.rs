@@ -13,22 +13,20 @@ use super::{Fenced, KeyCoding, Store, print, value};
 /// Arguments of `zmesh kv set`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct SetArgs {
-    /// The key.
+    /// Key to set.
     key: String,
     #[command(flatten)]
     coding: KeyCoding,
-    /// The value; `-` reads it from standard input.
+    /// Value; `-` reads it from standard input.
     #[arg(allow_negative_numbers = true)]
     value: String,
-    /// The key goes when this lease ends (see `zmesh kv lease`).
+    /// Attach the key to this lease, so that it is deleted with the lease (see `zmesh kv lease`).
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     lease: Option<u64>,
-    /// Print what the key had before, as JSON.
+    /// Print the previous entry as JSON.
     #[arg(long)]
     previous: bool,
-    /// How strongly it is held before the command ends: none, leader, quorum, all, or all:N with N
-    /// replicas in sync at least [default: quorum]. With a condition, a lease or the previous value
-    /// it is the quorum at least.
+    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync replicas [default: quorum]. A condition, --lease or --previous raises it to at least quorum.
     #[arg(long, value_name = "LEVEL")]
     acks: Option<Acks>,
     #[command(flatten)]
@@ -40,20 +38,17 @@ pub(in crate::cli) struct SetArgs {
 /// Arguments of `zmesh kv clear`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ClearArgs {
-    /// The key.
+    /// Key to delete.
     key: String,
     #[command(flatten)]
     coding: KeyCoding,
-    /// All keys that begin with it, and print how many there were. With many it takes several
-    /// steps, between which others may write.
+    /// Delete all keys that have KEY as a prefix, and print how many. Large ranges are deleted in several steps, between which other clients may write.
     #[arg(long, conflicts_with_all = ["if_revision", "if_absent", "if_exists", "if_value"])]
     prefix: bool,
-    /// Print what the key had before, as JSON.
+    /// Print the previous entry as JSON.
     #[arg(long, conflicts_with = "prefix")]
     previous: bool,
-    /// How strongly it is held before the command ends: none, leader, quorum, all, or all:N with N
-    /// replicas in sync at least [default: quorum]. With a condition, a prefix or the previous
-    /// value it is the quorum at least.
+    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync replicas [default: quorum]. A condition, --prefix or --previous raises it to at least quorum.
     #[arg(long, value_name = "LEVEL")]
     acks: Option<Acks>,
     #[command(flatten)]
@@ -65,11 +60,11 @@ pub(in crate::cli) struct ClearArgs {
 /// Arguments of `zmesh kv add`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct AddArgs {
-    /// The key.
+    /// Key of the counter.
     key: String,
     #[command(flatten)]
     coding: KeyCoding,
-    /// What is added.
+    /// Amount to add; may be negative.
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     delta: i64,
     #[command(flatten)]
@@ -78,20 +73,20 @@ pub(in crate::cli) struct AddArgs {
     connect: Connect,
 }
 
-/// Under which conditions something is written; if one does not hold, exit code 1.
+/// Conditions of a write; the exit code is 1 if one does not hold.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Conditions")]
 struct Conditions {
-    /// Only if the last change of the key was at this revision; 0 if it has no value.
+    /// Write only if the key was last modified at this revision; 0 if it must not exist.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
-    /// Only if the key has no value.
+    /// Write only if the key does not exist.
     #[arg(long, conflicts_with = "if_exists")]
     if_absent: bool,
-    /// Only if the key has a value.
+    /// Write only if the key exists.
     #[arg(long)]
     if_exists: bool,
-    /// Only if the key has this value.
+    /// Write only if the key has this value.
     #[arg(long, value_name = "VALUE")]
     if_value: Option<String>,
     #[command(flatten)]
@@ -115,7 +110,7 @@ pub(super) async fn set(args: &SetArgs, context: &Context) -> Result<(), Failure
     let key = args.coding.key(&args.key)?;
     let value = value(&args.value)?;
     let store = Store::connect(&args.connect).await?;
-    let kv = store.kv_of(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
+    let kv = store.fenced_kv(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
     let conditions = args.conditions.on(&key);
     let mut set = conditions.into_iter().fold(kv.set(key.clone(), value), |set, it| set.when(it));
     if let Some(lease) = args.lease {
@@ -142,7 +137,7 @@ pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Fai
             false => context.out.text(&format!("OK revision {revision}, {keys} keys cleared")),
         };
     }
-    let kv = store.kv_of(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
+    let kv = store.fenced_kv(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
     let conditions = args.conditions.on(&key);
     let mut clear = conditions.into_iter().fold(kv.clear(key.clone()), |clear, it| clear.when(it));
     if args.previous {
@@ -153,7 +148,7 @@ pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Fai
     print_written(&key, &written?, args.previous, context)
 }
 
-/// Clears all keys with a prefix, so many at a time as one entry may.
+/// Clears all keys with a prefix, in batches as large as one Raft entry allows.
 async fn clear_prefix(
     store: &Store,
     prefix: &Bytes,
@@ -161,7 +156,7 @@ async fn clear_prefix(
 ) -> Result<(u64, u64), Failure> {
     let mut keys = 0;
     loop {
-        let kv = store.kv_of(&args.conditions.fenced);
+        let kv = store.fenced_kv(&args.conditions.fenced);
         let range = KeyRange::prefix(prefix.clone());
         let mut clear = kv.txn().then(Operation::ClearRange { range });
         if let Some(fence) = &args.conditions.fenced.fence {
@@ -182,7 +177,7 @@ async fn clear_prefix(
 pub(super) async fn add(args: &AddArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
     let store = Store::connect(&args.connect).await?;
-    let kv = store.kv_of(&args.conditions.fenced);
+    let kv = store.fenced_kv(&args.conditions.fenced);
     let conditions = args.conditions.on(&key);
     let add = kv.add(key.clone(), args.delta);
     let add = conditions.into_iter().fold(add, |add, it| add.when(it));

@@ -1,6 +1,6 @@
-//! Waiting for a disk that is busy with what others wrote, such as a build of this program.
+//! Waits for a disk that is busy with other programs' writes, such as a build of this binary.
 //!
-//! Each sync of a node would wait for that as well: no member could lead, and figures would tell of the build.
+//! Every sync of a node would wait for those writes too: no member could stay leader, and benchmarks would measure the build.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// Time after which the user is told what is waited for.
-const QUIET: Duration = Duration::from_secs(1);
-/// Time after which the nodes are started all the same.
+/// Delay before the user is notified of the wait.
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
+/// Time after which the nodes are started regardless.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// Waits until the disk of `dir` has written what was left to it.
+/// Waits until the file system of `dir` has flushed its pending writes.
 pub(in crate::cli) async fn flush_disk(dir: &Path) {
     let (done, mut flushed) = oneshot::channel();
     let dir = dir.to_owned();
-    // A thread that nobody waits for: a disk that hangs does not keep the program from ending.
+    // Use a detached thread, so that a hung disk does not keep the process from exiting.
     std::thread::spawn(move || {
         zmesh_base::platform::fs::sync_file_system(&dir);
         let _gone = done.send(());
     });
-    if tokio::time::timeout(QUIET, &mut flushed).await.is_err() {
-        // Nobody misses it if it cannot be said.
+    if tokio::time::timeout(NOTICE_DELAY, &mut flushed).await.is_err() {
+        // Progress output is best effort.
         drop(writeln!(io::stderr().lock(), "waiting for the disk, which is busy ..."));
         let _late = tokio::time::timeout(WAIT_MAX, flushed).await;
     }

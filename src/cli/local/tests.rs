@@ -1,5 +1,4 @@
-//! Process control, with a shell script in the place of a node: what matters here is how a process
-//! starts, ends, and is told apart, which the script can vary and a good node does not.
+//! Tests of process control, with shell scripts in place of nodes. A script can vary how a process starts and exits, which a healthy node does not.
 
 use super::*;
 
@@ -31,8 +30,7 @@ fn cluster(dir: &Path, attached: bool, scripts: &[&str]) -> LocalCluster {
     cluster
 }
 
-/// Opens a cluster as the next command would. A process that another test is starting at this
-/// moment holds a copy of the lock until it has become the other program, so this may take a while.
+/// Opens a cluster as the next command would. This retries, because a process forked by another test holds a copy of the lock until it calls exec.
 async fn open(dir: &Path) -> LocalCluster {
     let opened = async {
         loop {
@@ -55,7 +53,7 @@ fn processes(cluster: &LocalCluster) -> Vec<Process> {
     cluster.nodes().iter().filter_map(|node| node.process.clone()).collect()
 }
 
-/// A demo that is interrupted anywhere must not leave nodes on somebody's machine.
+/// A demo interrupted at any point must not leave nodes running.
 #[tokio::test]
 async fn dropped_cluster_leaves_no_process() {
     let dir = tempfile::tempdir().unwrap();
@@ -68,9 +66,9 @@ async fn dropped_cluster_leaves_no_process() {
     assert!(!processes.iter().any(Process::is_running));
 }
 
-/// The reason why a node did not start is in its log; nobody should have to look for that.
+/// The reason why a node did not start is in its log, so the error must include it.
 #[tokio::test]
-async fn node_that_ends_early_is_reported_with_its_log_and_the_rest_is_killed() {
+async fn early_exit_is_reported_with_its_log_and_other_nodes_are_killed() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = cluster(dir.path(), false, &[GOOD, FAILING]);
     let error = cluster.start(DEADLINE).await.unwrap_err().to_string();
@@ -81,16 +79,16 @@ async fn node_that_ends_early_is_reported_with_its_log_and_the_rest_is_killed() 
     assert!(!processes.iter().any(Process::is_running), "a failed start leaves nothing behind");
 }
 
-/// A node that hangs must not hang its starter.
+/// A hung node must not hang its parent.
 #[tokio::test]
-async fn silent_node_is_given_up_on_at_the_deadline() {
+async fn silent_node_times_out() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = cluster(dir.path(), true, &[SILENT]);
     let error = cluster.start(Duration::from_millis(50)).await.unwrap_err().to_string();
     assert_eq!(error, "node n1 was not ready within 50ms; it logged nothing");
 }
 
-/// Stopping is asking first; who does not listen is killed, and the caller is told who.
+/// Nodes get SIGTERM first; those that ignore it are killed and reported.
 #[tokio::test]
 async fn stop_kills_only_those_that_do_not_stop() {
     let dir = tempfile::tempdir().unwrap();
@@ -101,7 +99,7 @@ async fn stop_kills_only_those_that_do_not_stop() {
     assert_eq!(pids(&cluster), [None, None]);
 }
 
-/// `cluster start` in one command, `cluster kill` and `stop` in others: the file carries it over.
+/// `cluster start`, `kill` and `stop` run as separate commands and share state through the file.
 #[tokio::test]
 async fn detached_cluster_is_found_again_and_only_the_dead_are_restarted() {
     let dir = tempfile::tempdir().unwrap();
@@ -126,7 +124,7 @@ async fn detached_cluster_is_found_again_and_only_the_dead_are_restarted() {
     assert_eq!(pids(&open(dir.path()).await), [None, None]);
 }
 
-/// Two commands at once would start two processes on one data directory.
+/// Two concurrent commands would start two processes on one data directory.
 #[tokio::test]
 async fn second_command_on_one_cluster_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -137,7 +135,7 @@ async fn second_command_on_one_cluster_is_refused() {
     assert_eq!(open(dir.path()).await.nodes().len(), 1);
 }
 
-/// What `serve` will read must be what was meant: each node knows all others and not itself.
+/// In the generated configuration, each node lists all other nodes as peers, but not itself.
 #[test]
 fn each_node_gets_a_valid_configuration() {
     let dir = tempfile::tempdir().unwrap();

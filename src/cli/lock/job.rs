@@ -1,5 +1,4 @@
-//! The command that runs under the lock, as a shell sees a job: a process group that may have the
-//! terminal, and can be stopped and continued.
+//! The command that runs under the lock, managed like a shell job: a process group that can own the terminal and can be stopped and continued.
 
 use std::future::pending;
 use std::io::{self, IsTerminal};
@@ -19,35 +18,35 @@ use super::terminal::Terminal;
 use super::watchdog::Watchdog;
 use crate::cli::process::{self, Process};
 
-/// The longest that the end of the terminal's own shell is waited for.
-const SHELL_END_MAX: Duration = Duration::from_secs(1);
+/// Maximum time to wait for the terminal's shell to exit.
+const SHELL_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// See the [module](self).
+/// The running command, with its watchdog and terminal state.
 #[derive(Debug)]
 pub(super) struct Job {
     command: Pid,
     pub(super) watchdog: Watchdog,
     terminal: Option<Terminal>,
-    /// The terminal was given to the command.
+    /// Whether the terminal was handed to the command.
     has_terminal: bool,
     children: unix::Signal,
     is_stopped: bool,
     status: Option<ExitStatus>,
 }
 
-/// What has become of the command.
+/// A change in the command's state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Change {
-    /// It has ended, or been continued.
+    /// The command exited or was continued.
     Other,
-    /// Somebody at the terminal wants it to pause.
+    /// The command was suspended from the terminal.
     Paused,
 }
 
 impl Job {
-    /// Starts the command in the group of its watchdog.
+    /// Starts the command in its watchdog's process group.
     pub(super) fn start(command: &mut Command, watchdog: Watchdog) -> io::Result<Self> {
-        // What the command leaves behind becomes our child, and can be found.
+        // Adopt the command's orphans, so that they can be found.
         zmesh_base::platform::process::adopt_orphans()?;
         let children = signal(SignalKind::child())?;
         command.process_group(watchdog.pid().as_raw_pid());
@@ -58,7 +57,7 @@ impl Job {
             spawned => spawned,
         };
         let child = child.inspect_err(|_| watchdog.dismiss())?;
-        watchdog.tell_command(child.id());
+        watchdog.notify_command(child.id());
         let mut job = Self {
             command: Pid::from_child(&child),
             watchdog,
@@ -68,20 +67,19 @@ impl Job {
             is_stopped: false,
             status: None,
         };
-        // In a pipeline, others may need the terminal, such as a pager. The command gets it when it
-        // wants to read from it.
+        // In a pipeline, another process such as a pager may need the terminal. The command then gets it when it tries to read from it.
         if io::stdin().is_terminal() && !is_pipe() {
             job.give_terminal();
         }
         Ok(job)
     }
 
-    /// How the command has ended, if it has.
+    /// Returns the exit status, if the command has exited.
     pub(super) fn status(&self) -> Option<ExitStatus> {
         self.status
     }
 
-    /// Whether something is left of what the command has started.
+    /// Whether any process started by the command is still running.
     pub(super) fn has_members(&self) -> bool {
         !self.members().running().is_empty()
     }
@@ -92,11 +90,11 @@ impl Job {
             session: session(),
             ancestors: vec![getpid()],
             mark: None,
-            keepers: vec![getpid(), self.watchdog.pid()],
+            supervisors: vec![getpid(), self.watchdog.pid()],
         }
     }
 
-    /// Sends everybody a signal, also if they are stopped.
+    /// Sends a signal to all of the job's processes, even if they are stopped.
     pub(super) fn signal(&self, signal: Signal) {
         self.members().signal(signal);
         if self.is_stopped && signal != Signal::TSTP {
@@ -104,38 +102,36 @@ impl Job {
         }
     }
 
-    /// Kills what is left; to be repeated.
+    /// Kills the remaining processes. Must be repeated until none is left.
     pub(super) fn kill(&self) {
         self.members().kill();
     }
 
-    /// Whether a signal that we have got comes from the keyboard, where the command decides what it
-    /// means.
-    pub(super) fn is_typed(&self, signal: Signal) -> bool {
-        let is_typed = [Signal::INT, Signal::QUIT].contains(&signal);
-        is_typed && self.terminal.as_ref().is_some_and(|it| it.is_with(it.group))
+    /// Whether a received signal came from the keyboard, in which case the command decides how to handle it.
+    pub(super) fn is_from_keyboard(&self, signal: Signal) -> bool {
+        let is_from_keyboard = [Signal::INT, Signal::QUIT].contains(&signal);
+        is_from_keyboard && self.terminal.as_ref().is_some_and(|it| it.is_foreground(it.group))
     }
 
-    /// Whether the command has got a signal that we have got, from whoever has sent it.
-    pub(super) async fn has_heard(&mut self, signal: Signal) -> bool {
-        if signal == Signal::HUP && self.has_terminal && self.is_told_by_shell().await {
+    /// Whether the command has received this signal directly from its sender.
+    pub(super) async fn has_received(&mut self, signal: Signal) -> bool {
+        if signal == Signal::HUP && self.has_terminal && self.is_hung_up_by_shell().await {
             return true;
         }
-        self.watchdog.has_heard(signal).await
+        self.watchdog.has_received(signal).await
     }
 
-    /// When a terminal closes, its shell tells its jobs, and the system tells the group that has the
-    /// terminal as soon as the shell has ended.
-    async fn is_told_by_shell(&self) -> bool {
+    /// When a terminal closes, its shell sends SIGHUP to its jobs, and the system sends it to the foreground process group once the shell has exited.
+    async fn is_hung_up_by_shell(&self) -> bool {
         let shell = session().filter(|shell| *shell != getpid());
         let shell = shell.and_then(|shell| Process::of(shell.as_raw_pid().unsigned_abs()));
         match shell {
-            Some(shell) => shell.ended(SHELL_END_MAX).await,
+            Some(shell) => shell.ended(SHELL_EXIT_TIMEOUT).await,
             None => false,
         }
     }
 
-    /// Waits until the command has ended, was stopped or continued.
+    /// Waits until the command exits, stops or continues.
     pub(super) async fn changed(&mut self) -> Change {
         loop {
             let options = WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED;
@@ -152,7 +148,7 @@ impl Job {
                         return Change::Paused;
                     }
                 }
-                // Somebody whom the command has left behind.
+                // An adopted orphan of the command.
                 Ok(Some(_)) | Err(Errno::INTR) => {}
                 Ok(None) | Err(_) => {
                     if self.children.recv().await.is_none() {
@@ -163,11 +159,11 @@ impl Job {
         }
     }
 
-    /// The command was stopped. Returns whether that means that we should stop as well.
+    /// Handles a stop of the command. Returns whether this process should stop too.
     fn stopped(&mut self, signal: i32) -> bool {
         let reads = [Signal::TTIN, Signal::TTOU].iter().any(|it| it.as_raw() == signal);
         if !reads && signal != Signal::TSTP.as_raw() {
-            // By hand, and who has done it will continue it. The lock is held meanwhile.
+            // Stopped manually, so it will be continued manually. The lock stays held meanwhile.
             return false;
         }
         if reads && self.give_terminal() {
@@ -177,7 +173,7 @@ impl Job {
         if can_be_continued() {
             return true;
         }
-        // Nobody could ever continue us. The system treats groups without a shell like this.
+        // No shell could continue this process. The system handles orphaned process groups the same way.
         if reads {
             self.members().signal(Signal::HUP);
         }
@@ -185,35 +181,36 @@ impl Job {
         false
     }
 
-    /// Gives the terminal to the command if it is ours to give, and returns whether the command has it.
+    /// Hands the terminal to the command if this process is in the foreground, and returns whether the command has it.
     fn give_terminal(&mut self) -> bool {
         let Some(terminal) = &self.terminal else { return false };
-        if terminal.is_with(terminal.group) {
+        if terminal.is_foreground(terminal.group) {
             terminal.give(self.watchdog.pid());
             self.has_terminal = true;
         }
-        terminal.is_with(self.watchdog.pid())
+        terminal.is_foreground(self.watchdog.pid())
     }
 
-    /// Stops our own process group, for the shell that waits for it, until that continues us.
+    /// Stops this process group, so that the parent shell sees a stopped job, until the shell continues it.
     pub(super) fn pause(&mut self) {
         let _ignored = kill_current_process_group(Signal::STOP);
-        // In the background the terminal is not ours.
+        // If continued in the background, this process does not own the terminal.
         if self.has_terminal {
             self.has_terminal = false;
             self.give_terminal();
         }
     }
 
-    /// Continues a command that was stopped.
+    /// Continues a stopped command.
     pub(super) fn resume(&mut self) {
         self.is_stopped = false;
         let _ignored = kill_process_group(self.watchdog.pid(), Signal::CONT);
     }
 
-    /// Leaves alone what the command has left behind, and takes the terminal back.
+    /// Takes the terminal back and leaves the command's background processes running.
     pub(super) async fn finish(mut self) {
-        let taken = self.terminal.as_ref().filter(|it| self.has_terminal && !it.is_with(it.group));
+        let taken =
+            self.terminal.as_ref().filter(|it| self.has_terminal && !it.is_foreground(it.group));
         if let Some(terminal) = taken {
             self.watchdog.give_terminal(terminal.group).await;
         }
@@ -221,12 +218,12 @@ impl Job {
     }
 }
 
-/// Our session, which has the number of the shell that began it.
+/// Returns the session ID, which is the PID of the shell that started the session.
 fn session() -> Option<Pid> {
     process::find(getpid())?.session
 }
 
-/// A script without a first line that names its interpreter, as every shell runs it.
+/// Runs a script without a shebang line through `/bin/sh`, as shells do.
 fn in_shell(command: &Command) -> Command {
     let mut shell = Command::new("/bin/sh");
     shell.arg(command.get_program()).args(command.get_args());
@@ -239,23 +236,22 @@ fn in_shell(command: &Command) -> Command {
     shell
 }
 
-/// Whether we are a part of a pipeline.
+/// Whether this process is part of a pipeline.
 fn is_pipe() -> bool {
     let is_pipe = |fd: &str| std::fs::metadata(fd).is_ok_and(|it| it.file_type().is_fifo());
     is_pipe("/dev/stdin") || is_pipe("/dev/stdout")
 }
 
-/// Whether there is a shell that would continue our process group: a parent in the same session, but in
-/// another group.
+/// Whether a shell could continue this process group: an ancestor in the same session but in another group.
 fn can_be_continued() -> bool {
     let all = process::all();
     let find = |pid: Pid| all.iter().find(|it| it.pid == pid);
     let mut next = find(getpid());
-    while let Some(present) = next {
-        let parent = present.parent.and_then(find);
+    while let Some(current) = next {
+        let parent = current.parent.and_then(find);
         match parent {
-            Some(parent) if parent.group == present.group => next = Some(parent),
-            Some(parent) => return parent.session == present.session,
+            Some(parent) if parent.group == current.group => next = Some(parent),
+            Some(parent) => return parent.session == current.session,
             None => return false,
         }
     }

@@ -1,12 +1,8 @@
-//! Everything that a command has started and that still runs: its process group, and the groups that
-//! a shell in it has made for its own jobs.
+//! The running processes that a command has started: its process group, and the groups that a shell in it has created for its own jobs.
 //!
-//! What has begun a session of its own (`setsid`, a daemon) has said that it belongs to nobody, and
-//! is left alone: a deployment that loses its lock must not take down the server that it has
-//! restarted.
+//! A process that has started its own session (`setsid`, a daemon) has detached itself and is not signalled: a deployment that loses its lock must not take down the server that it has restarted.
 //!
-//! A process whose parent has ended is nobody's descendant any more. While `zmesh lock` runs, it adopts
-//! such processes. Afterwards they are known by a variable that they have inherited from the command.
+//! An orphaned process is no longer a descendant of the command. While `zmesh lock` runs, it adopts such processes. After that, they are identified by an environment variable inherited from the command.
 
 use std::collections::BTreeSet;
 
@@ -14,25 +10,25 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::cli::process::{self, Listed};
 
-/// The variable that marks the command and what it starts. Its value is another one for each run.
+/// The variable that marks the command and its descendants. Its value is unique to each run.
 pub(super) const MARK: &str = "ZMESH_LOCK_JOB";
 
-/// Which processes belong to the command.
+/// Selects the processes that belong to the command.
 #[derive(Clone, Debug)]
 pub(super) struct Members {
-    /// Its process group.
+    /// The command's process group.
     pub(super) group: Pid,
     pub(super) session: Option<Pid>,
-    /// Whose descendants belong to it as well.
+    /// Processes whose descendants also belong to the command.
     pub(super) ancestors: Vec<Pid>,
-    /// The value of [`MARK`], if not all of its processes are descendants of the ancestors.
+    /// The value of [`MARK`], if some of the command's processes may not descend from `ancestors`.
     pub(super) mark: Option<String>,
-    /// Who is in the group or among the ancestors and looks after the others.
-    pub(super) keepers: Vec<Pid>,
+    /// The supervising processes in the group or among the ancestors, which are excluded.
+    pub(super) supervisors: Vec<Pid>,
 }
 
 impl Members {
-    /// Those that run.
+    /// Returns the running processes.
     pub(super) fn running(&self) -> Vec<Listed> {
         let mark = self.mark.as_deref();
         let is_marked = |pid| mark.is_some_and(|mark| process::has_variable(pid, MARK, mark));
@@ -60,12 +56,12 @@ impl Members {
         }
         let belongs = |it: &&Listed| {
             let is_related = it.session == self.session && family.contains(&it.pid.as_raw_pid());
-            is_related && !self.keepers.contains(&it.pid)
+            is_related && !self.supervisors.contains(&it.pid)
         };
         all.iter().filter(belongs).copied().collect()
     }
 
-    /// Stops all of them, so that nobody starts others that miss the next signal.
+    /// Stops all processes, so that none can spawn a child that misses the next signal.
     pub(super) fn stop(&self) {
         let mut stopped = BTreeSet::new();
         loop {
@@ -80,19 +76,18 @@ impl Members {
         }
     }
 
-    /// Sends all of them a signal, once. It may find nobody: they end when they like.
+    /// Sends each process a signal once. Processes may already have exited.
     pub(super) fn signal(&self, signal: Signal) {
         let others = self.running().into_iter().filter(|it| it.group != Some(self.group));
         let others: Vec<_> = others.collect();
-        // The group as a whole, so that nobody escapes who is being started in this moment.
+        // Signal the whole group, so that a process being spawned right now cannot escape.
         let _ignored = kill_process_group(self.group, signal);
         for other in others {
             let _ignored = kill_process(other.pid, signal);
         }
     }
 
-    /// Kills those that are left. Has to be repeated until there are none: they may start others
-    /// meanwhile.
+    /// Kills the remaining processes. Must be repeated until none is left, because they may spawn others meanwhile.
     pub(super) fn kill(&self) {
         for member in self.running() {
             let _ignored = kill_process(member.pid, Signal::KILL);
@@ -104,8 +99,7 @@ impl Members {
 mod tests {
     use super::*;
 
-    /// Whoever is forgotten works on without the lock, and whoever does not belong to it is killed for
-    /// nothing.
+    /// A missed process would keep running without the lock, and an unrelated one would be killed needlessly.
     #[test]
     fn group_and_descendants_belong_to_the_command_and_daemons_do_not() {
         let pid = |number| Pid::from_raw(number).unwrap();
@@ -120,7 +114,7 @@ mod tests {
             session: Some(pid(5)),
             ancestors: vec![pid(10)],
             mark: None,
-            keepers: vec![pid(10), pid(20)],
+            supervisors: vec![pid(10), pid(20)],
         };
         let all = [
             listed(5, 1, 5, 5),
@@ -128,16 +122,16 @@ mod tests {
             listed(11, 5, 10, 5),
             listed(20, 10, 20, 5),
             listed(21, 10, 20, 5),
-            // A job of an interactive shell, and what it has started.
+            // A job of an interactive shell, and its child.
             listed(30, 21, 30, 5),
             listed(31, 30, 30, 5),
-            // In the group, though its parent has gone.
+            // In the group, although its parent has exited.
             listed(22, 1, 20, 5),
-            // A job of that one.
+            // A job of that process.
             listed(23, 22, 23, 5),
             // A daemon.
             listed(40, 10, 40, 40),
-            // A marked job whose shell has gone, and its child without the mark.
+            // A marked job whose shell has exited, and its unmarked child.
             listed(50, 1, 50, 5),
             listed(51, 50, 50, 5),
         ];

@@ -1,4 +1,4 @@
-//! The signals that `zmesh lock` passes on to its command.
+//! The signals that `zmesh lock` forwards to its command.
 
 use std::future::poll_fn;
 use std::io;
@@ -9,48 +9,49 @@ use tokio::signal::unix::{self, SignalKind, signal};
 
 use crate::cli::process::is_ignored;
 
-/// Those that end the command.
-const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
-/// Those that commands understand in their own way, and those of the terminal.
+/// Signals that terminate the command.
+const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+/// Application-defined signals and terminal signals.
 const OTHERS: [Signal; 3] = [Signal::TSTP, Signal::USR1, Signal::USR2];
 
-/// Signals that this process hears instead of being ended by them.
+/// The signals that this process handles instead of being terminated by them.
 #[derive(Debug)]
 pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
-    /// Hears those that ask to end.
+    /// Installs handlers for the terminating signals.
     pub(super) fn listen() -> io::Result<Self> {
         let mut signals = Self(Vec::new());
-        // Who starts something with `nohup` wants it to go on.
-        signals.hear(ENDING.into_iter().filter(|it| *it != Signal::HUP || !is_ignored(*it)))?;
+        // Under `nohup`, SIGHUP must stay ignored.
+        signals
+            .install(TERMINATING.into_iter().filter(|it| *it != Signal::HUP || !is_ignored(*it)))?;
         Ok(signals)
     }
 
-    /// Also hears those that mean something to a command that runs.
+    /// Also installs handlers for the signals that only matter to a running command.
     pub(super) fn listen_for_command(&mut self) -> io::Result<()> {
-        self.hear(OTHERS)
+        self.install(OTHERS)
     }
 
-    fn hear(&mut self, signals: impl IntoIterator<Item = Signal>) -> io::Result<()> {
+    fn install(&mut self, signals: impl IntoIterator<Item = Signal>) -> io::Result<()> {
         for number in signals {
             self.0.push((number, signal(SignalKind::from_raw(number.as_raw()))?));
         }
         Ok(())
     }
 
-    /// The next signal.
+    /// Returns the next signal.
     pub(super) async fn next(&mut self) -> Signal {
         poll_fn(|cx| {
-            let heard = |(number, stream): &mut (Signal, unix::Signal)| {
+            let received = |(number, stream): &mut (Signal, unix::Signal)| {
                 stream.poll_recv(cx).is_ready().then_some(*number)
             };
-            self.0.iter_mut().find_map(heard).map_or(Poll::Pending, Poll::Ready)
+            self.0.iter_mut().find_map(received).map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
 
-    /// Forgets that this signal came once more.
+    /// Discards pending repeats of this signal.
     pub(super) async fn forget(&mut self, signal: Signal) {
         let Some((_, stream)) = self.0.iter_mut().find(|(number, _)| *number == signal) else {
             return;
@@ -63,7 +64,7 @@ impl Signals {
     }
 }
 
-/// Whether a signal asks a program to end.
-pub(super) fn is_ending(signal: Signal) -> bool {
-    ENDING.contains(&signal)
+/// Whether a signal requests termination.
+pub(super) fn is_terminating(signal: Signal) -> bool {
+    TERMINATING.contains(&signal)
 }

@@ -1,5 +1,4 @@
-//! The terminal, which belongs to one process group at a time: only that one can read from it, and
-//! is told when somebody types Ctrl-C or Ctrl-Z.
+//! The controlling terminal. Only its foreground process group can read from it and receives the signals for Ctrl-C and Ctrl-Z.
 
 use std::fs::File;
 
@@ -12,27 +11,26 @@ use crate::cli::process;
 #[derive(Debug)]
 pub(super) struct Terminal {
     device: File,
-    /// Our process group.
+    /// The process group of this process.
     pub(super) group: Pid,
 }
 
 impl Terminal {
-    /// None if there is none, as under cron and systemd.
+    /// Returns `None` if there is no terminal, as under cron and systemd.
     pub(super) fn open() -> Option<Self> {
         let group = process::find(getpid())?.group?;
         let device = File::options().read(true).write(true).open("/dev/tty").ok()?;
         Some(Self { device, group })
     }
 
-    /// Whether a process group has it.
-    pub(super) fn is_with(&self, group: Pid) -> bool {
+    /// Whether a process group is in the foreground.
+    pub(super) fn is_foreground(&self, group: Pid) -> bool {
         tcgetpgrp(&self.device).is_ok_and(|it| it == group)
     }
 
-    /// Gives it to a process group. Only a member of the group that has it may do that: the system
-    /// stops others that try.
+    /// Moves a process group to the foreground. Only a member of the current foreground group may do so; the system stops any other process that tries.
     pub(super) fn give(&self, group: Pid) {
-        // It may be closed in this moment; then there is nothing to give.
+        // The terminal may have just been closed, which is harmless.
         let _ignored = tcsetpgrp(&self.device, group);
     }
 }

@@ -1,15 +1,10 @@
-//! A small process beside the command that ends it if `zmesh lock` cannot: because somebody has
-//! killed or stopped it, and nobody keeps the lock any more.
+//! A helper process that terminates the command if `zmesh lock` cannot, because it was killed or stopped and no longer renews the lock.
 //!
-//! It leads the process group of the command. So the group has its number for as long as somebody may
-//! send it a signal, and whoever sends one to everything at once, as `systemctl stop` does, is
-//! noticed. It also returns the terminal: only a member of the group that has it may do that.
+//! The watchdog leads the command's process group. This keeps the group ID valid for as long as it may be signalled, and lets the watchdog detect signals sent to all processes together, as by `systemctl stop`. It also hands the terminal back, which only a member of the foreground group may do.
 //!
-//! While a command at a terminal pauses (Ctrl-Z), `zmesh lock` does as well, and the watchdog keeps the
-//! lock in its place.
+//! When the command is suspended at a terminal (Ctrl-Z), `zmesh lock` suspends too, and the watchdog renews the lock in its place.
 //!
-//! It reads [`Told`] from its standard input, one a line, and writes a line for each signal, and one
-//! when it has done what it was told. The end of its input is the end of `zmesh lock`.
+//! It reads one [`Message`] per line from standard input. It writes one line for each signal that it receives and one for each completed request. EOF on its input means that `zmesh lock` has exited.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -35,21 +30,20 @@ use crate::cli::failure::{Exit, Failure};
 use crate::cli::kv::Store;
 use crate::cli::process::{self, Process};
 
-/// The hidden subcommand, and the name under which `ps` shows the process. It is not that of
-/// `zmesh`, or `killall zmesh` would end both.
+/// The hidden subcommand, and the process name that `ps` shows. It differs from `zmesh` so that `killall zmesh` does not kill both processes.
 pub(super) const NAME: &str = "lock-watchdog";
-/// How often it looks whether those that it has told to end have ended.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// The watchdog waits so much longer than `zmesh lock`, which notices a lost lock itself.
+/// Interval between checks whether the signalled processes have exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Extra time that the watchdog waits, so that `zmesh lock` can detect a lost lock first.
 const ALLOWANCE: Duration = Duration::from_millis(300);
-/// The longest that its start is waited for, and an answer.
-const START_MAX: Duration = Duration::from_secs(10);
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Two reports of one signal are not further apart than this.
+/// Timeouts for the watchdog's start and for its replies.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Two reports within this time are treated as the same signal.
 pub(super) const SAME_SIGNAL: Duration = Duration::from_millis(100);
 
-/// What has no meaning for the watchdog, which is in the group of the command.
-const DEAF_FOR: [Signal; 9] = [
+/// Signals that must not affect the watchdog, which shares the command's process group.
+const HANDLED_SIGNALS: [Signal; 9] = [
     Signal::ALARM,
     Signal::HUP,
     Signal::INT,
@@ -61,14 +55,14 @@ const DEAF_FOR: [Signal; 9] = [
     Signal::USR2,
 ];
 
-/// Arguments of the watchdog. It finds the cluster as the command does, in its environment.
+/// Arguments of the watchdog. Like the command, it finds the cluster through its environment.
 #[derive(Clone, Debug, clap::Args)]
 pub(in crate::cli) struct Args {
     /// The lease of the lock.
     lease: u64,
-    /// How long the command may take to end while the lock is held.
+    /// Grace period for the command while the lock is held.
     grace: Period,
-    /// How long it may take afterwards.
+    /// Grace period after the lock is lost.
     grace_lost: Period,
     #[arg(long, env = "ZMESH_FENCE_CLUSTER")]
     cluster_id: Option<Uuid>,
@@ -76,31 +70,31 @@ pub(in crate::cli) struct Args {
     connect: Connect,
 }
 
-/// What `zmesh lock` tells its watchdog.
+/// A message from `zmesh lock` to its watchdog.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Told {
-    /// The command has this number.
+enum Message {
+    /// The PID of the command.
     Command(u32),
-    /// The lock is held until then, in milliseconds of the system's clock that never jumps.
+    /// The lock is held until this time, in milliseconds of the monotonic clock.
     Held(u64),
-    /// `zmesh lock` pauses.
+    /// `zmesh lock` is about to suspend itself.
     Pause,
-    /// This process group shall have the terminal.
+    /// Move this process group to the foreground.
     Terminal(i32),
 }
 
-/// The watchdog as `zmesh lock` sees it.
+/// The handle through which `zmesh lock` controls the watchdog.
 #[derive(Debug)]
 pub(super) struct Watchdog {
     pid: Pid,
-    tell: pipe::Sender,
-    heard: Lines<BufReader<pipe::Receiver>>,
+    input: pipe::Sender,
+    output: Lines<BufReader<pipe::Receiver>>,
 }
 
 impl Watchdog {
-    /// Starts it, and returns when nothing can end it by accident.
+    /// Starts the watchdog, and returns once its signal handlers are installed.
     ///
-    /// `command`: how to run this program, with what leads to the cluster in its environment.
+    /// `command` runs this binary, with the cluster connection settings in its environment.
     pub(super) async fn start(
         mut command: Command,
         lease: u64,
@@ -113,73 +107,73 @@ impl Watchdog {
         let missing = || io::Error::from(io::ErrorKind::BrokenPipe);
         let stdin: OwnedFd = child.stdin.take().ok_or_else(missing)?.into();
         let stdout: OwnedFd = child.stdout.take().ok_or_else(missing)?.into();
-        let heard = BufReader::new(pipe::Receiver::from_owned_fd(stdout)?).lines();
-        let tell = pipe::Sender::from_owned_fd(stdin)?;
-        let mut watchdog = Self { pid: Pid::from_child(&child), tell, heard };
-        match watchdog.answer(START_MAX).await {
+        let output = BufReader::new(pipe::Receiver::from_owned_fd(stdout)?).lines();
+        let input = pipe::Sender::from_owned_fd(stdin)?;
+        let mut watchdog = Self { pid: Pid::from_child(&child), input, output };
+        match watchdog.answer(START_TIMEOUT).await {
             true => Ok(watchdog),
             false => {
                 watchdog.dismiss();
-                Err(io::Error::other("its watchdog does not start"))
+                Err(io::Error::other("the watchdog did not start"))
             }
         }
     }
 
-    /// Its number, which is also that of the group.
+    /// Returns the watchdog's PID, which is also the process group ID.
     pub(super) fn pid(&self) -> Pid {
         self.pid
     }
 
-    pub(super) fn tell_command(&self, pid: u32) {
-        self.tell(Told::Command(pid));
+    pub(super) fn notify_command(&self, pid: u32) {
+        self.send(Message::Command(pid));
     }
 
-    /// The lock is held for so long if nothing else is told.
-    pub(super) fn tell_held(&self, time_left: Duration) {
-        self.tell(Told::Held(now_ms().saturating_add(millis(time_left))));
+    /// Reports that the lock is held for `time_left`, unless updated later.
+    pub(super) fn notify_held(&self, time_left: Duration) {
+        self.send(Message::Held(now_ms().saturating_add(millis(time_left))));
     }
 
-    /// We pause, and somebody else has to keep the lock.
-    pub(super) fn tell_pause(&self) {
-        self.tell(Told::Pause);
+    /// Reports that this process is suspending, so that the watchdog renews the lock.
+    pub(super) fn notify_pause(&self) {
+        self.send(Message::Pause);
     }
 
-    /// Has the terminal given to a group, by the group that has it.
+    /// Has the watchdog, which is in the foreground group, hand the terminal to `group`.
     pub(super) async fn give_terminal(&mut self, group: Pid) {
-        self.tell(Told::Terminal(group.as_raw_pid()));
-        self.answer(ANSWER_MAX).await;
+        self.send(Message::Terminal(group.as_raw_pid()));
+        self.answer(REPLY_TIMEOUT).await;
     }
 
-    /// Whether the group was sent the same signal in these moments.
-    pub(super) async fn has_heard(&mut self, signal: Signal) -> bool {
+    /// Whether the process group has just received the same signal.
+    pub(super) async fn has_received(&mut self, signal: Signal) -> bool {
         let now = now_ms();
-        let mut has_heard = false;
+        let mut has_received = false;
         while let Ok(Ok(Some(line))) =
-            tokio::time::timeout(Duration::ZERO, self.heard.next_line()).await
+            tokio::time::timeout(Duration::ZERO, self.output.next_line()).await
         {
             let parts = line.split_once(' ');
             let at = parts.filter(|(number, _)| *number == signal.as_raw().to_string());
             let at = at.and_then(|(_, at)| at.parse::<u64>().ok());
-            has_heard |= at.is_some_and(|at| now.saturating_sub(at) < 2 * millis(SAME_SIGNAL));
+            has_received |= at.is_some_and(|at| now.saturating_sub(at) < 2 * millis(SAME_SIGNAL));
         }
-        has_heard
+        has_received
     }
 
-    /// Ends it and leaves the command alone.
+    /// Kills the watchdog without affecting the command.
     pub(super) fn dismiss(&self) {
         let _ignored = kill_process(self.pid, Signal::KILL);
     }
 
-    /// If it does not listen any more, `zmesh lock` still ends its command itself.
-    fn tell(&self, told: Told) {
-        let _ignored = self.tell.try_write(told.to_string().as_bytes());
+    /// Ignores errors: without a watchdog, `zmesh lock` still terminates its command itself.
+    fn send(&self, message: Message) {
+        let _ignored = self.input.try_write(message.to_string().as_bytes());
     }
 
-    /// Waits for a line that reports no signal.
+    /// Waits for an acknowledgement, skipping signal reports.
     async fn answer(&mut self, within: Duration) -> bool {
         let answer = async {
             loop {
-                match self.heard.next_line().await {
+                match self.output.next_line().await {
                     Ok(Some(line)) if line.is_empty() => return true,
                     Ok(Some(_)) => {}
                     Ok(None) | Err(_) => return false,
@@ -190,7 +184,7 @@ impl Watchdog {
     }
 }
 
-impl std::fmt::Display for Told {
+impl std::fmt::Display for Message {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Command(pid) => writeln!(f, "command {pid}"),
@@ -201,7 +195,7 @@ impl std::fmt::Display for Told {
     }
 }
 
-impl Told {
+impl Message {
     fn parse(line: &str) -> Option<Self> {
         if line == "pause" {
             return Some(Self::Pause);
@@ -222,69 +216,69 @@ pub(in crate::cli) async fn run(args: &Args) -> Result<(), Failure> {
 }
 
 async fn watch(args: &Args) -> io::Result<()> {
-    for deaf_for in DEAF_FOR {
-        let mut heard = signal(SignalKind::from_raw(deaf_for.as_raw()))?;
+    for handled in HANDLED_SIGNALS {
+        let mut stream = signal(SignalKind::from_raw(handled.as_raw()))?;
         tokio::spawn(async move {
-            while heard.recv().await.is_some() {
-                say(&format!("{} {}", deaf_for.as_raw(), now_ms()));
+            while stream.recv().await.is_some() {
+                write_line(&format!("{} {}", handled.as_raw(), now_ms()));
             }
         });
     }
     let input = io::stdin().as_fd().try_clone_to_owned()?;
     let mut input = BufReader::new(pipe::Receiver::from_owned_fd(input)?).lines();
     let (lock, mut command) = (getppid(), None);
-    let (until, mut keeping) = (Arc::new(Until::default()), JoinSet::new());
-    say("");
+    let (until, mut renewal) = (Arc::new(Expiry::default()), JoinSet::new());
+    write_line("");
     loop {
         let line = tokio::select! {
             biased;
             line = input.next_line() => line?,
             () = until.passed() => {
-                tracing::error!("`zmesh lock` does not keep its lock any more: the command is ended");
-                end(lock, command.as_ref(), args.grace_lost.0).await;
+                tracing::error!("`zmesh lock` stopped renewing its lock: terminating the command");
+                terminate(lock, command.as_ref(), args.grace_lost.0).await;
                 until.set(u64::MAX);
                 continue;
             }
         };
-        match line.as_deref().map(Told::parse) {
-            Some(Some(Told::Command(pid))) => command = Process::of(pid),
-            Some(Some(Told::Held(held))) => {
-                keeping.abort_all();
+        match line.as_deref().map(Message::parse) {
+            Some(Some(Message::Command(pid))) => command = Process::of(pid),
+            Some(Some(Message::Held(held))) => {
+                renewal.abort_all();
                 until.set(held);
             }
-            Some(Some(Told::Pause)) => {
-                keeping.spawn(keep(args.clone(), Arc::clone(&until)));
+            Some(Some(Message::Pause)) => {
+                renewal.spawn(renew(args.clone(), Arc::clone(&until)));
             }
-            Some(Some(Told::Terminal(group))) => {
+            Some(Some(Message::Terminal(group))) => {
                 if let (Some(terminal), Some(group)) = (Terminal::open(), Pid::from_raw(group)) {
                     terminal.give(group);
                 }
-                say("");
+                write_line("");
             }
             Some(None) => {}
             None => {
-                tracing::error!("`zmesh lock` was killed: its command is ended");
-                keeping.abort_all();
-                // Nobody else has the lock before its lease has ended.
+                tracing::error!("`zmesh lock` was killed: terminating the command");
+                renewal.abort_all();
+                // No other client can acquire the lock before its lease expires.
                 let grace = until.left().min(args.grace.0);
-                end(None, command.as_ref(), grace).await;
+                terminate(None, command.as_ref(), grace).await;
                 return Ok(());
             }
         }
     }
 }
 
-/// Until when the lock is held, in milliseconds of [`now_ms`].
+/// The expiry time of the lock, in milliseconds of [`now_ms`].
 #[derive(Debug)]
-struct Until(AtomicU64);
+struct Expiry(AtomicU64);
 
-impl Default for Until {
+impl Default for Expiry {
     fn default() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
 }
 
-impl Until {
+impl Expiry {
     fn set(&self, until: u64) {
         self.0.store(until, Ordering::Relaxed);
     }
@@ -293,7 +287,7 @@ impl Until {
         Duration::from_millis(self.0.load(Ordering::Relaxed).saturating_sub(now_ms()))
     }
 
-    /// Returns when the lock was not renewed for too long.
+    /// Returns once the lock has expired without renewal.
     async fn passed(&self) {
         while !self.left().is_zero() {
             tokio::time::sleep(self.left() + ALLOWANCE).await;
@@ -301,26 +295,26 @@ impl Until {
     }
 }
 
-/// Keeps the lock alive in place of `zmesh lock`.
-async fn keep(args: Args, until: Arc<Until>) {
+/// Renews the lock in place of `zmesh lock`.
+async fn renew(args: Args, until: Arc<Expiry>) {
     loop {
         if let Ok(store) = Store::connect(&args.connect).await {
             let kv = store.kv().with_timeout(args.connect.timeout.0);
             let kv = args.cluster_id.map_or_else(|| kv.clone(), |cluster| kv.of_cluster(cluster));
             loop {
-                let asked = now_ms();
+                let requested_at = now_ms();
                 let Ok(lease) = kv.keep_alive(args.lease).await else { break };
-                until.set(asked.saturating_add(millis(lease.ttl)));
+                until.set(requested_at.saturating_add(millis(lease.ttl)));
                 tokio::time::sleep(lease.ttl / 3).await;
             }
             store.close().await;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Ends the command and what it has started, and returns when nothing is left.
-async fn end(lock: Option<Pid>, command: Option<&Process>, grace: Duration) {
+/// Terminates the command and its descendants, and returns once all have exited.
+async fn terminate(lock: Option<Pid>, command: Option<&Process>, grace: Duration) {
     let own = getpid();
     let command = command.filter(|command| command.is_running());
     let command = command.and_then(|it| Pid::from_raw(i32::try_from(it.pid).ok()?));
@@ -329,14 +323,14 @@ async fn end(lock: Option<Pid>, command: Option<&Process>, grace: Duration) {
         session: process::find(own).and_then(|own| own.session),
         ancestors: lock.into_iter().chain(command).collect(),
         mark: std::env::var(MARK).ok(),
-        keepers: lock.into_iter().chain([own]).collect(),
+        supervisors: lock.into_iter().chain([own]).collect(),
     };
     members.stop();
     members.signal(Signal::TERM);
     members.signal(Signal::CONT);
     let gone = async {
         while !members.running().is_empty() {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     if tokio::time::timeout(grace, gone).await.is_ok() {
@@ -344,17 +338,17 @@ async fn end(lock: Option<Pid>, command: Option<&Process>, grace: Duration) {
     }
     while !members.running().is_empty() {
         members.kill();
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A line for `zmesh lock`, if it still is there.
-fn say(line: &str) {
+/// Writes a line to `zmesh lock`, if it is still running.
+fn write_line(line: &str) {
     use io::Write;
     let _ignored = writeln!(io::stdout(), "{line}");
 }
 
-/// The clock that all processes share, and that nobody sets.
+/// Reads the system-wide monotonic clock.
 fn now_ms() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     let since = Duration::try_from(now).unwrap_or_default();
@@ -369,14 +363,16 @@ fn millis(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    /// A line that is misunderstood would leave the command without its watchdog.
+    /// A misparsed line would leave the command unsupervised.
     #[test]
-    fn lines_are_understood() {
-        for told in [Told::Command(7), Told::Held(u64::MAX), Told::Pause, Told::Terminal(7)] {
-            let line = told.to_string();
-            assert_eq!(Told::parse(line.trim_end()), Some(told));
+    fn messages_round_trip() {
+        for message in
+            [Message::Command(7), Message::Held(u64::MAX), Message::Pause, Message::Terminal(7)]
+        {
+            let line = message.to_string();
+            assert_eq!(Message::parse(line.trim_end()), Some(message));
         }
-        assert_eq!(Told::parse("held"), None);
-        assert_eq!(Told::parse("held x"), None);
+        assert_eq!(Message::parse("held"), None);
+        assert_eq!(Message::parse("held x"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! `zmesh log append`: records from arguments or from standard input.
+//! `zmesh log append`: appends records from arguments or standard input.
 
 use std::io;
 use std::sync::Arc;
@@ -18,39 +18,37 @@ use super::super::failure::{Exit, Failure};
 use super::super::headers::HeaderArgs;
 use super::super::{Connect, Context, interrupted};
 use super::input::{Format, Found, Reader};
-use super::{Session, Trouble, cut_off};
+use super::{LogError, Session, change_interrupted};
 
-/// Records that are appended at once, and bytes of them unless one alone has more.
+/// Maximum records and bytes per batch. A single larger record forms its own batch.
 const BATCH_RECORDS: usize = 1_000;
 const BATCH_BYTES: usize = 1024 * 1024;
-/// Bytes that are read ahead.
-const WAITING_BYTES: usize = 16 * 1024 * 1024;
+/// Maximum bytes read ahead.
+const READ_AHEAD_BYTES: usize = 16 * 1024 * 1024;
 
 /// Arguments of `zmesh log append`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Args {
-    /// The topic; it is created with default options if there is none.
+    /// Topic name; a missing topic is created with default options.
     topic: String,
-    /// The records; `-` reads them from standard input, one in a line.
+    /// Records to append; `-` reads them from standard input, one per line.
     #[arg(
         required_unless_present_any = ["delimiter", "key_delimiter", "json_lines", "raw"],
         allow_negative_numbers = true
     )]
     values: Vec<String>,
-    /// The key of all of these records.
+    /// Key for all of these records.
     #[arg(long)]
     key: Option<String>,
     #[command(flatten)]
     headers: HeaderArgs,
-    /// Append only if the first of them gets this offset: nobody else has appended meanwhile.
+    /// Append only if the first record gets this offset, that is, if no other client has appended since.
     #[arg(long, value_name = "OFFSET")]
     expected: Option<u64>,
-    /// Do not create the topic.
+    /// Fail instead of creating a missing topic.
     #[arg(long)]
     existing: bool,
-    /// How strongly they are held before the command ends: none, leader, quorum, all, or all:N with
-    /// N replicas in sync at least [default: quorum]. Below the quorum offsets are not known, and
-    /// records that the topic does not take are lost without a word.
+    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync replicas [default: quorum]. Below quorum, offsets are not reported and records that the topic rejects are lost silently.
     #[arg(long, value_name = "LEVEL", conflicts_with = "expected")]
     acks: Option<Acks>,
     #[command(flatten)]
@@ -59,17 +57,17 @@ pub(in crate::cli) struct Args {
     connect: Connect,
 }
 
-/// Appends all values as one batch; what comes from standard input in batches, as it comes.
+/// Appends all arguments as one batch, or streams standard input in batches.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let is_stdin = args.format.is_given() || args.values.iter().any(|value| value == "-");
     if is_stdin && args.values.iter().any(|value| value != "-") {
-        let message = "records come from standard input, and cannot stand beside it";
+        let message = "cannot combine record arguments with standard input";
         return Err(Failure::new(Exit::Usage, message));
     }
     let headers = args.headers.headers()?;
     let session = Session::open(&args.connect).await?;
-    // How long standard input takes is not for us to say.
-    let log = if is_stdin { session.lasting() } else { session.log.clone() };
+    // The command's timeout does not limit how long standard input stays open.
+    let log = if is_stdin { session.long_running() } else { session.log.clone() };
     let topic = log.topic(args.topic.clone());
     let topic = if args.existing { topic.existing() } else { topic };
     let within = session.client.timeout();
@@ -83,17 +81,17 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match result {
         Ok(()) => print(args, count, ends, context),
         Err(failure) if count > 0 => {
-            Err(failure.adding(&format!("{count} records before it were appended")))
+            Err(failure.adding(&format!("{count} earlier records were appended")))
         }
         Err(failure) => Err(failure),
     }
 }
 
-/// Appends to a topic, each batch behind the one before.
+/// Appends batches to a topic sequentially.
 struct Writer<'a> {
     topic: Topic,
     args: &'a Args,
-    /// Those of every record.
+    /// The headers of every record.
     headers: Headers,
     within: Duration,
     /// Records that were appended so far.
@@ -117,7 +115,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Appends records as they come, as many at once as have come while the last were appended.
+    /// Appends records as they arrive, batching those that arrived during the previous append.
     async fn append_input(&mut self) -> Result<(), Failure> {
         let mut input = read_ahead(self.args, self.headers.clone());
         let mut held = None;
@@ -134,7 +132,7 @@ impl Writer<'_> {
                 },
             };
             let Some(first) = first else { return Ok(()) };
-            let Ahead { found, _room } = first?;
+            let Ahead { found, _permit } = first?;
             let (mut batch, mut bytes) = (vec![found], 0);
             while batch.len() < BATCH_RECORDS
                 && let Ok(next) = input.try_recv()
@@ -144,7 +142,7 @@ impl Writer<'_> {
                     Ok(next) if bytes + next.found.record.bytes() <= BATCH_BYTES => {
                         batch.push(next.found);
                     }
-                    // It is too much, or the end.
+                    // The batch is full, or the input has failed.
                     next => {
                         held = Some(next);
                         break;
@@ -155,7 +153,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Appends records of standard input. If one of them is refused, those before it are appended.
+    /// Appends records from standard input. If one is rejected, the records before it are still appended.
     async fn append_batch(&mut self, batch: &[Found]) -> Result<(), Failure> {
         let records: Vec<WithHeaders> = batch.iter().map(|found| found.record.clone()).collect();
         let Err(error) = self.append(&records).await? else { return Ok(()) };
@@ -169,18 +167,18 @@ impl Writer<'_> {
         let failure = Failure::coded(Exit::Refused, error.code(), message);
         if let Error::Refused(Refusal::TooLarge { .. }) = error {
             return Err(failure.next(format!(
-                "raise the limit: zmesh log configure {} --record-bytes-max SIZE, with all other \
-                 options that the topic is to have",
+                "raise the limit: zmesh log configure {} --record-bytes-max SIZE, repeating all \
+                 other options of the topic",
                 self.args.topic
             )));
         }
         if let Error::Refused(Refusal::KeyMissing) = error {
-            return Err(failure.next("say where the keys are: --key-delimiter, or --json-lines"));
+            return Err(failure.next("provide keys with --key-delimiter or --json-lines"));
         }
         Err(failure)
     }
 
-    /// Appends one batch, all of it or nothing. Fails if it is interrupted.
+    /// Appends one batch atomically. Fails if it is interrupted.
     async fn append(&mut self, records: &[WithHeaders]) -> Result<Result<(), Error>, Failure> {
         let expected = self.args.expected.map(|first| first + self.count);
         let appending = async {
@@ -193,7 +191,7 @@ impl Writer<'_> {
         let appended = tokio::select! {
             biased;
             appended = appending => appended,
-            () = interrupted() => return Err(cut_off()),
+            () = interrupted() => return Err(change_interrupted()),
         };
         Ok(appended.map(|appended| {
             self.count += appended.count;
@@ -203,13 +201,13 @@ impl Writer<'_> {
     }
 
     fn failed(&self, error: Error) -> Failure {
-        Trouble::from(error).change_failed(self.within)
+        LogError::from(error).change_failed(self.within)
     }
 }
 
-/// The record for which a batch was refused, and why, if it was for one.
+/// Returns the record that caused a batch to be rejected and the reason, if a single record did.
 fn culprit(error: &Error, records: &[WithHeaders]) -> Option<(usize, String)> {
-    let find = |is_wrong: &dyn Fn(&WithHeaders) -> bool| records.iter().position(is_wrong);
+    let find = |is_invalid: &dyn Fn(&WithHeaders) -> bool| records.iter().position(is_invalid);
     let key_bytes = |it: &WithHeaders| it.record.key.as_ref().map_or(1, |key| key.len());
     if let Error::InvalidRecord(InvalidRecord::Key) = error {
         let at = find(&|record| !(1..=KEY_BYTES_MAX).contains(&key_bytes(record)))?;
@@ -221,7 +219,7 @@ fn culprit(error: &Error, records: &[WithHeaders]) -> Option<(usize, String)> {
     let (limit, reason) = if let Error::Refused(Refusal::TooLarge { limit }) = error {
         (*limit, error.to_string())
     } else if let Error::InvalidRecord(InvalidRecord::TooLarge) = error {
-        (RECORD_BYTES_MAX as u64, format!("no record has more than {RECORD_BYTES_MAX}"))
+        (RECORD_BYTES_MAX as u64, format!("the maximum is {RECORD_BYTES_MAX}"))
     } else {
         return None;
     };
@@ -229,24 +227,24 @@ fn culprit(error: &Error, records: &[WithHeaders]) -> Option<(usize, String)> {
     Some((at, format!("it has {} bytes; {reason}", records[at].bytes())))
 }
 
-/// A record that was read, with the room that it takes.
+/// A record that was read ahead, with its share of the read-ahead budget.
 struct Ahead {
     found: Found,
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Reads standard input in a thread of its own, which ends with the process: a read cannot be interrupted.
+/// Reads standard input on a detached thread, because a blocking read cannot be interrupted.
 fn read_ahead(args: &Args, headers: Headers) -> mpsc::Receiver<Result<Ahead, Failure>> {
     let (sender, ahead) = mpsc::channel(BATCH_RECORDS);
     let (format, key, runtime) = (args.format.clone(), args.key.clone(), Handle::current());
-    let room = Arc::new(Semaphore::new(WAITING_BYTES));
+    let budget = Arc::new(Semaphore::new(READ_AHEAD_BYTES));
     std::thread::spawn(move || {
         let mut reader = Reader::new(io::stdin().lock(), format, key, headers);
         while let Some(next) = reader.read().transpose() {
             let next = next.map(|found| {
-                let bytes = u32::try_from(found.record.bytes().min(WAITING_BYTES)).unwrap_or(0);
-                let room = runtime.block_on(Arc::clone(&room).acquire_many_owned(bytes));
-                Ahead { found, _room: room.ok() }
+                let bytes = u32::try_from(found.record.bytes().min(READ_AHEAD_BYTES)).unwrap_or(0);
+                let permit = runtime.block_on(Arc::clone(&budget).acquire_many_owned(bytes));
+                Ahead { found, _permit: permit.ok() }
             });
             let is_last = next.is_err();
             if sender.blocking_send(next).is_err() || is_last {
@@ -264,7 +262,7 @@ fn print(
     context: &Context,
 ) -> Result<(), Failure> {
     let Some((first, last)) = ends else {
-        // There was no record.
+        // The input was empty.
         return if context.out.is_json() {
             context.out.json(&json!({ "topic": args.topic, "count": 0 }))
         } else {

@@ -1,7 +1,6 @@
-//! How many records there are from an offset on.
+//! Counts the records from an offset on.
 //!
-//! In a topic that was compacted these are fewer than there are offsets, and nobody but a reader can tell. So they
-//! are read, for a short time; what is not known by then is told as a limit.
+//! A compacted topic has fewer records than offsets, and only reading them gives the exact number. They are read for a limited time; after that, the count is reported as an upper bound.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,14 +9,14 @@ use serde::Serializer;
 use serde::ser::SerializeMap;
 use zmesh::log::{Error, ReadLimits, Topic, TopicView};
 
-/// Bytes that are read at once.
+/// Bytes per read.
 const PAGE_BYTES: u32 = 4 * 1024 * 1024;
 
 /// A number of records.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Count {
     pub(super) records: u64,
-    /// Whether there may be fewer.
+    /// Whether the count is only an upper bound.
     pub(super) is_limit: bool,
 }
 
@@ -27,7 +26,7 @@ impl fmt::Display for Count {
     }
 }
 
-/// As the field `lag`, with `lag_is_limit` only where there may be fewer.
+/// Serializes the count as `lag`, adding `lag_is_limit` only if it is an upper bound.
 pub(super) fn as_lag<S: Serializer>(count: &Count, to: S) -> Result<S::Ok, S::Error> {
     let mut fields = to.serialize_map(None)?;
     fields.serialize_entry("lag", &count.records)?;
@@ -37,7 +36,7 @@ pub(super) fn as_lag<S: Serializer>(count: &Count, to: S) -> Result<S::Ok, S::Er
     fields.end()
 }
 
-/// The records from each of these offsets on, as well as it can be told within a time.
+/// Counts the records from each of these offsets on, falling back to upper bounds after `within`.
 pub(super) async fn from_each(
     topic: &Topic,
     view: &TopicView,
@@ -76,7 +75,7 @@ async fn count(topic: &Topic, end: u64, offsets: &[u64]) -> Result<Vec<u64>, Err
     Ok(counts)
 }
 
-/// The offset from which on there are so many records, or the first if there are fewer.
+/// Returns the offset at which the last `records` records start, or the first offset if there are fewer.
 pub(super) async fn last(topic: &Topic, records: u64) -> Result<u64, Error> {
     let view = topic.view().await?;
     let mut window = records;
@@ -90,7 +89,7 @@ pub(super) async fn last(topic: &Topic, records: u64) -> Result<u64, Error> {
     }
 }
 
-/// The offset behind so many records.
+/// Returns the offset after skipping `records` records.
 async fn skip(topic: &Topic, from: u64, records: u64) -> Result<u64, Error> {
     let (mut next, mut left) = (from, records);
     while left > 0 {
@@ -99,7 +98,7 @@ async fn skip(topic: &Topic, from: u64, records: u64) -> Result<u64, Error> {
             records: u32::try_from(left).unwrap_or(u32::MAX).min(ReadLimits::default().records),
         };
         let page = topic.read(next, limits).await?;
-        // A page may have more than was asked for: batches are whole.
+        // A page can exceed the requested size, because batches are not split.
         let taken = usize::try_from(left).unwrap_or(usize::MAX).min(page.records.len());
         let Some(last) = page.records[..taken].last() else { break };
         next = last.offset + 1;

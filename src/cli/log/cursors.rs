@@ -1,4 +1,4 @@
-//! `zmesh log cursors`: durable places in a topic.
+//! `zmesh log cursors`: manages durable read positions in a topic.
 
 use std::time::Duration;
 
@@ -12,24 +12,24 @@ use super::super::{Connect, Context};
 use super::Session;
 use super::count::{self, Count};
 
-/// Rows that are asked for at once.
+/// Rows per page.
 const PAGE: u16 = 1_000;
 
-/// What to do with cursors.
+/// Subcommands of `zmesh log cursors`.
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli) enum Command {
     /// List the cursors of a topic.
     List(ListArgs),
-    /// Put a cursor at an offset.
+    /// Set a cursor to an offset.
     Set(SetArgs),
-    /// Remove a cursor; that there is none is no error.
+    /// Delete a cursor; succeeds if it does not exist.
     Clear(ClearArgs),
 }
 
 /// Arguments of `zmesh log cursors list`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ListArgs {
-    /// The topic.
+    /// Topic name.
     topic: String,
     #[command(flatten)]
     connect: Connect,
@@ -38,11 +38,11 @@ pub(in crate::cli) struct ListArgs {
 /// Arguments of `zmesh log cursors set`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct SetArgs {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The cursor.
+    /// Cursor name.
     cursor: String,
-    /// The offset of the record that is read next.
+    /// Offset of the next record to read.
     offset: u64,
     #[command(flatten)]
     connect: Connect,
@@ -51,9 +51,9 @@ pub(in crate::cli) struct SetArgs {
 /// Arguments of `zmesh log cursors clear`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ClearArgs {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The cursor.
+    /// Cursor name.
     cursor: String,
     #[command(flatten)]
     connect: Connect,
@@ -72,7 +72,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             let session = Session::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
             let within = session.client.time_left() / 2;
-            let rows = session.ask(all(&topic, within)).await?;
+            let rows = session.read(all(&topic, within)).await?;
             context.out.table_or_json(&rows)
         }
         Command::Set(args) => {

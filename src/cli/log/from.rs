@@ -1,4 +1,4 @@
-//! Where to begin in a topic, as people write it.
+//! Parses the start position in a topic, as given to `--from`.
 
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,31 +8,33 @@ use zmesh::log::{Bookmark, Error, ReadLimits, Start, Topic};
 
 use super::count;
 
-/// Where to begin.
+/// A start position in a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::cli) enum Where {
-    /// Where a program that stored this has stopped, in the same topic.
+pub(in crate::cli) enum Position {
+    /// A position that a reader saved earlier in the same topic.
     Bookmark(Bookmark),
-    /// With the next record that is appended.
+    /// The next record to be appended.
     End,
-    /// With the oldest record that is there.
+    /// The oldest retained record.
     First,
-    /// With so many of the newest records.
+    /// This many records before the end.
     Last(u64),
-    /// With this record.
+    /// The record at this offset.
     Offset(u64),
-    /// With the first record that has this time or a later one, in milliseconds since 1970.
+    /// The first record at or after this time, in milliseconds since the Unix epoch.
     Time(u64),
 }
 
-impl Where {
-    /// The offset that is meant.
+impl Position {
+    /// Resolves the position against a topic.
     pub(super) async fn resolve(self, topic: &Topic) -> Result<Start, Error> {
         match self {
-            Self::Bookmark(place) => {
-                // From here on the handle knows which topic it is about.
-                topic.read_at(&place, ReadLimits { records: 1, ..ReadLimits::default() }).await?;
-                Ok(Start::Offset(place.offset()))
+            Self::Bookmark(bookmark) => {
+                // This read binds the handle to the bookmark's incarnation of the topic.
+                topic
+                    .read_at(&bookmark, ReadLimits { records: 1, ..ReadLimits::default() })
+                    .await?;
+                Ok(Start::Offset(bookmark.offset()))
             }
             Self::End => Ok(Start::End),
             Self::First => Ok(Start::First),
@@ -44,7 +46,7 @@ impl Where {
     }
 }
 
-impl FromStr for Where {
+impl FromStr for Position {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -68,28 +70,31 @@ impl FromStr for Where {
         if let Ok(bookmark) = text.parse() {
             return Ok(Self::Bookmark(bookmark));
         }
-        if let Some(time) = moment(text) {
+        if let Some(time) = parse_timestamp(text) {
             return Ok(since_1970(time));
         }
         match Period::read(text) {
             Ok(Period(ago)) => {
-                #[expect(clippy::disallowed_methods, reason = "people mean their own clock")]
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "an age is relative to the local clock"
+                )]
                 let now = SystemTime::now();
                 Ok(since_1970(now.checked_sub(ago).unwrap_or(UNIX_EPOCH)))
             }
-            // Only one that is nearly right has its own explanation.
+            // Only an almost valid duration has a specific error message.
             Err(error) if error.starts_with('`') => Err(error),
             Err(_) => {
                 Err("expected an offset, `first`, `end`, `-10` for the last ten, a time such \
-                           as `2026-01-31T12:00:00Z`, or how long ago such as `10min`"
+                           as `2026-01-31T12:00:00Z`, or an age such as `10min`"
                     .to_owned())
             }
         }
     }
 }
 
-/// A time as people and `date` write it: in UTC unless it ends in another offset; a day begins at midnight.
-fn moment(text: &str) -> Option<SystemTime> {
+/// Parses a timestamp, in UTC unless it has a zone offset. A date without a time means midnight.
+fn parse_timestamp(text: &str) -> Option<SystemTime> {
     const DAY: usize = "2026-01-31".len();
     if text.len() == DAY {
         return humantime::parse_rfc3339_weak(&format!("{text}T00:00:00")).ok();
@@ -111,29 +116,29 @@ fn moment(text: &str) -> Option<SystemTime> {
 mod tests {
     use super::*;
 
-    /// A number is an offset; whatever has a unit is a time.
+    /// A plain number is an offset; a number with a unit is an age.
     #[test]
-    fn beginnings_are_read_as_people_mean_them() {
-        assert_eq!("first".parse(), Ok(Where::First));
-        assert_eq!("end".parse(), Ok(Where::End));
-        assert_eq!("17".parse(), Ok(Where::Offset(17)));
-        assert_eq!("1970-01-01T00:00:01Z".parse(), Ok(Where::Time(1_000)));
-        assert_eq!("1970-01-01 00:00:02".parse(), Ok(Where::Time(2_000)));
-        assert_eq!("-10".parse(), Ok(Where::Last(10)));
-        let place = "42@17.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c";
-        assert_eq!(place.parse(), Ok(Where::Bookmark(place.parse().unwrap())));
+    fn start_positions_are_parsed() {
+        assert_eq!("first".parse(), Ok(Position::First));
+        assert_eq!("end".parse(), Ok(Position::End));
+        assert_eq!("17".parse(), Ok(Position::Offset(17)));
+        assert_eq!("1970-01-01T00:00:01Z".parse(), Ok(Position::Time(1_000)));
+        assert_eq!("1970-01-01 00:00:02".parse(), Ok(Position::Time(2_000)));
+        assert_eq!("-10".parse(), Ok(Position::Last(10)));
+        let bookmark = "42@17.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c";
+        assert_eq!(bookmark.parse(), Ok(Position::Bookmark(bookmark.parse().unwrap())));
         for hour in [
             "1970-01-02",
             "1970-01-02T02:00:00+02:00",
             "1970-01-01 19:00:00-0500",
             "1970-01-02T00:00:00.000Z",
         ] {
-            assert_eq!(hour.parse(), Ok(Where::Time(24 * 3_600_000)), "{hour}");
+            assert_eq!(hour.parse(), Ok(Position::Time(24 * 3_600_000)), "{hour}");
         }
-        assert!(matches!("10m".parse(), Ok(Where::Time(1..))));
-        assert!("10M".parse::<Where>().unwrap_err().contains("`10min`"));
+        assert!(matches!("10m".parse(), Ok(Position::Time(1..))));
+        assert!("10M".parse::<Position>().unwrap_err().contains("`10min`"));
         for bad in ["", "-", "-1h", "last", "1.5", "2026-13-01T00:00:00Z", "2026-02-30"] {
-            assert!(bad.parse::<Where>().is_err(), "{bad}");
+            assert!(bad.parse::<Position>().is_err(), "{bad}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `zmesh log groups`: consumers that share the work of a topic, and what they could not do.
+//! `zmesh log groups`: manages consumer groups and their dead letters.
 
 use std::time::Duration;
 
@@ -14,59 +14,59 @@ use zmesh::log::groups::{
 use super::super::failure::{Exit, Failure};
 use super::super::output::Record;
 use super::super::{Connect, Context};
-use super::from::Where;
+use super::from::Position;
 use super::{ErrorCode, Session, changed, count, out_of_limits};
 
-/// What to do with groups.
+/// Subcommands of `zmesh log groups`.
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli) enum Command {
-    /// List the groups of a topic.
+    /// List the consumer groups of a topic.
     List(ListArgs),
-    /// Show a group and its members.
+    /// Show a consumer group and its consumers.
     Show(GroupArgs),
-    /// List the records that were tried too often.
+    /// List dead letters: records that exceeded the delivery limit.
     Dead(GroupArgs),
-    /// Have dead letters tried again.
+    /// Requeue dead letters for delivery.
     Requeue(OffsetArgs),
-    /// Give dead letters up; the records stay in the topic.
+    /// Discard dead letters; the records stay in the topic.
     Drop(OffsetArgs),
-    /// Create a group; that it exists with these options is no error.
+    /// Create a consumer group; succeeds if it already exists with the same options.
     Create(CreateArgs),
-    /// Delete a group; the records stay. That there is none is no error.
+    /// Delete a consumer group but not its records; succeeds if it does not exist.
     Delete(GroupArgs),
 }
 
 /// Arguments of `zmesh log groups list`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ListArgs {
-    /// The topic.
+    /// Topic name.
     topic: String,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// A group.
+/// Selects a consumer group.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct GroupArgs {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The group.
+    /// Consumer group name.
     group: String,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// Dead letters of a group.
+/// Selects dead letters of a consumer group.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct OffsetArgs {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The group.
+    /// Consumer group name.
     group: String,
-    /// The records.
+    /// Offsets of the dead letters.
     #[arg(required_unless_present = "all")]
     offsets: Vec<u64>,
-    /// All dead letters that there are.
+    /// Select all dead letters.
     #[arg(long, conflicts_with = "offsets")]
     all: bool,
     #[command(flatten)]
@@ -76,29 +76,29 @@ pub(in crate::cli) struct OffsetArgs {
 /// Arguments of `zmesh log groups create`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct CreateArgs {
-    /// The topic; it is created with default options if there is none.
+    /// Topic name; a missing topic is created with default options.
     topic: String,
-    /// The group: letters, digits, `.`, `_` and `-`.
+    /// Consumer group name: letters, digits, `.`, `_` and `-`.
     group: String,
-    /// Where to begin: an offset, `first`, `end`, `-10` for the last ten, a time, how long ago, or a bookmark.
+    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "first", allow_hyphen_values = true)]
-    from: Where,
-    /// How long a record may be with a member until it is given to another [default: 30s].
+    from: Position,
+    /// Time a consumer has to acknowledge a record before it is redelivered [default: 30s].
     #[arg(long, value_name = "DURATION")]
     ack_timeout: Option<Period>,
-    /// How long a member may be silent until it counts as gone [default: 15s].
+    /// Inactivity after which a consumer is considered dead [default: 15s].
     #[arg(long, value_name = "DURATION")]
     session_timeout: Option<Period>,
-    /// How often a record is delivered before it becomes a dead letter [default: 5].
+    /// Maximum deliveries of a record before it becomes a dead letter [default: 5].
     #[arg(long, value_name = "N")]
     tries_max: Option<u32>,
-    /// Records that may be with members or wait for another try [default: 4096].
+    /// Maximum records that are in flight or awaiting redelivery [default: 4096].
     #[arg(long, value_name = "N")]
     pending_max: Option<u32>,
-    /// Records that may be with one member [default: 256].
+    /// Maximum in-flight records per consumer [default: 256].
     #[arg(long, value_name = "N")]
     member_pending_max: Option<u32>,
-    /// Dead letters before they take the room of pending records [default: 4096].
+    /// Number of dead letters above which they count against --pending-max [default: 4096].
     #[arg(long, value_name = "N")]
     dead_max: Option<u32>,
     #[command(flatten)]
@@ -112,7 +112,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Dead(args) => {
             let session = Session::open(&args.connect).await?;
             let group = session.log.topic(args.topic.clone()).group(args.group.clone());
-            let rows = session.ask(all_dead(&group)).await?;
+            let rows = session.read(all_dead(&group)).await?;
             context.out.table_or_json(&rows)
         }
         Command::Delete(args) => {
@@ -126,7 +126,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             let session = Session::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
             let within = session.client.time_left() / 2;
-            let rows = session.ask(async {
+            let rows = session.read(async {
                 let mut rows = topic.groups().await?;
                 count_lags(&topic, &mut rows, within).await?;
                 Ok::<_, GroupError>(rows)
@@ -139,7 +139,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             let topic = session.log.topic(args.topic.clone());
             let group = topic.group(args.group.clone());
             let within = session.client.time_left() / 2;
-            let found = session.ask(async {
+            let found = session.read(async {
                 let mut status = group.status().await?;
                 count_lags(&topic, std::slice::from_mut(&mut status), within).await?;
                 Ok::<_, GroupError>((status, group.members().await?))
@@ -150,8 +150,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     }
 }
 
-/// Corrects how many records the groups have not done: those that compaction has removed are not there. What
-/// cannot be counted in time stays as the group tells it.
+/// Corrects each consumer group's lag for records removed by compaction. A lag that cannot be counted in time keeps its reported value.
 async fn count_lags(
     topic: &Topic,
     groups: &mut [GroupStatus],
@@ -205,8 +204,8 @@ async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
             args.dead_max.map(|it| GroupOptions { dead_max: it, ..defaults }),
         ),
     ];
-    for (option, limit, alone) in limits {
-        if alone.is_some_and(|options| options.check().is_err()) {
+    for (option, limit, candidate) in limits {
+        if candidate.is_some_and(|options| options.check().is_err()) {
             return Err(out_of_limits(option, limit));
         }
     }
@@ -229,7 +228,7 @@ async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
     print_done(&args.group, context)
 }
 
-/// What becomes of dead letters.
+/// The action to apply to dead letters.
 #[derive(Clone, Copy, Debug)]
 enum Settle {
     Drop,
@@ -270,14 +269,13 @@ async fn settle(args: &OffsetArgs, settle: Settle, context: &Context) -> Result<
     }
     let find = |outcome| rows.iter().find(|row| row.outcome == outcome);
     if let Some(full) = find(Outcome::Full) {
-        let message =
-            format!("record {} and others would be more than may be pending", full.offset);
+        let message = format!("record {} and others would exceed the pending limit", full.offset);
         return Err(Failure::coded(Exit::Refused, ErrorCode::GroupFull, message)
-            .next("try again when members have caught up"));
+            .next("retry when the consumers have caught up"));
     }
     match find(Outcome::Stale) {
         Some(stale) => {
-            let message = format!("record {} is no dead letter", stale.offset);
+            let message = format!("record {} is not a dead letter", stale.offset);
             Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message)
                 .next(format!("see `zmesh log groups dead {} {}`", args.topic, args.group)))
         }

@@ -1,8 +1,6 @@
-//! Records from standard input: lines, what stands between other delimiters, or JSON as `zmesh log read --json`
-//! writes it.
+//! Reads records from standard input: lines, delimited data, or JSON as written by `zmesh log read --json`.
 //!
-//! A line is a record, byte for byte, unless the first one shows that the input is a text that Windows has saved.
-//! Then the records are those of the same text without a byte order mark and carriage returns, in UTF-8.
+//! Each line is one record, verbatim, unless the first line shows that the input is a Windows text file. In that case the byte order mark and carriage returns are removed and the text is converted to UTF-8.
 
 use std::io::{self, BufRead};
 use std::str::FromStr;
@@ -16,40 +14,37 @@ use zmesh::text::Encoding;
 
 use super::super::failure::{Exit, Failure};
 
-/// Characters that one byte of a record may take in JSON, such as `\u0000`.
+/// Maximum JSON characters per record byte, as in `\u0000`.
 const JSON_BYTES_PER_BYTE: usize = 6;
-/// Bytes of a line of JSON besides those of its record.
-const JSON_BYTES_MORE: usize = 64 * 1024;
+/// Allowance for the JSON around a record, in bytes.
+const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 
-/// How standard input becomes records.
+/// How standard input is split into records.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Standard input")]
 pub(super) struct Format {
-    /// What stands between two records, in place of the end of a line; `\0` for `find -print0`, also `\t`, `\n`,
-    /// `\r` and `\xFF`. All other bytes are kept as they are.
+    /// Record separator to use instead of a newline; accepts `\0` (for `find -print0`), `\t`, `\n`, `\r` and `\xFF`. All other bytes are preserved.
     #[arg(long, value_name = "TEXT", conflicts_with = "json_lines")]
     delimiter: Option<Delimiter>,
-    /// Each record is its key, this, and its value.
+    /// Separator between the key and the value of each record.
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["json_lines", "key"])]
     key_delimiter: Option<Delimiter>,
-    /// Each line is a record as `zmesh log read --json` prints it: an object with `value`, perhaps `key` and
-    /// `headers`, and `encoding` or `key_encoding` if that is base64. Offsets and times are given anew.
+    /// Read one JSON object per line, as printed by `zmesh log read --json`: `value`, optionally `key` and `headers`, and `encoding` or `key_encoding` for base64. Records get new offsets and timestamps.
     #[arg(long, conflicts_with = "key")]
     json_lines: bool,
-    /// Keep all bytes of a line. Without it a text that Windows has saved, which shows in its first line, loses
-    /// its byte order mark and carriage returns, and UTF-16 becomes UTF-8.
+    /// Preserve all bytes of each line. By default, a Windows text file (detected from its first line) has its byte order mark and carriage returns removed, and UTF-16 is converted to UTF-8.
     #[arg(long, conflicts_with = "json_lines")]
     raw: bool,
 }
 
 impl Format {
-    /// Whether anything is said about standard input, so that it is what is meant.
+    /// Whether any of these options is set, which implies reading from standard input.
     pub(super) fn is_given(&self) -> bool {
         self.delimiter.is_some() || self.key_delimiter.is_some() || self.json_lines || self.raw
     }
 }
 
-/// Bytes between two others.
+/// A byte sequence that separates records, or keys from values.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Delimiter(Vec<u8>);
 
@@ -58,51 +53,52 @@ impl FromStr for Delimiter {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (mut bytes, mut rest) = (Vec::new(), text);
-        while let Some((before, behind)) = rest.split_once('\\') {
+        while let Some((before, after)) = rest.split_once('\\') {
             bytes.extend_from_slice(before.as_bytes());
-            let unknown = || format!("`\\{behind}` is none of \\0, \\t, \\n, \\r, \\\\ and \\xFF");
-            let (byte, length) = match behind.as_bytes() {
+            let unknown =
+                || format!("`\\{after}` is not one of \\0, \\t, \\n, \\r, \\\\ and \\xFF");
+            let (byte, length) = match after.as_bytes() {
                 [b'0', ..] => (0, 1),
                 [b't', ..] => (b'\t', 1),
                 [b'n', ..] => (b'\n', 1),
                 [b'r', ..] => (b'\r', 1),
                 [b'\\', ..] => (b'\\', 1),
                 [b'x', ..] => {
-                    let digits = behind.get(1..3).ok_or_else(unknown)?;
+                    let digits = after.get(1..3).ok_or_else(unknown)?;
                     (u8::from_str_radix(digits, 16).map_err(|_| unknown())?, 3)
                 }
                 _ => return Err(unknown()),
             };
             bytes.push(byte);
-            rest = &behind[length..];
+            rest = &after[length..];
         }
         bytes.extend_from_slice(rest.as_bytes());
         if bytes.is_empty() { Err("must not be empty".to_owned()) } else { Ok(Self(bytes)) }
     }
 }
 
-/// A record and where it was.
+/// A record and its position in the input.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
-    /// The number of its line, from 1.
+    /// The line number, starting at 1.
     pub(super) line: u64,
     pub(super) record: WithHeaders,
 }
 
-/// Reads records one after the other.
+/// Reads records sequentially.
 #[derive(Debug)]
 pub(super) struct Reader<R> {
     input: R,
     format: Format,
     /// The key of all records.
     key: Option<String>,
-    /// The headers of all records that have none of their own.
+    /// The headers for records that have none.
     headers: Headers,
-    /// What ends a record.
+    /// The record terminator.
     end: Vec<u8>,
-    /// UTF-16, if that is what the first line shows.
+    /// Set if the first line shows that the input is UTF-16.
     encoding: Option<Encoding>,
-    /// Whether lines end in a carriage return that is not theirs; none if it was said that some do.
+    /// Whether to strip a trailing carriage return from each line; `None` after the warning that some lines keep one.
     returns: Option<bool>,
     line: u64,
 }
@@ -114,7 +110,7 @@ impl<R: BufRead> Reader<R> {
         Self { input, format, key, headers, end, encoding, returns, line }
     }
 
-    /// The next record; none at the end of the input.
+    /// Returns the next record, or `None` at the end of the input.
     pub(super) fn read(&mut self) -> Result<Option<Found>, Failure> {
         loop {
             self.line += 1;
@@ -132,12 +128,12 @@ impl<R: BufRead> Reader<R> {
 
     fn record(&self, bytes: Vec<u8>) -> Result<WithHeaders, Failure> {
         if self.format.json_lines {
-            return from_json(&bytes).map_err(|reason| self.wrong(&reason));
+            return from_json(&bytes).map_err(|reason| self.line_error(&reason));
         }
         if let Some(Delimiter(delimiter)) = &self.format.key_delimiter {
             let at = bytes.windows(delimiter.len()).position(|window| window == delimiter);
             let Some(at) = at else {
-                return Err(self.wrong("it has no key: the key delimiter is not in it"));
+                return Err(self.line_error("it has no key: the key delimiter is missing"));
             };
             let (key, value) = (bytes[..at].to_vec(), bytes[at + delimiter.len()..].to_vec());
             return Ok(Record::with_key(key, value).into());
@@ -148,7 +144,7 @@ impl<R: BufRead> Reader<R> {
         })
     }
 
-    /// The bytes up to the next delimiter.
+    /// Reads the bytes up to the next delimiter.
     fn piece(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         let mut piece = Vec::new();
         self.fill(&mut piece)?;
@@ -166,25 +162,26 @@ impl<R: BufRead> Reader<R> {
             piece.truncate(piece.len() - self.end.len());
         } else if is_text && self.line == 1 && !self.format.json_lines && piece.contains(&b'\r') {
             tracing::warn!(
-                "all of the input is one record: it has carriage returns and no line ends; \
-                --delimiter '\\r' makes each line one"
+                "the whole input is one record, because it has carriage returns but no \
+                 newlines; use --delimiter '\\r' to split it"
             );
         }
         if let Some((_, length)) = mark {
             piece.drain(..length);
         }
         if let Some(encoding) = self.encoding {
-            let text = encoding.decode(&piece).map_err(|error| self.wrong(&error.to_string()))?;
+            let text =
+                encoding.decode(&piece).map_err(|error| self.line_error(&error.to_string()))?;
             piece = text.into_bytes();
         }
         if is_text && !self.format.json_lines && piece.ends_with(b"\r") {
-            self.take_return(&mut piece);
+            self.strip_carriage_return(&mut piece);
         }
         Ok(Some(piece))
     }
 
-    /// Takes the end of a line of Windows away, if the first line has one as well.
-    fn take_return(&mut self, line: &mut Vec<u8>) {
+    /// Strips a trailing carriage return, if the first line had one too.
+    fn strip_carriage_return(&mut self, line: &mut Vec<u8>) {
         let is_text = || {
             let text = std::str::from_utf8(line).ok().and_then(|line| line.strip_suffix('\r'));
             text.is_some_and(|text| !text.contains(|it: char| it.is_control() && it != '\t'))
@@ -197,8 +194,8 @@ impl<R: BufRead> Reader<R> {
             Some(false) if is_text() => {
                 tracing::warn!(
                     line = self.line,
-                    "the carriage return at the end of this line, and of \
-                    others, is kept as a part of the record, since the first line has none"
+                    "keeping the carriage return at the end of this and later lines as part of \
+                     the record, because the first line has none"
                 );
                 self.returns = None;
             }
@@ -206,21 +203,21 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Reads on to the end of a record, or of the input.
+    /// Reads to the end of a record or of the input.
     fn fill(&mut self, piece: &mut Vec<u8>) -> Result<(), Failure> {
         let most = RECORD_BYTES_MAX + KEY_BYTES_MAX + self.end.len();
         let most = match (self.format.json_lines, self.encoding) {
-            (true, _) => most * JSON_BYTES_PER_BYTE + JSON_BYTES_MORE,
+            (true, _) => most * JSON_BYTES_PER_BYTE + JSON_OVERHEAD_BYTES,
             (false, Some(_)) => most * 2,
             (false, None) => most,
         };
         let last = self.end.last().copied().unwrap_or(b'\n');
         while !self.is_whole(piece) {
-            let room = u64::try_from(most.saturating_sub(piece.len())).unwrap_or(u64::MAX);
-            if room == 0 {
-                return Err(self.wrong(&format!("it is longer than {RECORD_BYTES_MAX} bytes")));
+            let remaining = u64::try_from(most.saturating_sub(piece.len())).unwrap_or(u64::MAX);
+            if remaining == 0 {
+                return Err(self.line_error(&format!("it is longer than {RECORD_BYTES_MAX} bytes")));
             }
-            let read = io::Read::take(&mut self.input, room).read_until(last, piece);
+            let read = io::Read::take(&mut self.input, remaining).read_until(last, piece);
             let read = read.map_err(|error| {
                 Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
             })?;
@@ -232,12 +229,12 @@ impl<R: BufRead> Reader<R> {
     }
 
     fn is_whole(&self, piece: &[u8]) -> bool {
-        // Units of UTF-16 begin at even places.
+        // UTF-16 code units start at even offsets.
         let is_even = self.encoding.is_none() || piece.len().is_multiple_of(2);
         is_even && piece.ends_with(&self.end)
     }
 
-    fn wrong(&self, reason: &str) -> Failure {
+    fn line_error(&self, reason: &str) -> Failure {
         Failure::new(Exit::Usage, format!("line {} of standard input: {reason}", self.line))
     }
 }
@@ -265,7 +262,7 @@ struct Line {
 fn from_json(line: &[u8]) -> Result<WithHeaders, String> {
     let line: Line = serde_json::from_slice(line).map_err(|error| {
         let text = error.to_string();
-        // It is always the first line to the parser.
+        // The parser sees one line at a time, so its line number is always 1.
         let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
         format!("column {}: {reason}", error.column())
     })?;
@@ -295,9 +292,9 @@ mod tests {
         records.into_iter().map(|record| record.value.to_vec()).collect()
     }
 
-    /// A record is what stands in the line, however it ends; an empty line is an empty record.
+    /// A record is a line without its terminator; an empty line is an empty record.
     #[test]
-    fn lines_are_records_without_their_ends() {
+    fn lines_are_records_without_terminators() {
         assert_eq!(values(b"one\n\n\xfftwo"), [&b"one"[..], b"", b"\xfftwo"]);
         assert_eq!(values(b""), [&b""[..]; 0]);
         assert_eq!(values(&vec![b'x'; RECORD_BYTES_MAX])[0].len(), RECORD_BYTES_MAX);
@@ -305,9 +302,9 @@ mod tests {
         assert_eq!(all(&too_long, &Format::default()).unwrap_err().exit(), Exit::Usage);
     }
 
-    /// What Notepad and PowerShell save has the same lines.
+    /// Files saved by Notepad and PowerShell yield the same records.
     #[test]
-    fn text_of_windows_becomes_the_same_records() {
+    fn windows_text_yields_the_same_records() {
         let clean = values("gr\u{fc}n\n\ntwo\u{a0a}\u{a00}\nlast".as_bytes());
         let windows = "gr\u{fc}n\r\n\r\ntwo\u{a0a}\u{a00}\r\nlast";
         let marked = format!("\u{feff}{windows}");
@@ -318,7 +315,7 @@ mod tests {
         }
     }
 
-    /// Bytes that only look like ends of lines are not lost.
+    /// Bytes that only resemble line endings are preserved.
     #[test]
     fn other_bytes_are_kept() {
         assert_eq!(values(b"\x01a\r\nb\r\n"), [b"\x01a\r", &b"b\r"[..]]);
@@ -347,7 +344,7 @@ mod tests {
         }
     }
 
-    /// Mistakes in JSON are named with their line.
+    /// JSON errors report their line number.
     #[test]
     fn lines_of_json_are_records_or_refused() {
         let json = Format { json_lines: true, ..Format::default() };

@@ -1,4 +1,4 @@
-//! Records on standard output.
+//! Prints records to standard output.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -8,8 +8,7 @@ use zmesh::log::{Bookmark, Stored};
 use super::super::failure::Failure;
 use super::super::output::Output;
 
-/// Prints records: their values, one in a line, with their places before them on a terminal; or all there is to
-/// know of each as a line of JSON.
+/// Prints one line per record: its value, with a prefix on a terminal, or all fields as JSON.
 pub(super) fn records(
     out: Output,
     records: &[(Stored, Headers)],
@@ -25,7 +24,7 @@ pub(super) fn records(
             lines.extend_from_slice(record.to_string().as_bytes());
         } else {
             if out.is_terminal() {
-                lines.extend_from_slice(place(stored).as_bytes());
+                lines.extend_from_slice(prefix(stored).as_bytes());
             }
             lines.extend_from_slice(stored.value());
         }
@@ -34,8 +33,8 @@ pub(super) fn records(
     out.raw(&lines)
 }
 
-/// What stands before a record on a terminal.
-fn place(stored: &Stored) -> String {
+/// Returns the prefix of a record on a terminal: offset, time and key.
+fn prefix(stored: &Stored) -> String {
     let key = stored.key().map_or_else(|| "-".into(), |key| String::from_utf8_lossy(key));
     let time = UNIX_EPOCH + Duration::from_millis(stored.timestamp);
     format!("{:>8}  {}  {key}  ", stored.offset, humantime::format_rfc3339_seconds(time))

@@ -1,4 +1,4 @@
-//! `zmesh log read` and `zmesh log tail`: records as they are, or as they come.
+//! `zmesh log read` and `zmesh log tail`: print existing records or follow a topic.
 
 use std::time::Duration;
 
@@ -9,28 +9,28 @@ use zmesh::log::{Cursor, Error, Lag, OnLag, ReadLimits, Refusal, Start, Stored, 
 use super::super::failure::{Exit, Failure};
 use super::super::output::Output;
 use super::super::{Connect, Context, interrupted};
-use super::from::Where;
-use super::{Effect, Session, Trouble, exit, print};
+use super::from::Position;
+use super::{Effect, LogError, Session, exit, print};
 
-/// Records that are read and printed at once.
+/// Records per page.
 const PAGE: u32 = 1_000;
-/// How often the cursor of a tail is stored at most: each time is a write.
+/// Minimum interval between cursor updates while tailing; each update is a write.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
-/// Wait before a question is asked again that somebody who waits for records can wait for.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay before a failed request is retried while following a topic.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Arguments of `zmesh log read`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ReadArgs {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// Where to begin: an offset, `first`, `end`, `-10` for the last ten, a time, how long ago, or a bookmark.
+    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "first", allow_hyphen_values = true)]
-    from: Where,
-    /// Print so many records at most.
+    from: Position,
+    /// Maximum number of records to print.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// Go on with the records that come, until interrupted; as `tail`, from `--from`.
+    /// Keep printing new records until interrupted, like `tail`.
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
@@ -42,12 +42,12 @@ pub(in crate::cli) struct ReadArgs {
 /// Arguments of `zmesh log tail`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct TailArgs {
-    /// The topic; it need not be there yet.
+    /// Topic name; the topic need not exist yet.
     topic: String,
-    /// Where to begin: an offset, `first`, `end`, `-10` for the last ten, a time, how long ago, or a bookmark.
+    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "end", allow_hyphen_values = true)]
-    from: Where,
-    /// End after so many records.
+    from: Position,
+    /// Exit after this many records.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
@@ -58,31 +58,30 @@ pub(in crate::cli) struct TailArgs {
 
 #[derive(Debug, clap::Args)]
 struct Following {
-    /// Begin where the cursor is, if it is there, and leave it behind what was printed.
+    /// Start at this cursor if it exists, and advance it past the printed records.
     #[arg(long, value_name = "NAME")]
     cursor: Option<String>,
-    /// With --json: print with each record a bookmark, from which `--from` goes on behind it. Unlike an offset
-    /// it is refused when the topic was made anew since.
+    /// With --json, add a bookmark to each record, which `--from` accepts to resume after it. Unlike an offset, a bookmark is rejected if the topic has been recreated.
     #[arg(long)]
     bookmarks: bool,
-    /// What to do when the output is too slow for the topic; it needs a `--lag`.
+    /// What to do when the output falls behind the topic; drop-oldest and fail require --lag-records or --lag-age.
     #[arg(long, value_name = "POLICY", default_value = "block")]
     policy: Policy,
-    /// Records by which the output may be behind.
+    /// Maximum number of records that the output may fall behind.
     #[arg(long, value_name = "N")]
     lag_records: Option<u64>,
-    /// Time by which the output may be behind, by the clocks of writer and reader.
+    /// Maximum time that the output may fall behind, measured with the writer's and reader's clocks.
     #[arg(long, value_name = "DURATION")]
     lag_age: Option<Period>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 enum Policy {
-    /// Print everything, however late.
+    /// Print every record, however late.
     Block,
-    /// Leave out what is too old.
+    /// Skip records that exceed the lag limit.
     DropOldest,
-    /// End with an error.
+    /// Exit with an error.
     Fail,
 }
 
@@ -92,8 +91,7 @@ impl Following {
         let has_limit = lag != Lag::default();
         match self.policy {
             Policy::Block if has_limit => {
-                let message =
-                    "--lag-records and --lag-age say when --policy drop-oldest or fail acts";
+                let message = "--lag-records and --lag-age require --policy drop-oldest or fail";
                 Err(Failure::new(Exit::Usage, message))
             }
             Policy::Block => Ok(OnLag::Block),
@@ -107,7 +105,7 @@ impl Following {
     }
 }
 
-/// Prints records up to the end that the topic has now, or follows it.
+/// Prints records up to the current end of the topic, or follows it.
 pub(super) async fn read(args: &ReadArgs, context: &Context) -> Result<(), Failure> {
     let on_lag = args.following.on_lag()?;
     if args.follow {
@@ -115,7 +113,7 @@ pub(super) async fn read(args: &ReadArgs, context: &Context) -> Result<(), Failu
             .await;
     }
     if on_lag != OnLag::Block {
-        return Err(Failure::new(Exit::Usage, "--policy is for --follow"));
+        return Err(Failure::new(Exit::Usage, "--policy requires --follow"));
     }
     let session = Session::open(&args.connect).await?;
     let reader = Reader::new(&session, &args.topic, &args.following, context.out);
@@ -135,7 +133,7 @@ pub(super) async fn tail(args: &TailArgs, context: &Context) -> Result<(), Failu
 
 async fn follow(
     topic: &str,
-    from: Where,
+    from: Position,
     count: Option<u64>,
     following: &Following,
     connect: &Connect,
@@ -144,7 +142,7 @@ async fn follow(
     let on_lag = following.on_lag()?;
     let session = Session::open(connect).await?;
     let reader = Reader::new(&session, topic, following, context.out);
-    let result = match reader.begin_in_time(from).await {
+    let result = match reader.begin_with_retry(from).await {
         Ok(start) => reader.follow(start, count, on_lag).await,
         Err(failure) => Err(failure),
     };
@@ -155,49 +153,49 @@ async fn follow(
 /// Prints a topic.
 struct Reader {
     topic: Topic,
-    /// With its name.
+    /// The cursor and its name.
     cursor: Option<(Cursor, String)>,
     has_bookmarks: bool,
     within: Duration,
     out: Output,
 }
 
-/// How far a tail is.
+/// The progress of a tail.
 struct Progress {
-    /// Records that are to be printed yet; none for all.
+    /// Records left to print; `None` means unlimited.
     left: Option<u64>,
-    /// The record that was taken and could not be printed.
+    /// The offset of a record that was received but could not be printed.
     unprinted: Option<u64>,
 }
 
 impl Reader {
     fn new(session: &Session, topic: &str, following: &Following, out: Output) -> Self {
-        let topic = session.lasting().topic(topic);
+        let topic = session.long_running().topic(topic);
         let cursor = following.cursor.clone().map(|name| (topic.cursor(name.clone()), name));
         let within = session.client.timeout();
         Self { topic, cursor, has_bookmarks: following.bookmarks, within, out }
     }
 
-    /// Where to begin: at the cursor, if there is one.
-    async fn begin(&self, from: Where) -> Result<Start, Error> {
+    /// Resolves the start position, preferring the cursor if it exists.
+    async fn begin(&self, from: Position) -> Result<Start, Error> {
         match self.load().await {
             Ok(Some(offset)) => return Ok(Start::Offset(offset)),
             Ok(None) => {}
-            // A topic that comes has no cursor yet.
+            // A topic that does not exist yet has no cursor.
             Err(error) if error.code() == zmesh::ErrorCode::TopicUnknown => {}
             Err(error) => return Err(error),
         }
         from.resolve(&self.topic).await
     }
 
-    /// As [`begin`](Self::begin), for somebody who waits and does not give up.
-    async fn begin_in_time(&self, from: Where) -> Result<Start, Failure> {
+    /// Like [`begin`](Self::begin), but retries transient errors until interrupted.
+    async fn begin_with_retry(&self, from: Position) -> Result<Start, Failure> {
         let beginning = async {
             loop {
                 match self.begin(from).await {
                     Err(error) if error.is_retryable() => {
-                        tracing::warn!(%error, "nobody says where to begin");
-                        tokio::time::sleep(PAUSE).await;
+                        tracing::warn!(%error, "cannot resolve the start position; retrying");
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                     found => return found.map_err(|error| self.failed(error)),
                 }
@@ -210,25 +208,29 @@ impl Reader {
         }
     }
 
-    /// Where the cursor is, if it can be a place in this topic.
+    /// Returns the cursor's offset, if it is valid for this topic.
     async fn load(&self) -> Result<Option<u64>, Error> {
         let Some((cursor, _)) = &self.cursor else { return Ok(None) };
         let end = self.topic.end().await?;
         let offset = cursor.load().await?;
-        // More may have been appended and read since.
+        // More records may have been appended and read since the first query.
         if offset.is_none_or(|offset| offset <= end) || offset <= Some(self.topic.end().await?) {
             return Ok(offset);
         }
-        // The first release stored it there when the topic was made again under its reader.
-        tracing::warn!(offset, end, "the cursor is that of a former topic: begins without it");
+        // The first release stored such a cursor when the topic was recreated during a read.
+        tracing::warn!(
+            offset,
+            end,
+            "ignoring the cursor, which belongs to a former topic of this name"
+        );
         Ok(None)
     }
 
-    /// Prints what is there, page by page.
+    /// Prints the existing records, page by page.
     async fn print_all(&self, start: Start, count: Option<u64>) -> Result<(), Failure> {
-        // What is appended meanwhile is not printed: or it might never end.
+        // Records appended meanwhile are not printed, or the read might never finish.
         let (mut next, mut end) = match start {
-            // It belongs to the topic that was there when it was found, which the first page is of.
+            // The end comes from the first page, which is of the topic that the offset was resolved against.
             Start::Offset(offset) => (offset, u64::MAX),
             Start::End | Start::First => {
                 let view = self.topic.view().await.map_err(|error| self.failed(error))?;
@@ -260,19 +262,22 @@ impl Reader {
         Ok(())
     }
 
-    /// Prints records as they come, until it is interrupted or has printed enough.
+    /// Prints records as they arrive, until interrupted or until `count` is reached.
     async fn follow(&self, start: Start, count: Option<u64>, on_lag: OnLag) -> Result<(), Failure> {
         let limits = ReadLimits { records: PAGE, ..ReadLimits::default() };
         let mut tail = self.topic.tail(start).on_lag(on_lag).with_limits(limits);
         let mut progress = Progress { left: count, unprinted: None };
         let result = self.print_tail(&mut tail, &mut progress).await;
-        // What was printed last is not printed again, however it ended; what was not, is.
+        // However the tail ended, store the cursor after the last printed record and before any unprinted one.
         let stored = match progress.unprinted.or_else(|| tail.position()) {
             Some(position) => self.store(position).await,
             None => Ok(()),
         };
         if tail.skipped() > 0 {
-            tracing::warn!(records = tail.skipped(), "left out, since the output was too slow");
+            tracing::warn!(
+                records = tail.skipped(),
+                "skipped records because the output was too slow"
+            );
         }
         result.and(stored)
     }
@@ -286,13 +291,13 @@ impl Reader {
             let next = tokio::select! {
                 biased;
                 () = &mut signal => return match progress.left {
-                    // It was to go on until then.
+                    // Without a count, an interrupt is the normal way to stop.
                     None => Ok(()),
                     Some(_) => Err(interrupted_early()),
                 },
                 _ = store.tick() => {
                     if stored != tail.position() && let Some(position) = tail.position() {
-                        stored = self.store_soon(position).await?.or(stored);
+                        stored = self.try_store(position).await?.or(stored);
                     }
                     continue;
                 }
@@ -304,9 +309,9 @@ impl Reader {
                     self.print(&[(record, tail.headers().clone())])?;
                     progress.unprinted = None;
                 }
-                // Somebody who waits does not give up.
+                // A tail outlasts transient errors.
                 Err(Error::Client(error)) if error.is_retryable() => {
-                    tracing::warn!(%error, "nobody answers");
+                    tracing::warn!(%error, "no response; retrying");
                     continue;
                 }
                 Err(error) => return Err(self.failed(error)),
@@ -320,9 +325,8 @@ impl Reader {
         self.put(offset).await.map_err(|error| self.failed(error))
     }
 
-    /// As [`store`](Self::store), but whoever waits for records waits for this as well: says whether
-    /// it is there.
-    async fn store_soon(&self, offset: u64) -> Result<Option<u64>, Failure> {
+    /// Like [`store`](Self::store), but tolerates transient errors. Returns the offset if it was stored.
+    async fn try_store(&self, offset: u64) -> Result<Option<u64>, Failure> {
         match self.put(offset).await {
             Ok(()) => Ok(Some(offset)),
             Err(error) if error.is_retryable() || error.effect() == Effect::Unknown => {
@@ -333,7 +337,7 @@ impl Reader {
         }
     }
 
-    /// To put it there again is safe, so nobody has to look.
+    /// Stores the cursor. This is idempotent, so an unknown outcome can simply be retried.
     async fn put(&self, offset: u64) -> Result<(), Error> {
         match &self.cursor {
             Some((cursor, _)) => cursor.store(offset).await,
@@ -350,23 +354,25 @@ impl Reader {
         if let Error::TooSlow { .. } = error {
             let code = error.code();
             return Failure::coded(exit(code, Effect::None), code, error.to_string())
-                .next("go on with --from or --cursor, or use --policy drop-oldest");
+                .next("resume with --from or --cursor, or use --policy drop-oldest");
         }
-        let failure = Trouble::from(error.clone()).failure(Effect::None, self.within);
+        let failure = LogError::from(error.clone()).failure(Effect::None, self.within);
         match (error, &self.cursor) {
             (Error::Refused(Refusal::OffsetTooOld { first }), Some((_, cursor))) => {
                 let topic = self.topic.name();
-                failure.next(format!("go on there: zmesh log cursors set {topic} {cursor} {first}"))
+                failure.next(format!(
+                    "resume at the oldest record: zmesh log cursors set {topic} {cursor} {first}"
+                ))
             }
             (Error::Refused(Refusal::OffsetTooOld { .. }), None) => {
-                failure.next("go on there: --from first")
+                failure.next("resume at the oldest record: --from first")
             }
             _ => failure,
         }
     }
 }
 
-/// A reader that was stopped before its end must not be taken for one that has all.
+/// An interrupted read must not be mistaken for a complete one.
 fn interrupted_early() -> Failure {
-    Failure::new(Exit::Refused, "interrupted before the end")
+    Failure::new(Exit::Refused, "interrupted before completion")
 }

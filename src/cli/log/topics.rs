@@ -13,15 +13,15 @@ use super::super::{Connect, Context};
 use super::count::{self, Count};
 use super::{Log, Session, out_of_limits};
 
-/// Rows that are asked for at once.
+/// Rows per page.
 const PAGE: u16 = 1_000;
-/// The longest time in which the records of compacted topics are counted.
-const COUNT_MAX: Duration = Duration::from_secs(1);
+/// Maximum time spent counting the records of compacted topics.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `zmesh log topics`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ListArgs {
-    /// Only those whose names begin like this.
+    /// List only topics whose names start with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     #[command(flatten)]
@@ -31,31 +31,30 @@ pub(in crate::cli) struct ListArgs {
 /// Arguments of `zmesh log create` and `configure`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct CreateArgs {
-    /// The topic: letters, digits, `.`, `_` and `-`.
+    /// Topic name: letters, digits, `.`, `_` and `-`.
     topic: String,
-    /// Keep records for at least this time [default: for ever].
+    /// Retain records for at least this long [default: forever].
     #[arg(long, value_name = "DURATION")]
     age: Option<Period>,
-    /// Keep at least so many bytes of the newest records [default: all].
+    /// Retain at least this many bytes of the newest records [default: all].
     #[arg(long, value_name = "SIZE")]
     bytes: Option<Size>,
-    /// Keep so many of the newest records [default: all].
+    /// Retain this many of the newest records [default: all].
     #[arg(long, value_name = "N")]
     records: Option<u64>,
-    /// Bytes that one record may have [default: 1MiB].
+    /// Maximum size of one record [default: 1MiB].
     #[arg(long, value_name = "SIZE")]
     record_bytes_max: Option<Size>,
-    /// Compact by key: of the records with the same key only the last one has to stay. A record with
-    /// an empty value ends its key. All records must have a key then.
+    /// Compact by key: only the latest record of each key is guaranteed to be kept. A record with an empty value is a tombstone that deletes its key. Every record must have a key.
     #[arg(long)]
     compact: bool,
-    /// Keep every record for at least this time before it may be compacted [default: 0s].
+    /// Minimum age of a record before it can be compacted [default: 0s].
     #[arg(long, value_name = "DURATION", requires = "compact")]
     compact_after: Option<Period>,
-    /// Keep records with an empty value for at least this time [default: 24h].
+    /// Retain tombstones for at least this long [default: 24h].
     #[arg(long, value_name = "DURATION", requires = "compact")]
     tombstones_for: Option<Period>,
-    /// Compact when so much of the topic has come since the last time [default: 50].
+    /// Compact when this percentage of the topic was appended since the last compaction [default: 50].
     #[arg(long, value_name = "PERCENT", requires = "compact")]
     dirty_percent: Option<u8>,
     #[command(flatten)]
@@ -65,7 +64,7 @@ pub(in crate::cli) struct CreateArgs {
 /// Arguments of `zmesh log delete`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct DeleteArgs {
-    /// The topic; that there is none is no error.
+    /// Topic name; the command succeeds if the topic does not exist.
     topic: String,
     #[command(flatten)]
     connect: Connect,
@@ -74,9 +73,9 @@ pub(in crate::cli) struct DeleteArgs {
 /// Arguments of `zmesh log trim`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct TrimArgs {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The first offset that stays.
+    /// First offset to keep.
     #[arg(long, value_name = "OFFSET")]
     before: u64,
     #[command(flatten)]
@@ -87,14 +86,14 @@ pub(in crate::cli) struct TrimArgs {
 pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let session = Session::open(&args.connect).await?;
     let log = session.log.clone();
-    let within = session.client.time_left().min(COUNT_MAX);
-    let rows = session.ask(all(&log, &args.prefix, within)).await?;
+    let within = session.client.time_left().min(COUNT_TIMEOUT);
+    let rows = session.read(all(&log, &args.prefix, within)).await?;
     context.out.table_or_json(&rows)
 }
 
 async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmesh::log::Error> {
     let mut rows = all_rows(log, prefix).await?;
-    // Side by side, so that a large topic does not take the time of the others.
+    // Count concurrently, so that a large topic does not use up the others' time.
     let mut counting = tokio::task::JoinSet::new();
     for (number, row) in
         rows.iter().enumerate().filter(|(_, row)| row.view.options.compaction.is_some())
@@ -135,7 +134,7 @@ pub(super) async fn create(args: &CreateArgs, context: &Context) -> Result<(), F
     print_view(&args.topic, view, context)
 }
 
-/// Gives a topic other options.
+/// Replaces the options of a topic.
 pub(super) async fn configure(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
     let options = options(args)?;
     let session = Session::open(&args.connect).await?;
@@ -179,11 +178,11 @@ fn options(args: &CreateArgs) -> Result<TopicOptions, Failure> {
         compaction: args.compact.then(|| compaction(args)),
         record_bytes_max,
     };
-    // Each alone, so that it can be said which is wrong.
+    // Validate each option separately, so that the error can name it.
     let compacted = |compaction| Some(TopicOptions { compaction: Some(compaction), ..defaults });
     let of_compaction = Compaction::default();
     let (age, bytes, records) = (options.age, options.bytes, options.records);
-    for (option, limits, alone) in [
+    for (option, limits, candidate) in [
         ("--age", "1s to 100 years, in whole seconds", Some(TopicOptions { age, ..defaults })),
         ("--bytes", "1 or more", Some(TopicOptions { bytes, ..defaults })),
         ("--records", "1 or more", Some(TopicOptions { records, ..defaults })),
@@ -211,7 +210,7 @@ fn options(args: &CreateArgs) -> Result<TopicOptions, Failure> {
                 .and_then(|dirty_percent| compacted(Compaction { dirty_percent, ..of_compaction })),
         ),
     ] {
-        if alone.is_some_and(|options| options.check().is_err()) {
+        if candidate.is_some_and(|options| options.check().is_err()) {
             return Err(out_of_limits(option, limits));
         }
     }
@@ -239,7 +238,7 @@ struct Row {
     topic: String,
     #[serde(flatten)]
     view: TopicView,
-    /// Records that are there; in a compacted topic these are fewer than there are offsets.
+    /// The number of records; in a compacted topic, fewer than the number of offsets.
     #[serde(skip)]
     records: Count,
 }
@@ -262,14 +261,14 @@ impl Record for Row {
             view.first.to_string(),
             view.next.to_string(),
             view.bytes.to_string(),
-            keeps(&view.options),
+            retention(&view.options),
             view.cursors.to_string(),
         ]
     }
 }
 
-/// How long records are kept, in a few words.
-fn keeps(options: &TopicOptions) -> String {
+/// Summarizes a topic's retention settings.
+fn retention(options: &TopicOptions) -> String {
     let limits = [
         options.age.map(|age| Period(age).to_string()),
         options.bytes.map(|bytes| Size(bytes).to_string()),

@@ -1,6 +1,6 @@
-//! Sends the spans of this process to a collector of OpenTelemetry, as OTLP over HTTP.
+//! Exports the spans of this process to an OpenTelemetry collector, as OTLP over HTTP.
 //!
-//! A thread of the exporter does all of it. What the collector does not take is lost, and the log says so.
+//! All work happens on the exporter's own thread. Spans that the collector does not accept are dropped, and this is logged.
 
 use std::fmt;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SdkTracerProvider;
-#[expect(deprecated, reason = "the links of the mesh are no safer from quantum computers")]
+#[expect(deprecated, reason = "mesh links are not post-quantum either")]
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -25,11 +25,11 @@ use zmesh::NodeId;
 use crate::cli::failure::{Exit, Failure};
 use crate::cli::logging::Spans;
 
-/// The longest that the collector may take for one batch.
-const BATCH_MAX: Duration = Duration::from_secs(10);
-/// The longest that a process which ends may take to send its last spans.
-const LAST_SPANS_MAX: Duration = Duration::from_secs(2);
-/// Where collectors take spans, unless the address says more.
+/// Timeout for sending one batch.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time that an exiting process waits for its last spans to be sent.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The default path, used if the address has none.
 const PATH: &str = "/v1/traces";
 
 /// Sends spans until it is [finished](Self::finish).
@@ -37,24 +37,24 @@ const PATH: &str = "/v1/traces";
 pub(in crate::cli) struct Exporter(SdkTracerProvider);
 
 impl Exporter {
-    /// Starts to send spans to `address`, such as `http://localhost:4318`, in the name of `node`.
+    /// Starts sending the spans of `node` to `address`, such as `http://localhost:4318`.
     pub(in crate::cli) fn start(address: &str, node: &NodeId) -> Result<Self, Failure> {
         let refused = |error: &dyn fmt::Display| {
             Failure::new(Exit::Usage, format!("cannot send spans to {address}: {error}"))
-                .next("name a collector such as http://localhost:4318")
+                .next("specify a collector such as http://localhost:4318")
         };
-        #[expect(deprecated, reason = "as above")]
+        #[expect(deprecated, reason = "mesh links are not post-quantum either")]
         let provider = Arc::new(default_provider());
         let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider).build();
         let agent = Agent::config_builder()
-            .timeout_global(Some(BATCH_MAX))
+            .timeout_global(Some(BATCH_TIMEOUT))
             .http_status_as_error(false)
             .tls_config(tls)
             .build();
         let exporter = SpanExporter::builder()
             .with_http()
             .with_http_client(Client(agent.into()))
-            .with_timeout(BATCH_MAX)
+            .with_timeout(BATCH_TIMEOUT)
             .with_endpoint(endpoint(address))
             .build()
             .map_err(|error| refused(&error))?;
@@ -64,30 +64,30 @@ impl Exporter {
         Ok(Self(provider.with_resource(resource.build()).build()))
     }
 
-    /// Hands the spans of this process to the exporter.
+    /// Returns the layer that passes the spans of this process to the exporter.
     pub(in crate::cli) fn layer(&self) -> Spans {
         let layer = tracing_opentelemetry::layer().with_tracer(self.0.tracer("zmesh"));
         layer.with_filter(Targets::new().with_target("zmesh::span", LevelFilter::TRACE)).boxed()
     }
 
-    /// Sends what is left.
+    /// Flushes the remaining spans.
     pub(in crate::cli) fn finish(&self) {
-        if let Err(error) = self.0.shutdown_with_timeout(LAST_SPANS_MAX) {
+        if let Err(error) = self.0.shutdown_with_timeout(FLUSH_TIMEOUT) {
             tracing::warn!(%error, "the last spans were not sent");
         }
     }
 }
 
-/// The whole address.
+/// Completes an address with the default scheme and path.
 fn endpoint(address: &str) -> String {
     let address = address.trim().trim_end_matches('/');
     let scheme = if address.contains("://") { "" } else { "http://" };
-    let (_, place) = address.split_once("://").unwrap_or(("", address));
-    let path = if place.contains('/') { "" } else { PATH };
+    let (_, rest) = address.split_once("://").unwrap_or(("", address));
+    let path = if rest.contains('/') { "" } else { PATH };
     format!("{scheme}{address}{path}")
 }
 
-/// Sends a batch, and blocks the exporter's thread meanwhile.
+/// An HTTP client that blocks the exporter's thread while it sends a batch.
 #[derive(Debug)]
 struct Client(Agent);
 
