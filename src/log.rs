@@ -1,46 +1,29 @@
-//! The ordered durable log: topics of records, one copy on disk.
+//! The replicated log: durable, ordered topics whose records are stored once on each replica's disk.
 //!
-//! A topic is a list of records. Each record has an offset, counted from 0, which never changes. [`Log`] is
-//! the client, for any node, and [`start`] runs a replica of a group of topics on a node. The first append
-//! creates a topic, or [`Topic::create`].
+//! A topic is a sequence of records. Each record has an immutable offset, counted from 0. [`Log`] is the client and works on any node; [`start`] runs a replica of one Raft group of topics. A topic is created by its first append or by [`Topic::create`].
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! - [`Topic::append`] and [`append_batch`](Topic::append_batch) return when the records are on the disks of
-//!   a quorum and applied. They are appended once, all or none, in the order of the calls of one handle.
-//!   [`append_at`](Topic::append_at) appends at the expected offset, or not at all;
-//!   [`append_with`](Topic::append_with) promises what the requested level says.
-//! - [`Topic::read`], [`view`](Topic::view), [`offset_at`](Topic::offset_at) and [`Cursor::load`] return when
-//!   a quorum has confirmed the leader: they see everything that was acknowledged before.
-//! - [`Topic::tail`] gives committed records only, in order, each once and without gaps. A topic that is
-//!   [compacted](Compaction) has gaps where a later record has the same key; the last record of each key is
-//!   there.
-//! - [`Cursor::store`], [`Topic::trim`], [`delete`](Topic::delete) and other changes return when they are on
-//!   the disks of a quorum and applied, and are done once.
+//! - [`Topic::append`] and [`append_batch`](Topic::append_batch) return once the records are durable on a quorum and applied. Records are appended exactly once, atomically, and in call order per handle. [`append_at`](Topic::append_at) appends at the expected offset or not at all; [`append_with`](Topic::append_with) gives the guarantees of the requested acknowledgement level.
+//! - [`Topic::read`], [`view`](Topic::view), [`offset_at`](Topic::offset_at) and [`Cursor::load`] return after a quorum has confirmed the leader, so they see every previously acknowledged write.
+//! - [`Topic::tail`] yields only committed records, in order, without duplicates or gaps. A [compacted](Compaction) topic has gaps where a later record has the same key; the latest record of each key is retained.
+//! - [`Cursor::store`], [`Topic::trim`], [`delete`](Topic::delete) and other writes return once they are durable on a quorum and applied, and take effect exactly once.
 //!
-//! A failed operation that may have been done says so: [`Error::effect`]. There is no order between topics,
-//! though those of one group share a log. A replica that lags shows older data, never wrong data.
+//! [`Error::effect`] reports whether a failed operation may have taken effect. There is no ordering across topics, although the topics of a Raft group share one Raft log. A lagging replica returns stale data, never incorrect data.
 //!
-//! # Where it comes from
+//! # Prior art
 //!
-//! Offsets, batches that are stored as they were sent, sparse indexes and retention are Kafka's; durable
-//! cursors and appends at an expected offset are Liftbridge's; groups of consumers that redeliver are like
-//! those of NATS JetStream. Liftbridge's author also proposed to use the log of the consensus as the log of
-//! the messages, with offsets as an index into it.
+//! Offsets, batches stored as sent, sparse indexes and retention come from Kafka; durable cursors and appends at an expected offset from Liftbridge; consumer groups with redelivery resemble those of NATS JetStream. Liftbridge's author also proposed using the Raft log as the message log, with offsets as an index into it.
 //!
 //! # Limits
 //!
-//! A group has up to 100,000 topics, and as many cursors; there are up to 16 groups. A record has up to 8 MiB
-//! less 1 KiB, a batch 65,536 records. The index takes 40 bytes of memory for every few KiB of a topic, or
-//! for each of its batches if those of other topics lie between them.
+//! There are up to 16 Raft groups, each with up to 100,000 topics and 100,000 cursors. A record is at most 8 MiB minus 1 KiB, and a batch holds at most 65,536 records. The index uses 40 bytes of memory for every few KiB of a topic, or for every batch if the topic's batches are interleaved with those of other topics.
 
 pub use zmesh_node::log::Batch;
 pub use zmesh_node::log::{Answer, Dirty, InvalidAnswer, Page, TopicView};
-/// Consumer groups: several members share the work of a topic.
+/// Consumer groups: several consumers share the records of a topic.
 ///
-/// Each record goes to one member at a time. It is delivered again when it is not acknowledged in time,
-/// when its member leaves or falls silent, or when its member says that it failed; after enough tries it
-/// becomes a dead letter. So a record is worked on at least once, and work must be idempotent.
+/// Each record is delivered to one consumer at a time. It is redelivered if it is not acknowledged in time, or if its consumer leaves, times out or reports a failure. After too many attempts it becomes a dead letter. Delivery is at least once, so processing must be idempotent.
 pub mod groups {
     pub use zmesh_node::log::groups::Delivery;
     pub use zmesh_node::log::groups::Group;

@@ -34,7 +34,7 @@ pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
 #[doc(hidden)]
-pub use client::{answered, odd};
+pub use client::{decode_answer, unexpected_answer};
 pub use command::query::{PAGE_ROWS_MAX, Query, Read};
 pub use command::refusal::Refusal;
 pub use command::{Append, Command, Expected, InvalidCommand};

@@ -1,4 +1,4 @@
-//! Records that were appended together, as they lie in the log and travel in answers.
+//! Record batches, in the format used by the Raft log and by read responses.
 //!
 //! ```text
 //! batch     base u64 | timestamp ms u64 | count u32 | bytes u32 | record...
@@ -11,41 +11,41 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::record::{self, HEADERS_LEVEL, InvalidRecord, Record, WithHeaders};
 use crate::codec::{Malformed, Reader};
 
-/// Records that were appended together, as their writer encoded them.
+/// Records that were appended together, as encoded by the producer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Batch {
-    /// Offset of the first of them; the others follow without a gap.
+    /// Offset of the first record. The others follow consecutively.
     pub base: u64,
-    /// When the writer appended them by its own account, in milliseconds since 1970.
+    /// The producer's timestamp, in milliseconds since the Unix epoch.
     pub timestamp: u64,
-    /// How many there are.
+    /// The number of records.
     pub count: u32,
-    /// The records.
+    /// The encoded records.
     pub records: Bytes,
 }
 
 impl Batch {
-    /// Bytes that it has in an answer.
+    /// The encoded size of the batch in a response.
     #[doc(hidden)]
     pub fn encoded_bytes(&self) -> usize {
         24 + self.records.len()
     }
 
-    /// The offset behind its last record; none if there can be no such offset.
+    /// The offset after the last record, or `None` on overflow.
     pub fn end(&self) -> Option<u64> {
         self.base.checked_add(u64::from(self.count))
     }
 
-    /// The records; keys and values are slices of the answer.
+    /// Decodes the records. Keys and values are slices of the response buffer.
     ///
     /// # Errors
     ///
-    /// [`InvalidRecord`]: the replica has sent something else.
+    /// [`InvalidRecord`]: the replica sent malformed records.
     pub fn decode(&self) -> Result<Vec<Record>, InvalidRecord> {
         Ok(self.decode_with_headers()?.into_iter().map(|found| found.record).collect())
     }
 
-    /// As [`decode`](Self::decode), with the headers of the records.
+    /// Like [`decode`](Self::decode), but includes the record headers.
     ///
     /// # Errors
     ///
@@ -54,7 +54,7 @@ impl Batch {
         record::decode(&self.records, self.count)
     }
 
-    /// The same batch for a reader that does not understand headers.
+    /// Strips the headers, for readers that do not support them.
     #[doc(hidden)]
     pub fn without_headers(self) -> Self {
         match record::length(&self.records, self.count, HEADERS_LEVEL) {
@@ -63,7 +63,7 @@ impl Batch {
         }
         let records = self.decode().map(|records| records.into_iter().map(WithHeaders::from));
         let records = records.and_then(|records| record::encode(&records.collect::<Vec<_>>()));
-        // If they are damaged, the reader finds out.
+        // Corrupt records are passed through for the reader to detect.
         Self { records: records.unwrap_or_else(|_| self.records.clone()), ..self }
     }
 
@@ -72,11 +72,11 @@ impl Batch {
         out.put_u64_le(self.base);
         out.put_u64_le(self.timestamp);
         out.put_u32_le(self.count);
-        out.put_u32_le(u32::try_from(self.records.len()).expect("a batch is limited"));
+        out.put_u32_le(u32::try_from(self.records.len()).expect("batch size is bounded"));
         out.put_slice(&self.records);
     }
 
-    /// Reads batches until nothing is left. There may be gaps between them.
+    /// Decodes batches to the end of the input. Offset gaps between batches are allowed.
     #[doc(hidden)]
     pub fn take_all(input: &mut Bytes) -> Result<Vec<Self>, Malformed> {
         let mut batches = Vec::<Self>::new();
@@ -92,7 +92,7 @@ impl Batch {
         Ok(batches)
     }
 
-    /// The next batch and the bytes after it, if there is one.
+    /// Returns the next batch, if any, and the remaining input.
     #[doc(hidden)]
     pub fn peek(input: &Bytes) -> Option<(Self, Bytes)> {
         let mut rest = input.clone();

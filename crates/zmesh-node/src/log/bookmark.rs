@@ -1,8 +1,6 @@
-//! Offsets that remember which topic they belong to.
+//! Bookmarks: offsets bound to one incarnation of a topic.
 //!
-//! An offset is a bare number, and means something else once its topic was deleted and created again, or its
-//! cluster replaced by a new one. So a client remembers of which topic it was told an offset, and what it
-//! does with that later is refused if the topic is another one by then.
+//! A bare offset changes meaning when its topic is deleted and recreated, or when the cluster is replaced. The client therefore tracks which topic an offset came from, and later operations on that offset are rejected if the topic has changed.
 //!
 //! Pure.
 
@@ -14,17 +12,15 @@ use uuid::Uuid;
 /// One incarnation of a topic.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) struct Origin {
-    /// The cluster that has it.
+    /// The id of the topic's cluster.
     pub(super) cluster: Uuid,
-    /// The [id](super::TopicView::id) of the topic there.
+    /// The topic's [id](super::TopicView::id) within that cluster.
     pub(super) id: u64,
 }
 
-/// An offset together with its topic, for programs that store their position themselves.
-/// [`Topic::tail_at`](super::Topic::tail_at) and [`read_at`](super::Topic::read_at) continue there, and
-/// refuse if the topic was deleted and created again, or is in another cluster.
+/// An offset bound to its topic, for applications that store their own position. [`Topic::tail_at`](super::Topic::tail_at) and [`read_at`](super::Topic::read_at) resume from it, and fail if the topic was deleted and recreated or belongs to another cluster.
 ///
-/// As text it is `OFFSET@TOPIC.CLUSTER`, with the ids of both, and has no spaces.
+/// The text form is `OFFSET@TOPIC.CLUSTER`, using the topic id and cluster id. It contains no spaces.
 ///
 /// # Examples
 ///
@@ -42,13 +38,13 @@ pub struct Bookmark {
     pub(super) offset: u64,
 }
 
-/// The text is not a bookmark.
+/// The text is not a valid bookmark.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("a bookmark is OFFSET@TOPIC.CLUSTER, with the ids of the topic and of its cluster")]
+#[error("invalid bookmark: expected OFFSET@TOPIC.CLUSTER, with the topic id and cluster id")]
 pub struct InvalidBookmark;
 
 impl Bookmark {
-    /// The same topic, at another offset.
+    /// Returns a bookmark for another offset in the same topic.
     #[cfg(feature = "replica")]
     #[doc(hidden)]
     pub fn at(self, offset: u64) -> Self {
@@ -87,7 +83,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// What a program has stored is what it was given.
+        /// A stored bookmark must parse back to the same value.
         #[test]
         fn bookmarks_round_trip(offset: u64, id: u64, cluster: u128) {
             let origin = Origin { cluster: Uuid::from_u128(cluster), id };
@@ -95,9 +91,9 @@ mod tests {
             prop_assert_eq!(bookmark.to_string().parse(), Ok(bookmark));
         }
 
-        /// Anybody may have written to where it was stored.
+        /// Bookmarks are read from external storage, which may contain anything.
         #[test]
-        fn other_text_is_none(text in "[0-9a-f@.-]{0,50}") {
+        fn arbitrary_text_is_rejected_or_round_trips(text in "[0-9a-f@.-]{0,50}") {
             if let Ok(bookmark) = text.parse::<Bookmark>() {
                 prop_assert_eq!(bookmark.to_string().parse(), Ok(bookmark));
             }

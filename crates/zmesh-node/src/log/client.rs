@@ -1,4 +1,4 @@
-//! Shell: The client of the log. It works on any node that is linked to a replica of it.
+//! Shell: The log client. It works on any node that is linked to a log replica.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(super) mod consumers;
 mod cursor;
 mod known_topic;
 mod lag;
-mod reach;
+mod lookup;
 mod tail;
 mod topic;
 
@@ -31,20 +31,14 @@ pub use lag::{Lag, OnLag};
 pub use tail::Tail;
 pub use topic::{ReadLimits, Records, Stored, Topic};
 
-/// The longest that an operation may take, unless another timeout is set.
+/// The default operation timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A handle to the log of the mesh: topics of records that keep their order and their offsets. Clones are
-/// cheap.
+/// A handle to the replicated log: ordered topics of records with stable offsets. Clones are cheap.
 ///
-/// The node has to be linked to replicas of every group that it uses, or run them itself. What fails is tried
-/// again until the timeout (5 s unless [`timeout`](Self::with_timeout) is called), so a change of leader is
-/// not an error. Records are appended once, however often they were submitted: the handle and its clones
-/// share a [session](crate::replica::session) for each group.
+/// The node must run, or be linked to, a replica of every Raft group that it uses. Failed operations are retried until the timeout (5 s unless set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. Retries never duplicate records: the handle and its clones share one [session](crate::replica::session) per Raft group.
 ///
-/// The model is Kafka's, and the cursors are Liftbridge's. But a topic is not a partition with files and
-/// heartbeats of its own: it lies in one of a few replicated groups, by a stable hash of its name, and the
-/// log of the group is the only copy of its records.
+/// The model follows Kafka, with cursors from Liftbridge. Unlike a Kafka partition, a topic has no files or heartbeats of its own: a stable hash of its name assigns it to one of a few Raft groups, whose Raft log holds the only copy of its records.
 ///
 /// # Examples
 ///
@@ -63,17 +57,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Log {
     node: Node,
     timeout: Duration,
-    /// The replicas that the node runs itself, by group.
+    /// The replicas running on this node, indexed by Raft group.
     local: Arc<Vec<Replica>>,
     groups: Arc<OnceLock<u16>>,
-    /// One for each group that was used.
+    /// One client per Raft group, created on first use.
     clients: Arc<Mutex<Vec<Option<Client>>>>,
 }
 
 impl Log {
-    /// A handle that reaches the log through `node`. Operations take at most 5 s.
+    /// Creates a handle that accesses the log through `node`, with a 5 s operation timeout.
     ///
-    /// The number of groups is what the replicas announce, once one is linked.
+    /// The number of Raft groups is taken from the replicas' labels once a replica is linked.
     pub fn new(node: &Node) -> Self {
         Self {
             node: node.clone(),
@@ -84,66 +78,58 @@ impl Log {
         }
     }
 
-    /// A handle for a node that runs a replica of every group itself, given in their order: operations are
-    /// sent to these first, and tails are served without the network.
+    /// Creates a handle for a node that runs a replica of every Raft group, given in group order. Operations try these replicas first, and tails are served without network I/O.
     #[cfg(feature = "replica")]
     pub fn local(node: &Node, replicas: Vec<Replica>) -> Self {
         let groups = u16::try_from(replicas.len()).unwrap_or(GROUPS_MAX);
         Self { local: Arc::new(replicas), ..Self::new(node) }.with_groups(groups)
     }
 
-    /// How many groups the log has, from 1 to 16 [default: what its replicas announce]. With a wrong number,
-    /// topics are not found.
+    /// Sets the number of Raft groups, from 1 to 16 [default: as announced by the replicas]. With a wrong number, topics are not found.
     pub fn with_groups(mut self, groups: u16) -> Self {
         self.groups = Arc::new(OnceLock::from(groups.clamp(1, GROUPS_MAX)));
         self.clients = Arc::default();
         self
     }
 
-    /// [`with_groups`](Self::with_groups), under its former name.
+    /// Former name of [`with_groups`](Self::with_groups).
     #[doc(hidden)]
     pub fn groups(self, groups: u16) -> Self {
         self.with_groups(groups)
     }
 
-    /// The longest that an operation may take, retries included [default: 5 s]. For an append it counts from
-    /// when its batch is sent; before that, the append may have waited as long for room, and for the batch
-    /// before it.
+    /// Sets the operation timeout, including retries [default: 5 s]. For an append, the timeout starts when its batch is sent. Before that, the append may wait equally long for queue capacity and for the preceding batch.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
-        // Clients keep the timeout, and the session stays with the handle that it came from.
+        // Clients store their timeout, so new ones are needed. The original handle keeps the session.
         self.timeout = timeout;
         self.clients = Arc::default();
         self
     }
 
-    /// [`with_timeout`](Self::with_timeout), under its former name.
+    /// Former name of [`with_timeout`](Self::with_timeout).
     #[doc(hidden)]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with_timeout(timeout)
     }
 
-    /// The handle to a topic, whether it exists or not. With an invalid name, every operation is refused.
+    /// Returns a handle to a topic, which need not exist. If the name is invalid, every operation fails.
     ///
-    /// The handle and its clones append in the order of their calls. There is no such order between separate
-    /// handles of the same topic.
+    /// Appends through the handle and its clones preserve call order. Separate handles to the same topic are not ordered relative to each other.
     pub fn topic(&self, name: impl Into<String>) -> Topic {
         Topic::new(self.clone(), name.into())
     }
 
-    /// The topics whose names begin with `prefix`, sorted by name, from behind `after` on (an empty one
-    /// begins with the first): at most `limit`, and at most 1,000. With a `limit` of up to 1,000, fewer
-    /// topics mean that there are no more.
+    /// Lists the topics whose names start with `prefix`, sorted by name, starting after `after` (empty for the first page). Returns at most `limit` topics, capped at 1,000. If `limit` is at most 1,000, a shorter page is the last one.
     ///
-    /// The groups are queried one after the other, each through its leader: a topic that exists during the
-    /// whole call is never left out.
+    /// The Raft groups are queried sequentially, each through its leader. A topic that exists throughout the call is never omitted.
     ///
     /// # Errors
     ///
-    /// [`Error`]; it changes nothing.
+    /// [`Error`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn topics(
         &self,
         prefix: &str,
@@ -156,8 +142,8 @@ impl Log {
         let mut all = Vec::new();
         for group in 0..self.group_count().await? {
             let client = self.client(group);
-            let (node, answer) = answered(client.query(query.clone()).await?)?;
-            let Answer::Topics { topics, .. } = answer else { return Err(odd(node)) };
+            let (node, answer) = decode_answer(client.query(query.clone()).await?)?;
+            let Answer::Topics { topics, .. } = answer else { return Err(unexpected_answer(node)) };
             let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
             all.extend(topics.into_iter().map(|(topic, view)| (name(topic), view)));
         }
@@ -166,7 +152,7 @@ impl Log {
         Ok(all)
     }
 
-    /// How many groups the log has; waits for a peer that announces it.
+    /// Returns the number of Raft groups, waiting for a peer to announce it if necessary.
     ///
     /// # Errors
     ///
@@ -174,13 +160,13 @@ impl Log {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn group_count(&self) -> Result<u16, Error> {
         if let Some(groups) = self.groups.get() {
             return Ok(*groups);
         }
-        let said = self.node.labels().get(GROUPS_LABEL).and_then(|groups| groups.parse().ok());
-        let said = match said {
+        let announced = self.node.labels().get(GROUPS_LABEL).and_then(|groups| groups.parse().ok());
+        let announced = match announced {
             Some(groups) => Some(groups),
             None => {
                 let replicas = Filter::has(GROUPS_LABEL);
@@ -189,16 +175,16 @@ impl Log {
                 self.groups_of_peers()?
             }
         };
-        let groups = said.filter(|groups| (1..=GROUPS_MAX).contains(groups));
+        let groups = announced.filter(|groups| (1..=GROUPS_MAX).contains(groups));
         let groups = groups.ok_or(ClientError::NoReplica)?;
         Ok(*self.groups.get_or_init(|| groups))
     }
 
     fn groups_of_peers(&self) -> Result<Option<u16>, Error> {
         let peers = self.node.peers();
-        let said = peers.iter().filter_map(|peer| peer.labels.get(GROUPS_LABEL)?.parse().ok());
-        let said: Vec<u16> = said.collect();
-        match (said.iter().min(), said.iter().max()) {
+        let announced = peers.iter().filter_map(|peer| peer.labels.get(GROUPS_LABEL)?.parse().ok());
+        let announced: Vec<u16> = announced.collect();
+        match (announced.iter().min(), announced.iter().max()) {
             (Some(one), Some(other)) if one != other => {
                 Err(Error::GroupsDiffer { one: *one, other: *other })
             }
@@ -206,7 +192,7 @@ impl Log {
         }
     }
 
-    /// The client of a group.
+    /// Returns the client for a Raft group.
     fn client(&self, group: u16) -> Client {
         let at = usize::from(group);
         let mut clients = self.clients.lock();
@@ -226,18 +212,20 @@ impl Log {
     }
 }
 
-/// The answer of a replica, unless it is a refusal.
+/// Decodes a replica's response, turning a refusal into an error.
 #[doc(hidden)]
-pub fn answered((node, applied): (NodeId, crate::replica::Applied)) -> Result<(NodeId, Answer), Error> {
+pub fn decode_answer(
+    (node, applied): (NodeId, crate::replica::Applied),
+) -> Result<(NodeId, Answer), Error> {
     match Answer::decode(&applied.response) {
         Ok(Answer::Refused(refusal)) => Err(refusal.into()),
         Ok(answer) => Ok((node, answer)),
-        Err(InvalidAnswer) => Err(odd(node)),
+        Err(InvalidAnswer) => Err(unexpected_answer(node)),
     }
 }
 
-/// The answer does not fit the question.
+/// The error for a response that does not match the request.
 #[doc(hidden)]
-pub fn odd(node: NodeId) -> Error {
+pub fn unexpected_answer(node: NodeId) -> Error {
     ClientError::InvalidAnswer { node }.into()
 }

@@ -1,4 +1,4 @@
-//! Commands that change a log, as bytes.
+//! Log commands and their encoding.
 //!
 //! ```text
 //! command   1 | topic | flags u8 | expected u64 | timestamp ms u64 | count u32 | record...  append
@@ -9,17 +9,15 @@
 //!           6 | topic | cursor | expectation u8 | expected u64 | offset u64   set a cursor
 //!           7 | topic | cursor                                           clear a cursor
 //!           8 | seen s u32 | step s u32                                  clock
-//!           9 | topic | command of groups                                groups
-//!          10 | carry                                                    carry
+//!           9 | topic | consumer group command                           consumer group
+//!          10 | carry                                                    relocate
 //!          11 | compact                                                  compact
 //! topic, cursor   bytes u8 | name
 //! flags     1: an offset is expected; 2: the topic must exist; `expected` is 0 without 1
 //! expectation     0: any; 1: no such cursor; 2: `expected`
 //! ```
 //!
-//! A command that names a topic may end with the id of the topic (u64). It is refused if the topic has
-//! another id, because it was deleted and created again. An append can only have one if it expects an offset.
-//! Below feature level 2 such a command is refused as damaged, and such an append for damaged records.
+//! A command that names a topic may end with the topic id (u64). It is rejected if the id differs, which means that the topic was deleted and recreated. An append may include the id only if it has an expected offset. Below feature level 2, a command with an id is rejected as malformed, and an append with an id as having malformed records.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -51,8 +49,7 @@ pub const CARRY: u8 = 10;
 #[doc(hidden)]
 pub const COMPACT: u8 = 11;
 
-/// The [feature level](crate::replica::FEATURE_LEVEL) from which on commands may name the id of their
-/// topic.
+/// The first [feature level](crate::replica::FEATURE_LEVEL) at which commands may include a topic id.
 #[doc(hidden)]
 pub const TOPIC_ID_LEVEL: u32 = 2;
 const TOPIC_ID_BYTES: usize = 8;
@@ -60,52 +57,49 @@ const TOPIC_ID_BYTES: usize = 8;
 const EXPECTS: u8 = 1;
 const MUST_EXIST: u8 = 2;
 
-/// A change of the log.
+/// A command that modifies the log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Command {
-    /// Appends records to a topic, all or none.
+    /// Appends records to a topic atomically.
     Append(Append),
-    /// Moves records to this entry. The parts are not decoded here; those that do not match the log are
-    /// skipped. Proposed by the leader.
+    /// Relocates records into this entry. The parts are not decoded here; those that do not match the log are skipped. Proposed by the leader.
     Carry(Bytes),
-    /// Removes a cursor. It is not an error if there is none.
+    /// Deletes a cursor. Succeeds if it does not exist.
     ClearCursor {
         /// The topic.
         topic: Bytes,
         /// The cursor.
         cursor: Bytes,
     },
-    /// Lets the clock that ages are counted by go on. Proposed by the replica that leads.
+    /// Advances the replicated clock that measures record age. Proposed by the leader.
     Clock {
-        /// What it showed when the time began to count, in seconds.
+        /// The clock value at the start of the measured interval, in seconds.
         seen: u32,
-        /// The time that has passed, in seconds.
+        /// The elapsed time, in seconds.
         step: u32,
     },
-    /// A step of a round of compaction, or its beginning. It is not decoded here; a step that does not match
-    /// the log is refused. Proposed by the leader.
+    /// Starts a compaction round or performs one step of it. The body is not decoded here; a step that does not match the log is rejected. Proposed by the leader.
     Compact(Bytes),
-    /// Gives a topic other options.
+    /// Replaces the options of a topic.
     Configure {
         /// The topic.
         topic: Bytes,
-        /// All of its options.
+        /// The complete new options.
         options: TopicOptions,
     },
-    /// Creates a topic. That it exists with these options is no error.
+    /// Creates a topic. Succeeds if it already exists with the same options.
     Create {
         /// The topic.
         topic: Bytes,
-        /// Its options.
+        /// The topic options.
         options: TopicOptions,
     },
-    /// Removes a topic with all its content. It is not an error if there is none.
+    /// Deletes a topic and all its contents. Succeeds if it does not exist.
     Delete {
         /// The topic.
         topic: Bytes,
     },
-    /// A command for the groups of a topic. Creating or joining a group also creates the topic if there is
-    /// none, as an append does.
+    /// A consumer group command. Like an append, creating or joining a consumer group creates a missing topic.
     Group {
         /// The topic.
         topic: Bytes,
@@ -118,7 +112,7 @@ pub enum Command {
         topic: Bytes,
         /// The cursor.
         cursor: Bytes,
-        /// What it has to be before.
+        /// The precondition on the current value.
         expected: Expected,
         /// Its new offset.
         offset: u64,
@@ -127,54 +121,54 @@ pub enum Command {
     Trim {
         /// The topic.
         topic: Bytes,
-        /// The first offset that stays.
+        /// The first offset to retain.
         before: u64,
     },
 }
 
-/// Records for a topic, as their writer encoded them.
+/// An append command, with the records as encoded by the producer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Append {
     /// The topic.
     pub topic: Bytes,
-    /// The offset that the first of the records has to get; any if none.
+    /// The offset that the first record must get, or `None` for any.
     pub expected: Option<u64>,
-    /// Whether the topic has to exist; otherwise it is created with default options.
+    /// Whether the topic must exist. Otherwise a missing topic is created with default options.
     pub must_exist: bool,
-    /// When the writer appended them by its own account, in milliseconds since 1970.
+    /// The producer's timestamp, in milliseconds since the Unix epoch.
     pub timestamp: u64,
-    /// How many there are.
+    /// The number of records.
     pub count: u32,
-    /// The records.
+    /// The encoded records.
     pub records: Bytes,
 }
 
-/// What a cursor has to be before it is set.
+/// The precondition for setting a cursor.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Expected {
-    /// There must be none.
+    /// The cursor must not exist.
     Absent,
-    /// Whatever it is.
+    /// No precondition.
     #[default]
     Any,
-    /// This offset.
+    /// The cursor must be at this offset.
     Offset(u64),
 }
 
-/// Why bytes are not a command or a query.
+/// Why a command or query is invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidCommand {
-    /// The bytes are cut short, or there are too many.
-    #[error("not a command or a query of the log")]
+    /// The input is truncated or has trailing bytes.
+    #[error("malformed log command or query")]
     Damaged,
     /// The name of a topic or a cursor is invalid.
-    #[error("a name has 1 to 255 letters, digits, dots, underscores and hyphens of ASCII")]
+    #[error("a name must be 1 to 255 ASCII letters, digits, dots, underscores or hyphens")]
     Name,
-    /// An option is outside its limits.
-    #[error("an option of the topic is outside its limits")]
+    /// An option is out of range.
+    #[error("a topic option is out of range")]
     Options,
-    /// No command has this number.
+    /// The command number is unknown.
     #[error("unknown command number")]
     Unknown,
 }
@@ -186,11 +180,11 @@ impl From<Malformed> for InvalidCommand {
 }
 
 impl Command {
-    /// The bytes to propose.
+    /// Encodes the command for proposal.
     ///
     /// # Errors
     ///
-    /// [`InvalidCommand`]: a name or an option is outside its limits.
+    /// [`InvalidCommand`]: a name is invalid or an option is out of range.
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
         self.check()?;
         let mut out = BytesMut::new();
@@ -240,12 +234,11 @@ impl Command {
         Ok(out.freeze())
     }
 
-    /// Decodes a command; parts of variable size are slices of `bytes`. The records of an append are not
-    /// checked.
+    /// Decodes a command. Variable-length fields are slices of `bytes`. The records of an append are not validated.
     ///
     /// # Errors
     ///
-    /// [`InvalidCommand`] says what is wrong.
+    /// [`InvalidCommand`]: the input is malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         let mut input = bytes.clone();
         let kind = input.u8()?;
@@ -287,14 +280,14 @@ impl Command {
         Ok(command)
     }
 
-    /// As [`encode`](Self::encode), for the topic with this id only.
+    /// Like [`encode`](Self::encode), but restricts the command to the topic with this id.
     pub(super) fn encode_with_id(&self, id: u64) -> Result<Bytes, InvalidCommand> {
         let mut out = BytesMut::from(self.encode()?);
         out.put_u64_le(id);
         Ok(out.freeze())
     }
 
-    /// As [`decode`](Self::decode), with the id of the topic if there is one, in a cluster that has agreed on `level`.
+    /// Like [`decode`](Self::decode), but also returns the topic id, if present. `level` is the agreed feature level.
     #[doc(hidden)]
     pub fn decode_with_id(
         bytes: &Bytes,
@@ -314,7 +307,7 @@ impl Command {
         }
     }
 
-    /// The topic that it is about, if it names one.
+    /// The target topic, if any.
     #[doc(hidden)]
     pub fn topic(&self) -> Option<&Bytes> {
         match self {
@@ -352,11 +345,11 @@ impl Command {
 }
 
 impl Append {
-    /// Records for a topic, that may get any offset.
+    /// Creates an append without an expected offset.
     ///
     /// # Errors
     ///
-    /// [`InvalidRecord`]: one of them is outside its limits, or all together are.
+    /// [`InvalidRecord`]: a record or the whole batch exceeds its limits.
     pub fn new(
         topic: impl Into<Bytes>,
         timestamp: u64,
@@ -366,7 +359,7 @@ impl Append {
         Self::with_headers(topic, timestamp, &records)
     }
 
-    /// As [`new`](Self::new), for records with headers, which need [feature level](crate::replica::FEATURE_LEVEL) 3.
+    /// Like [`new`](Self::new), but for records with headers, which require [feature level](crate::replica::FEATURE_LEVEL) 3.
     ///
     /// # Errors
     ///
@@ -381,7 +374,7 @@ impl Append {
         Ok(Self { topic, expected: None, must_exist: false, timestamp, count, records: bytes })
     }
 
-    /// The append that a command is, if it is one.
+    /// Decodes `command` if it is an append.
     #[doc(hidden)]
     pub fn peek(command: &Bytes) -> Option<Self> {
         if command.first() != Some(&APPEND) {
@@ -392,7 +385,7 @@ impl Append {
         Self::take(topic, input).ok()
     }
 
-    /// Takes the id of the topic from behind the records, if it is there.
+    /// Removes and returns the topic id that follows the records, if present.
     #[doc(hidden)]
     pub fn take_id(&mut self, level: u32) -> Option<u64> {
         self.expected?;
@@ -530,7 +523,7 @@ mod tests {
     }
 
     proptest! {
-        /// A command is in the log for ever: it has to be read as it was meant.
+        /// Commands persist in the Raft log, so they must decode to exactly what was encoded.
         #[test]
         fn commands_round_trip(command in some_command()) {
             let bytes = command.encode().unwrap();
@@ -540,7 +533,7 @@ mod tests {
                 if matches!(command, Command::Carry(_) | Command::Group { .. }) {
                     return Ok(());
                 }
-                // Only the records of an append may have any length here.
+                // Apart from opaque bodies, only the records of an append may have any length.
                 for cut in 0..bytes.len() {
                     let options = match Command::decode(&bytes.slice(..cut)) {
                         Ok(Command::Create { options, .. } | Command::Configure { options, .. }) => {
@@ -551,7 +544,7 @@ mod tests {
                             continue;
                         }
                     };
-                    // Logs have these that were written before there was compaction.
+                    // This shorter form occurs in logs written before compaction was introduced.
                     prop_assert_eq!((options.compaction, bytes.len() - cut), (None, 17));
                 }
                 let mut long = BytesMut::from(&bytes[..]);
@@ -562,7 +555,7 @@ mod tests {
             prop_assert_eq!(Append::peek(&bytes), Some(append));
         }
 
-        /// Whatever a client sends is a command or is refused.
+        /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             let bytes = Bytes::from(bytes);
@@ -571,7 +564,7 @@ mod tests {
         }
     }
 
-    /// Names come from users, and go into tables and files.
+    /// Names are user input and end up in tables and files.
     #[test]
     fn names_and_options_are_checked_before_they_are_proposed() {
         let topic = Bytes::from_static(b"a/b");

@@ -9,42 +9,41 @@ use crate::error::{Effect, ErrorCode};
 use crate::node::HandlerError;
 use crate::replica::ClientError;
 
-/// Why an operation failed. [`effect`](Self::effect) tells whether it may have been done.
+/// Why a log operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The log could not be asked, or did not answer in time.
+    /// The log was unreachable or did not respond in time.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// Peers announce different numbers of groups, so topics cannot be found.
-    #[error("some peers have a log of {one} groups, others of {other}")]
+    /// Peers announce different numbers of Raft groups, so topics cannot be located.
+    #[error("peers disagree on the number of log Raft groups: {one} and {other}")]
     GroupsDiffer {
-        /// One number.
+        /// One announced number.
         one: u16,
-        /// Another number.
+        /// A conflicting number.
         other: u16,
     },
-    /// A name or an option is outside its limits. Nothing was sent.
+    /// A name is invalid or an option is out of range. Nothing was sent.
     #[error(transparent)]
     InvalidCommand(#[from] InvalidCommand),
-    /// A record, or all together, are outside the limits. Nothing was sent.
+    /// A record or the whole batch exceeds its limits. Nothing was sent.
     #[error(transparent)]
     InvalidRecord(#[from] InvalidRecord),
-    /// A record has headers, and some replica runs an earlier release, which does not understand them. Nothing was
-    /// sent.
+    /// A record has headers, but a replica runs an older release that does not support them. Nothing was sent.
     #[error(
-        "some member runs an earlier release, without headers of records: update it, or append without headers"
+        "a member runs an earlier release without record headers: upgrade it, or append without headers"
     )]
     NoHeaders,
-    /// The log refused. Nothing was done.
+    /// The log rejected the request. It had no effect.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The reader is further behind than it allows.
-    #[error("{records} records behind, the oldest of them {age:?} old")]
+    /// The reader exceeded its lag limit.
+    #[error("{records} records behind, and the oldest is {age:?} old")]
     TooSlow {
-        /// Records that it has not taken.
+        /// The number of unread records.
         records: u64,
-        /// The age of the oldest of them, by the clocks of writer and reader.
+        /// The age of the oldest unread record, from the producer's clock to the reader's.
         age: Duration,
     },
 }
@@ -63,8 +62,7 @@ impl Error {
         }
     }
 
-    /// Whether records may have been appended, or another change made, or may still be. Queries never have an
-    /// effect.
+    /// Whether the operation may have taken effect, or still may. Queries never have an effect.
     pub const fn effect(&self) -> Effect {
         match self {
             Self::Client(error) => error.effect(),
@@ -77,7 +75,7 @@ impl Error {
         }
     }
 
-    /// Whether the same operation may succeed later. Look at [`effect`](Self::effect) first.
+    /// Whether a retry may succeed. Check [`effect`](Self::effect) first.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Client(error) => error.is_retryable(),
@@ -91,7 +89,7 @@ impl Error {
     }
 }
 
-/// Handlers may use `?` on it.
+/// Allows `?` in handlers.
 impl From<Error> for HandlerError {
     fn from(error: Error) -> Self {
         Self::caused(&error)
@@ -102,7 +100,7 @@ impl From<Error> for HandlerError {
 mod tests {
     use super::*;
 
-    /// A refusal has changed nothing, or callers could not try again.
+    /// Callers can retry safely only if a refusal has no effect.
     #[test]
     fn only_a_lost_answer_leaves_the_outcome_unknown() {
         for number in 1..=19 {

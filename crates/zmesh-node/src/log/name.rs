@@ -4,9 +4,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Bytes that the name of a topic or a cursor may have; it has at least one.
+/// Maximum length in bytes of a topic or cursor name. The minimum is 1.
 pub const NAME_BYTES_MAX: usize = 255;
-/// Whether these bytes may name a topic or a cursor: letters, digits, `.`, `_` and `-` of ASCII.
+/// Whether `name` is a valid topic or cursor name: ASCII letters, digits, `.`, `_` and `-`.
 pub fn is_name(name: &[u8]) -> bool {
     let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(is_valid)
@@ -15,18 +15,18 @@ pub fn is_name(name: &[u8]) -> bool {
 /// Writes `bytes u8 | name`.
 #[doc(hidden)]
 pub fn put_name(out: &mut BytesMut, name: &[u8]) {
-    out.put_u8(u8::try_from(name.len()).expect("a name is short"));
+    out.put_u8(u8::try_from(name.len()).expect("name length was validated"));
     out.put_slice(name);
 }
 
-/// Reads a name; none if there is no valid one.
+/// Reads a name, or returns `None` if it is truncated or invalid.
 #[doc(hidden)]
 pub fn take_name(input: &mut Bytes) -> Option<Bytes> {
     let name = take_text(input)?;
     is_name(&name).then_some(name)
 }
 
-/// Reads the beginning of a name, which may be empty.
+/// Reads a name prefix, which may be empty.
 pub(super) fn take_prefix(input: &mut Bytes) -> Option<Bytes> {
     let prefix = take_text(input)?;
     (prefix.is_empty() || is_name(&prefix)).then_some(prefix)
@@ -41,7 +41,7 @@ fn take_text(input: &mut Bytes) -> Option<Bytes> {
 mod tests {
     use super::*;
 
-    /// What stands in a subject, a file or a table needs no escape.
+    /// Names must not need escaping in subjects, files or tables.
     #[test]
     fn names_are_plain() {
         for name in ["a", "orders.eu-1_x", &"n".repeat(NAME_BYTES_MAX)] {
@@ -52,9 +52,9 @@ mod tests {
         }
     }
 
-    /// A length that says more than there is must not be believed.
+    /// A length prefix that exceeds the input must be rejected.
     #[test]
-    fn name_that_is_cut_short_is_none() {
+    fn truncated_name_is_rejected() {
         let mut out = BytesMut::new();
         put_name(&mut out, b"orders");
         let bytes = out.freeze();

@@ -1,6 +1,6 @@
-//! The settings of a topic.
+//! Topic options.
 //!
-//! Pure. The client that creates a topic checks them, and so does every replica where the command is applied.
+//! Pure. Options are validated by the client, and again by every replica when the command is applied.
 
 use std::time::Duration;
 
@@ -8,53 +8,38 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::record::RECORD_BYTES_MAX;
 
-/// The shortest age that records may be kept for.
+/// The minimum retention age.
 pub const AGE_MIN: Duration = Duration::from_secs(1);
-/// The longest.
+/// The maximum retention age.
 pub const AGE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// How long the records of a topic are kept, and what is allowed. Without any limit they are kept until the
-/// topic is [trimmed](super::Topic::trim).
+/// The retention policy and limits of a topic. Without limits, records are retained until the topic is [trimmed](super::Topic::trim).
 ///
-/// Records beyond a limit are removed at the next append (bytes, records) or soon (age), and never too early.
-/// They are removed in intervals of the index: a few KiB, or one batch if that is larger. With several
-/// limits, the first that is reached counts.
+/// Size and count limits are enforced on the next append, and the age limit shortly after it is reached. Records are never removed early. They are removed in whole index intervals: a few KiB, or one batch if that is larger. With several limits, the first one reached applies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct TopicOptions {
-    /// Records are kept for at least this time [default: forever; from 1 s to 100 years, in whole seconds].
-    /// It is counted in steps of up to 10 s, only while there is a leader, and not by the wall clock: a
-    /// record may be removed late, but never early.
+    /// The minimum time to retain records [default: forever; from 1 s to 100 years, in whole seconds]. Age is counted in steps of up to 10 s, only while there is a leader, and independently of the wall clock. A record may be removed late, but never early.
     pub age: Option<Duration>,
-    /// At least this many bytes of the newest records are kept [default: all; at least 1].
+    /// Retain at least this many bytes of the newest records [default: all; at least 1].
     pub bytes: Option<u64>,
-    /// Exactly this many of the newest records are kept [default: all; at least 1].
+    /// Retain exactly this many of the newest records [default: all; at least 1].
     pub records: Option<u64>,
-    /// Whether older records with the same key may be dropped [default: no]. All records must have a key
-    /// then. The other limits apply as well.
+    /// Enables key compaction [default: off], which requires every record to have a key. The other limits still apply.
     pub compaction: Option<Compaction>,
-    /// Bytes that key and value of one record may have [default: 1 MiB; up to 8 MiB less 1 KiB].
+    /// The maximum size of a record's key and value [default: 1 MiB; up to 8 MiB minus 1 KiB].
     pub record_bytes_max: u32,
 }
 
-/// How a topic drops records that a later one with the same key replaces. The idea is that of Kafka's
-/// compacted topics.
+/// Options for key compaction, which drops records superseded by a later record with the same key, as in Kafka's compacted topics.
 ///
-/// The leader does this from time to time, in rounds. The last record of each key stays, with its offset and
-/// timestamp; so a reader that reads from any offset to the end knows the last value of every key that was
-/// written since. Dropped records leave gaps in the offsets, which readers skip. A record with an empty value
-/// is a tombstone: it marks its key as deleted, and is itself dropped after a time. The newest few KiB of a
-/// topic, or the newest batch if that is larger, are not compacted.
+/// The leader compacts periodically, in rounds. The latest record of each key is retained with its offset and timestamp, so reading from any offset to the end yields the latest value of every key written since. Dropped records leave offset gaps, which readers skip. A record with an empty value is a tombstone: it marks its key as deleted and is itself dropped after a delay. The newest few KiB of a topic, or the newest batch if that is larger, are not compacted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Compaction {
-    /// Every record is kept for at least this time [default: 0; in whole seconds, up to 100 years; counted as
-    /// [`TopicOptions::age`] is]. Readers that lag less see every record.
+    /// The minimum age before a record is compacted [default: 0; in whole seconds, up to 100 years; measured like [`TopicOptions::age`]]. Readers that lag by less see every record.
     pub after: Duration,
-    /// Tombstones are kept for at least this time [default: 24 h; likewise]. Readers that lag less see that a
-    /// key was deleted; others may keep its last value.
+    /// The minimum time to retain tombstones [default: 24 h; same range and measurement as `after`]. Readers that lag by less see the deletion; others may keep the key's last value.
     pub tombstones_for: Duration,
-    /// A round begins when this part of the topic, in percent of its bytes, is new since the last round and
-    /// old enough [default: 50; 1 to 100]. Larger: less is rewritten, and the topic takes more space. Each
-    /// round rewrites what is left of the whole topic.
+    /// A round starts when this percentage of the topic's bytes is uncompacted and old enough [default: 50; 1 to 100]. Each round rewrites all surviving records, so higher values rewrite less but use more space.
     pub dirty_percent: u8,
 }
 
@@ -65,9 +50,9 @@ impl Default for Compaction {
     }
 }
 
-/// An option is outside its limits, or the bytes are not options.
+/// An option is out of range, or the encoded options are malformed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("an option of the topic is outside its limits")]
+#[error("a topic option is out of range")]
 pub struct InvalidOptions;
 
 impl Default for TopicOptions {
@@ -83,7 +68,7 @@ impl Default for TopicOptions {
 }
 
 impl TopicOptions {
-    /// Whether every option is within its limits.
+    /// Checks that every option is in range.
     ///
     /// # Errors
     ///
@@ -105,7 +90,7 @@ impl TopicOptions {
         self.age.map(seconds)
     }
 
-    /// The shortest time that the machine has to count, in seconds, if there is any.
+    /// The shortest duration that the replicated clock must measure for this topic, in seconds.
     #[doc(hidden)]
     pub fn shortest_seconds(&self) -> Option<u32> {
         let of_compaction = self.compaction.map(|it| [it.after, it.tombstones_for]);
@@ -153,7 +138,7 @@ impl Compaction {
     }
 
     fn take(input: &mut Bytes) -> Result<Option<Self>, InvalidOptions> {
-        // Options that were written before there was compaction end here.
+        // Options written before compaction was introduced end here.
         if input.is_empty() {
             return Ok(None);
         }
@@ -168,7 +153,7 @@ impl Compaction {
     }
 }
 
-/// Whole seconds, as the clock of the machine counts them.
+/// Converts to whole seconds, the unit of the replicated clock.
 #[doc(hidden)]
 pub fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
@@ -178,10 +163,10 @@ pub fn seconds(time: Duration) -> u32 {
 mod tests {
     use super::*;
 
-    /// Bytes of the options in logs that were written before there was compaction.
+    /// The encoded size of options written before compaction was introduced.
     const BEFORE_COMPACTION: usize = 28;
 
-    /// Both sides of each limit: what was accepted once is replicated for ever.
+    /// Checks both sides of each limit, because accepted values are replicated permanently.
     #[test]
     fn options_are_checked_on_both_sides() {
         let good = TopicOptions::default();

@@ -1,13 +1,10 @@
-//! Which replicated group a topic belongs to.
+//! Assigns topics to Raft groups.
 //!
-//! Pure. A topic lies in one of a fixed number of replicated groups, chosen by a stable hash of its name:
-//! more topics do not mean more groups, and so no more heartbeats. Partitions work like this; Liftbridge's
-//! author described it for groups of Raft.
+//! Pure. A stable hash of the topic name selects one of a fixed number of Raft groups, so more topics do not add Raft groups or heartbeats. This resembles partitioning; Liftbridge's author described the approach for Raft groups.
 
-/// The most groups. Each has labels on every node that runs a replica of it, and a node has at most 64
-/// labels.
+/// The maximum number of Raft groups. Each adds labels to every node that replicates it, and a node has at most 64 labels.
 pub const GROUPS_MAX: u16 = 16;
-/// The label in which a node that runs replicas of the log announces the number of groups.
+/// The label with which a node that runs log replicas announces the number of Raft groups.
 pub const GROUPS_LABEL: &str = "_log.groups";
 
 const SERVICES: [&str; GROUPS_MAX as usize] = [
@@ -15,34 +12,32 @@ const SERVICES: [&str; GROUPS_MAX as usize] = [
     "log11", "log12", "log13", "log14", "log15",
 ];
 
-/// The name of the service that the replicas of a group have in common.
+/// The service name shared by the replicas of a Raft group.
 ///
 /// # Panics
 ///
-/// If there can be no such group.
+/// If `group` is not below [`GROUPS_MAX`].
 pub fn service(group: u16) -> &'static str {
     SERVICES[usize::from(group)]
 }
 
-/// The group, from 0, that a topic belongs to when there are `groups` of them: the CRC32C of the
-/// name modulo their number.
+/// The zero-based Raft group of a topic: the CRC32C of its name modulo `groups`.
 ///
-/// The number of groups is chosen when a cluster begins: with another one most topics would belong
-/// elsewhere, and their records would not be found.
+/// The number of Raft groups is fixed when the cluster is created. With a different number, most topics would map elsewhere and their records would not be found.
 ///
 /// # Panics
 ///
-/// If there are no groups.
+/// If `groups` is 0.
 pub fn group_of(topic: &str, groups: u16) -> u16 {
     let group = crc32c::crc32c(topic.as_bytes()) % u32::from(groups);
-    u16::try_from(group).expect("it is less than the number of groups")
+    u16::try_from(group).expect("the remainder is below `groups`")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Clients in other languages have to find the same group: these stand in the wire documentation.
+    /// Clients in other languages must compute the same Raft group. These values are in the wire documentation.
     #[test]
     fn group_of_a_topic_never_changes() {
         let found = ["orders", "payments", "a", "events.eu-west_1"]

@@ -1,59 +1,53 @@
-//! Records as bytes, and batches of them.
+//! Records and their encoding in batches.
 //!
 //! ```text
 //! record    key bytes u16 | value bytes u32 | key | value       no key: 0 bytes
-//! headers   bytes u16 | header...                               behind the value, if bit 15 of the first is set
+//! headers   bytes u16 | header...                               follows the value if bit 15 of key bytes is set
 //! ```
 //!
-//! [Headers](crate::protocol::headers) are as in envelopes. Below [feature level](crate::replica::FEATURE_LEVEL) 3
-//! the bit belongs to the length, and the key is too long.
+//! [Headers](crate::protocol::headers) are encoded as in envelopes. Below [feature level](crate::replica::FEATURE_LEVEL) 3, bit 15 is part of the key length, so such a record is rejected for its key size.
 //!
-//! Numbers are little endian. Records follow each other as their writer encoded them; they are proposed,
-//! logged and given to readers without change. Pure; decoding never panics and copies nothing.
+//! Numbers are little endian. Records are proposed, logged and returned to readers exactly as the producer encoded them. Pure; decoding never panics and copies nothing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::protocol::headers::Headers;
 
-/// Bytes that a key may have; it has at least one if there is one.
+/// Maximum key size in bytes. A key, if present, must not be empty.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
-/// Bytes that a record may have with its key and its headers: 8 MiB less 1 KiB, which leaves room for what stands
-/// around it in a payload of 8 MiB. A node with a lower payload limit takes less.
+/// Maximum record size in bytes, including key and headers: 8 MiB minus 1 KiB, which leaves space for framing in an 8 MiB payload. A node with a lower payload limit accepts less.
 pub const RECORD_BYTES_MAX: usize = 8 * 1024 * 1024 - 1024;
-/// Bytes that the records of one batch may have, including their headers.
+/// Maximum encoded size of the records of one batch, including their headers.
 pub const BATCH_BYTES_MAX: usize = RECORD_BYTES_MAX + RECORD_HEADER_BYTES;
-/// Records that one batch may have; it has at least one.
+/// Maximum records per batch. The minimum is 1.
 pub const BATCH_RECORDS_MAX: usize = 65_536;
-/// Bytes before the key of a record.
+/// The size of the length fields that precede a record's key.
 const RECORD_HEADER_BYTES: usize = 6;
-/// Bytes before the headers of a record.
+/// The size of the length field that precedes a record's headers.
 const HEADERS_LENGTH_BYTES: usize = 2;
-/// The bit of the length of the key that says that there are headers.
+/// The bit in the key length that indicates headers.
 const HAS_HEADERS: u16 = 1 << 15;
-/// The [feature level](crate::replica::FEATURE_LEVEL) from which on records may have headers.
+/// The first [feature level](crate::replica::FEATURE_LEVEL) that supports record headers.
 #[doc(hidden)]
 pub const HEADERS_LEVEL: u32 = 3;
 
-/// A record: any bytes, and optionally a key.
+/// A record: an opaque value and an optional key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Record {
-    /// What the record is about, such as the id of an order; up to 4,096 bytes. It does not affect the order.
+    /// An optional key of up to 4,096 bytes, such as an order id. It does not affect ordering.
     pub key: Option<Bytes>,
-    /// Its content.
+    /// The payload.
     pub value: Bytes,
 }
 
-/// A record with headers, which [`Topic::append`](super::Topic::append) and its like take as well.
+/// A record with headers, accepted by [`Topic::append`](super::Topic::append) and the other append methods.
 ///
-/// Readers find them in [`Tail::headers`](super::Tail::headers),
-/// [`Topic::read_with_headers`](super::Topic::read_with_headers) and
-/// [`Delivery::headers`](super::groups::Delivery::headers). Programs with an earlier release of zmesh read the record
-/// without them.
+/// Readers get the headers from [`Tail::headers`](super::Tail::headers), [`Topic::read_with_headers`](super::Topic::read_with_headers) and [`Delivery::headers`](super::groups::Delivery::headers). Clients on older zmesh releases receive the record without them.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct WithHeaders {
     /// The record.
     pub record: Record,
-    /// Texts beside it, such as `traceparent`.
+    /// Text metadata, such as `traceparent`.
     pub headers: Headers,
 }
 
@@ -68,16 +62,16 @@ impl From<Record> for WithHeaders {
 #[non_exhaustive]
 pub enum InvalidRecord {
     /// A batch has no records, or too many.
-    #[error("a batch has 1 to {BATCH_RECORDS_MAX} records")]
+    #[error("a batch must have 1 to {BATCH_RECORDS_MAX} records")]
     Count,
-    /// The bytes are not those of records.
-    #[error("not a batch of records")]
+    /// The encoded records are malformed.
+    #[error("malformed record batch")]
     Damaged,
     /// The key is empty or too long.
-    #[error("a key has 1 to {KEY_BYTES_MAX} bytes")]
+    #[error("a key must be 1 to {KEY_BYTES_MAX} bytes")]
     Key,
     /// The record is too large for any topic, or the records are too large for one batch.
-    #[error("records of one batch have at most {BATCH_BYTES_MAX} bytes together")]
+    #[error("a batch is limited to {BATCH_BYTES_MAX} bytes")]
     TooLarge,
 }
 
@@ -105,14 +99,14 @@ impl Record {
         WithHeaders { record: self, headers }
     }
 
-    /// Bytes of key and value.
+    /// The size of the key and value, in bytes.
     pub fn bytes(&self) -> usize {
         self.key.as_ref().map_or(0, Bytes::len) + self.value.len()
     }
 }
 
 impl WithHeaders {
-    /// Bytes of key, value and headers.
+    /// The size of the key, value and headers, in bytes.
     pub fn bytes(&self) -> usize {
         let headers = match self.headers.as_bytes().len() {
             0 => 0,
@@ -121,13 +115,13 @@ impl WithHeaders {
         self.record.bytes() + headers
     }
 
-    /// Bytes of the record in a batch.
+    /// The encoded size of the record in a batch.
     #[doc(hidden)]
     pub fn encoded_bytes(&self) -> usize {
         RECORD_HEADER_BYTES + self.bytes()
     }
 
-    /// Checks that it can be part of a batch.
+    /// Checks the key and record size limits.
     pub(super) fn check(&self) -> Result<(), InvalidRecord> {
         let key_bytes = self.record.key.as_ref().map(Bytes::len);
         if key_bytes.is_some_and(|bytes| bytes == 0 || bytes > KEY_BYTES_MAX) {
@@ -145,7 +139,7 @@ impl WithHeaders {
         out.put_slice(key);
         out.put_slice(value);
         if !headers.is_empty() {
-            out.put_u16_le(u16::try_from(headers.len()).expect("headers are limited"));
+            out.put_u16_le(u16::try_from(headers.len()).expect("header size is bounded"));
             out.put_slice(headers);
         }
     }
@@ -181,11 +175,11 @@ fn key_bytes(field: u16, level: u32) -> (usize, bool) {
     (usize::from(key_bytes), has_headers)
 }
 
-/// The bytes of a batch.
+/// Encodes the records of a batch.
 ///
 /// # Errors
 ///
-/// [`InvalidRecord`]: one of them is outside its limits, or all together are.
+/// [`InvalidRecord`]: a record or the whole batch exceeds its limits.
 #[doc(hidden)]
 pub fn encode(records: &[WithHeaders]) -> Result<Bytes, InvalidRecord> {
     if records.is_empty() || records.len() > BATCH_RECORDS_MAX {
@@ -206,42 +200,41 @@ pub fn encode(records: &[WithHeaders]) -> Result<Bytes, InvalidRecord> {
     Ok(out.freeze())
 }
 
-/// The records of a batch that has `count` of them; keys and values are slices of `bytes`.
+/// Decodes a batch of `count` records. Keys and values are slices of `bytes`.
 ///
 /// # Errors
 ///
-/// [`InvalidRecord`]: the bytes are something else.
+/// [`InvalidRecord`]: the input is malformed.
 pub(super) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
     let mut records = Vec::with_capacity(bytes.len().min(count as usize * 64) / 64);
     walk(bytes, count, HEADERS_LEVEL, |record| records.push(record))?;
     Ok(records)
 }
 
-/// The size of the first `count` records, if there are so many, and whether one of them has headers. Their content is
-/// not checked.
+/// The encoded size of the first `count` records and whether any has headers, or `None` if the input is too short. Contents are not validated.
 pub(super) fn length(bytes: &[u8], count: u32, level: u32) -> Option<(usize, bool)> {
     let (mut rest, mut any_has_headers) = (bytes, false);
     for _ in 0..count {
-        let (mut header, behind) = rest.split_at_checked(RECORD_HEADER_BYTES)?;
+        let (mut header, remainder) = rest.split_at_checked(RECORD_HEADER_BYTES)?;
         let (key_bytes, has_headers) = key_bytes(header.get_u16_le(), level);
         let value_bytes = usize::try_from(header.get_u32_le()).ok()?;
-        rest = behind.get(key_bytes.checked_add(value_bytes)?..)?;
+        rest = remainder.get(key_bytes.checked_add(value_bytes)?..)?;
         if has_headers {
-            let (mut length, behind) = rest.split_at_checked(HEADERS_LENGTH_BYTES)?;
-            rest = behind.get(usize::from(length.get_u16_le())..)?;
+            let (mut length, remainder) = rest.split_at_checked(HEADERS_LENGTH_BYTES)?;
+            rest = remainder.get(usize::from(length.get_u16_le())..)?;
         }
         any_has_headers |= has_headers;
     }
     Some((bytes.len() - rest.len(), any_has_headers))
 }
 
-/// Calls a function for every record of a batch, as a cluster that has agreed on `level` understands it.
+/// Decodes a batch at feature level `level` and calls `visit` for each record.
 #[doc(hidden)]
 pub fn walk(
     bytes: &Bytes,
     count: u32,
     level: u32,
-    mut see: impl FnMut(WithHeaders),
+    mut visit: impl FnMut(WithHeaders),
 ) -> Result<(), InvalidRecord> {
     if count == 0 || count as usize > BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count);
@@ -251,7 +244,7 @@ pub fn walk(
     }
     let mut input = bytes.clone();
     for _ in 0..count {
-        see(WithHeaders::take(&mut input, level)?);
+        visit(WithHeaders::take(&mut input, level)?);
     }
     if input.is_empty() { Ok(()) } else { Err(InvalidRecord::Damaged) }
 }
@@ -273,7 +266,7 @@ mod tests {
         record.into()
     }
 
-    /// Both sides of each limit: what was accepted once is in the log for ever.
+    /// Checks both sides of each limit, because accepted records persist in the log.
     #[test]
     fn records_are_checked_on_both_sides() {
         let key = |bytes| plain(Record::with_key(vec![0; bytes], "v"));
@@ -292,7 +285,7 @@ mod tests {
         );
     }
 
-    /// Members of the released builds take the bit for a part of the length, and all must refuse alike.
+    /// Older releases read the bit as part of the length, and all members must reject the record identically.
     #[test]
     fn headers_are_unknown_below_their_level() {
         let headers = Headers::from_pairs([("a", "b")]).unwrap();
@@ -306,7 +299,7 @@ mod tests {
     }
 
     proptest! {
-        /// What is read is what was written; with another count it is nothing.
+        /// A batch round-trips, and a wrong count or truncation is rejected.
         #[test]
         fn batch_round_trips(records in prop::collection::vec(some_record(), 1..9)) {
             let bytes = encode(&records).unwrap();
@@ -319,7 +312,7 @@ mod tests {
             }
         }
 
-        /// Whatever a client sends is records or is refused.
+        /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(
             bytes in prop::collection::vec(any::<u8>(), 0..80), count in any::<u32>()) {

@@ -1,19 +1,13 @@
-//! Compaction by key: drops the records that a later record with the same key replaces.
+//! Key compaction: drops records that are superseded by a later record with the same key.
 //!
-//! A round sweeps a topic from its front: it writes the records of one index point after the other again, at
-//! the end of the log, but fewer of them. The leader decides which ones
-//! ([`Latest`](crate::log::index::key_offsets::Latest)). A replica accepts that only if the command names the
-//! right points (by index and checksum), and drops records but changes nothing else.
+//! A round sweeps a topic from its oldest record. It rewrites the surviving records of each index point at the end of the Raft log. The leader selects the survivors ([`Latest`](crate::log::index::key_offsets::Latest)). A replica accepts a step only if it names the correct points (by index and checksum) and does nothing but drop records.
 //!
 //! ```text
 //! compact   topic | id u64 | round u64 | until u64 | sources u32 | source... | batch...
 //! source    index u64 | checksum u32
 //! ```
 //!
-//! A command whose `round` is 0 begins a round, and has no sources; the others have the index of that entry
-//! as their `round`. A round is over when it has come to `until`. It is void if one of its points was carried
-//! forward meanwhile: then nobody knows whether that part is compacted. Numbers are little endian; batches
-//! are those of answers. Pure; decoding never panics and copies nothing.
+//! A command with `round` 0 starts a round and has no sources. Later steps use the index of that entry as their `round`. A round ends when it reaches `until`. It is aborted if one of its points is relocated in the meantime, because it is then unknown whether that part is compacted. Numbers are little endian; batches are encoded as in responses. Pure; decoding never panics and copies nothing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -24,39 +18,39 @@ use crate::log::index::points::{self, POINT_BYTES, Point};
 use crate::log::name::{put_name, take_name};
 use crate::log::record;
 
-/// The most points that one command replaces.
+/// Maximum number of points that one command replaces.
 pub(crate) const SOURCES_MAX: usize = 512;
 
-/// A round that is under way.
+/// A compaction round in progress.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Round {
-    /// Index of the entry that began it.
+    /// Index of the entry that started the round.
     pub(crate) id: u64,
-    /// It is over here.
+    /// The offset at which the round ends.
     pub(crate) until: u64,
 }
 
-/// A step of a round, or its beginning.
+/// A command that starts a round or performs one step.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Compact {
     pub(crate) topic: Bytes,
     pub(crate) id: u64,
-    /// 0 to begin one.
+    /// The round id, or 0 to start a round.
     pub(crate) round: u64,
     pub(crate) until: u64,
     /// Index and checksum of the points that are next in the sweep.
     pub(crate) sources: Vec<(u64, u32)>,
-    /// What is left of their records.
+    /// The surviving records of those points.
     pub(crate) batches: Bytes,
 }
 
-/// A point that is to be replaced.
+/// A point to be replaced.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Source {
     pub(crate) point: Point,
-    /// Where it ends.
+    /// The offset at which the point ends.
     pub(crate) end: u64,
-    /// Timestamp and stamp that its newest record has at most.
+    /// Upper bounds on the timestamp and stamp of its newest record.
     pub(crate) newest: (u64, u32),
 }
 
@@ -67,7 +61,7 @@ impl Compact {
         for number in [self.id, self.round, self.until] {
             out.put_u64_le(number);
         }
-        out.put_u32_le(u32::try_from(self.sources.len()).expect("sources are limited"));
+        out.put_u32_le(u32::try_from(self.sources.len()).expect("source count is bounded"));
         for (index, checksum) in &self.sources {
             out.put_u64_le(*index);
             out.put_u32_le(*checksum);
@@ -76,7 +70,7 @@ impl Compact {
         out.freeze()
     }
 
-    /// What the body of the command is, if it is anything.
+    /// Decodes the command body, or returns `None` if it is malformed.
     pub(crate) fn take(mut input: Bytes) -> Option<Self> {
         let topic = take_name(&mut input)?;
         let mut number = || input.try_get_u64_le().ok();
@@ -95,8 +89,7 @@ impl Compact {
         Some(Self { topic, id, round, until, sources, batches: input })
     }
 
-    /// Points in the entry `index` that replace the sources. None if the records are not valid: out of order,
-    /// missing, more than before, or outside the sources.
+    /// Builds the points in entry `index` that replace the sources. Returns `None` if the records are out of order, missing, larger than before, or outside the sources.
     pub(crate) fn points(&self, index: u64, sources: &[Source], level: u32) -> Option<Vec<Point>> {
         let batches = Batch::take_all(&mut self.batches.clone()).ok()?;
         let (mut points, mut sources) = (Vec::<Point>::new(), sources.iter().peekable());
@@ -122,14 +115,14 @@ impl Compact {
 }
 
 impl Source {
-    /// A point that begins with this batch, if it can be one of the source.
+    /// Builds a point that starts with `batch`, unless the batch precedes this source.
     fn point_of(&self, index: u64, batch: &Batch, bytes: u32) -> Option<Point> {
         let (latest, newest) = self.newest;
         let is_first = batch.base == self.point.offset;
         (batch.base >= self.point.offset).then(|| Point {
             offset: batch.base,
             index,
-            // No later than what comes behind, whatever the batch says.
+            // Clamp the batch timestamp so that point timestamps stay ordered.
             timestamp: batch.timestamp.max(self.point.timestamp).min(latest),
             stamp: if is_first { self.point.stamp } else { newest },
             bytes,
@@ -139,19 +132,19 @@ impl Source {
     }
 }
 
-/// A command whose records have offsets of their own: those of before, or of another cluster.
+/// A command whose records have explicit offsets: their original ones, or those from another cluster.
 #[derive(Clone, Debug)]
 pub(super) enum Moved {
-    /// The body of a carry.
+    /// The body of a relocation.
     Carried(Bytes),
-    /// A step of a round of compaction.
+    /// A compaction step.
     Compacted(Compact),
-    /// What a mirror appended.
+    /// Records appended by a mirror.
     Copied(Copy),
 }
 
 impl Moved {
-    /// The records of such a command, if it is one.
+    /// Decodes `command` if it is one of these commands.
     pub(super) fn peek(command: &Bytes) -> Option<Self> {
         match command.first() {
             Some(&CARRY) => Some(Self::Carried(command.slice(1..))),
@@ -187,18 +180,18 @@ mod tests {
         Compact { topic, id: 2, round: 3, until: 9, sources: vec![(2, 5)], batches }
     }
 
-    /// A step can take records away, and do nothing else: what it says is in the log for ever.
+    /// A step permanently replaces its sources, so it must only be able to remove records.
     #[test]
-    fn step_changes_nothing_but_takes_away() {
+    fn step_can_only_remove_records() {
         let sources = [source(0, 4, 100), source(4, 8, 100)];
         let points = |batches: &[Batch]| compact(batches).points(50, &sources, LEVEL);
         let left = [batch(1, &["a"]), batch(3, &["b"]), batch(6, &["c", "d"])];
         let one = points(&left).unwrap();
-        assert_eq!(one.len(), 1, "little is one point");
+        assert_eq!(one.len(), 1, "small batches share one point");
         assert_eq!((one[0].offset, one[0].index, one[0].stamp), (1, 50, 2));
         assert_eq!(one[0].bytes as usize, left.iter().map(|of| of.records.len()).sum::<usize>());
-        assert_eq!(one[0].timestamp, 4, "no later than what comes behind");
-        assert_eq!(points(&[]).unwrap(), [], "nothing is left");
+        assert_eq!(one[0].timestamp, 4, "clamped to the next point's timestamp");
+        assert_eq!(points(&[]).unwrap(), [], "no survivors");
         assert_eq!(points(&[batch(0, &["a"])]).unwrap()[0].stamp, 1);
         for forged in [
             vec![batch(3, &["a", "b"])],
@@ -213,9 +206,9 @@ mod tests {
         }
     }
 
-    /// What is left is in points of the usual size, so that one is found without much reading.
+    /// Survivors are split into points of the usual size, which keeps lookups cheap.
     #[test]
-    fn much_is_several_points() {
+    fn large_step_is_split_into_points() {
         let value: &'static str = "x".repeat(1_500).leak();
         let batches: Vec<_> = (0..6).map(|at| batch(at, &[value])).collect();
         let points = compact(&batches).points(50, &[source(0, 6, 10_000)], LEVEL).unwrap();
@@ -224,7 +217,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever a client sends is a step or is none.
+        /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..90)) {
             if let Some(compact) = Compact::take(Bytes::from(bytes)) {

@@ -1,12 +1,10 @@
-//! Records from another cluster, which keep their offsets: what a mirror appends.
+//! The mirror command: appends records from another cluster, preserving their offsets.
 //!
 //! ```text
-//! copy      topic | id u64 | next u64 | batch...        behind the number of the command
+//! copy      topic | id u64 | next u64 | batch...        follows the command number
 //! ```
 //!
-//! `next` is the offset that an append would get, and there may be gaps before and between the batches: the source
-//! may have dropped records. A topic is a mirror as long as it has the cursor [`MARK`]. Only copies can be appended
-//! then, and to no other topic. Numbers are little endian; batches are those of answers.
+//! `next` is the offset that an ordinary append would get. There may be gaps before and between the batches, because the source may have dropped records. A topic is a mirror while it has the cursor [`MARK`]. A mirror accepts only copies, and no other topic accepts them. Numbers are little endian; batches are encoded as in responses.
 //!
 //! Pure; decoding never panics and copies nothing.
 
@@ -15,21 +13,21 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crate::log::batch::Batch;
 use crate::log::name::{put_name, take_name};
 
-/// The [feature level](crate::replica::FEATURE_LEVEL) from which on there are mirrors.
+/// The first [feature level](crate::replica::FEATURE_LEVEL) that supports mirrors.
 pub(crate) const LEVEL: u32 = 3;
-/// The cursor that a mirror has.
+/// The cursor that marks a topic as a mirror.
 pub(crate) const MARK: &[u8] = b"_mirror";
 
-/// The number of the command.
+/// The command number.
 const COPY: u8 = 12;
 
-/// Batches for a mirror.
+/// A command that appends batches to a mirror.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Copy {
     pub(crate) topic: Bytes,
     /// The topic's id.
     pub(crate) id: u64,
-    /// Where the topic has to end before.
+    /// The expected next offset of the topic.
     pub(crate) next: u64,
     pub(crate) batches: Vec<Batch>,
 }
@@ -46,7 +44,7 @@ impl Copy {
         out.freeze()
     }
 
-    /// The copy that a command is, if it is one.
+    /// Decodes `command` if it is a copy.
     pub(crate) fn peek(command: &Bytes) -> Option<Self> {
         if command.first() != Some(&COPY) {
             return None;
@@ -55,8 +53,8 @@ impl Copy {
         let topic = take_name(&mut input)?;
         let (id, next) = (input.try_get_u64_le().ok()?, input.try_get_u64_le().ok()?);
         let batches = Batch::take_all(&mut input).ok()?;
-        let is_behind = batches.first().is_some_and(|first| first.base >= next);
-        is_behind.then_some(Self { topic, id, next, batches })
+        let follows_next = batches.first().is_some_and(|first| first.base >= next);
+        follows_next.then_some(Self { topic, id, next, batches })
     }
 }
 
@@ -70,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_round_trip_and_go_forward() {
+    fn copies_round_trip_and_offsets_must_ascend() {
         let topic = Bytes::from_static(b"t");
         let copy = Copy { topic, id: 7, next: 3, batches: vec![batch(3), batch(9)] };
         assert_eq!(Copy::peek(&copy.encode()), Some(copy.clone()));
@@ -81,7 +79,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever a client sends is a copy or is none.
+        /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let command = [&[COPY][..], &bytes].concat();

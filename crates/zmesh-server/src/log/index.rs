@@ -1,4 +1,4 @@
-//! The index of a group of topics, whose records are in the replicated log only.
+//! The index of a Raft group's topics, whose records are stored only in the Raft log.
 //!
 //! Pure.
 

@@ -1,12 +1,8 @@
-//! The state of one group of topics.
+//! The state machine of one Raft group of topics.
 //!
-//! Pure and deterministic: equal commands give equal states, and equal states equal snapshots. The machine
-//! has no records: they stay in the replicated log, which is the only copy, and the machine knows where
-//! ([`Topic`]). Ages of records are counted by a clock in the state, a number of seconds that commands
-//! advance. The leader's alarm proposes them, so no change of the system's time can make the clock jump, and
-//! it stands still while there is no leader.
+//! Pure and deterministic: equal commands produce equal states, and equal states produce equal snapshots. The state machine holds no records, only an index ([`Topic`]) into the Raft log, which has the only copy. Record age is measured by a replicated clock: a count of seconds advanced by commands. The leader's timer proposes those commands, so the clock is unaffected by system time changes and pauses while there is no leader.
 //!
-//! Invariant: the derived fields (`floors`, `ages`, `cursors`, `consumer_groups`) agree with the topics.
+//! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`) agree with the topics.
 
 use std::collections::BTreeMap;
 use std::io::Read as Input;
@@ -30,8 +26,8 @@ use crate::log::batch::Batch;
 use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Machine};
 use part::Part;
-use rewrite::Carry;
-use topic::{Place, Topic};
+use rewrite::Relocation;
+use topic::{Location, Topic};
 
 pub(crate) mod part;
 pub(crate) mod rewrite;
@@ -40,60 +36,60 @@ pub(crate) mod scan;
 mod snapshot;
 pub(crate) mod topic;
 
-/// Topics that one group may have.
+/// Maximum topics per Raft group.
 pub const TOPICS_MAX: usize = 100_000;
-/// Cursors that one topic may have.
+/// Maximum cursors per topic.
 pub const TOPIC_CURSORS_MAX: usize = 1_024;
-/// Cursors that all topics of one group may have together.
+/// Maximum cursors per Raft group, across all topics.
 pub const CURSORS_MAX: usize = 100_000;
-/// Groups of consumers that all topics of one group of topics may have together.
+/// Maximum consumer groups per Raft group, across all topics.
 pub const CONSUMER_GROUPS_MAX: usize = 10_000;
 
-/// The longest step of the clock, in seconds.
+/// The maximum clock step, in seconds.
 pub(super) const STEP_MAX: u32 = 10;
-/// Steps of the clock in the shortest age, if they are no shorter than a second.
+/// Clock steps per shortest age limit. A step is at least one second.
 const STEPS_IN_AGE: u32 = 8;
-/// The alarm of the clock.
-const CLOCK_ALARM: u64 = 0;
+/// The id of the clock's timer.
+const CLOCK_TIMER: u64 = 0;
 
-/// The topics of one group. See the [module](super).
+/// The state machine of one Raft group of topics. See the [module documentation](super).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LogMachine {
-    /// Shared with images that are being written.
+    /// Shared with snapshots that are being written.
     pub(super) topics: BTreeMap<Bytes, Arc<Topic>>,
-    /// Seconds for which there was a leader, while there were ages to be counted.
+    /// The replicated clock: seconds elapsed while there was a leader and an age limit to enforce.
     pub(super) clock: u32,
-    /// Bytes of all commands.
+    /// Tracks the total size of all commands.
     extent: Extent,
-    /// The lowest entry of each topic that has records, with the topic's id, and its name.
-    floors: BTreeMap<(u64, u64), Bytes>,
-    /// Bytes of all records that are kept.
+    /// The names of non-empty topics, keyed by low-water mark and topic id.
+    low_water_marks: BTreeMap<(u64, u64), Bytes>,
+    /// Total bytes of retained records.
     bytes: u64,
-    /// The topics for which time counts, and the shortest time of each, in seconds.
+    /// The shortest age limit, in seconds, of each topic that has one.
     ages: Ages,
-    /// Cursors of all topics.
+    /// The number of cursors across all topics.
     cursors: usize,
-    /// Groups of consumers of all topics.
+    /// The number of consumer groups across all topics.
     consumer_groups: usize,
 }
 
 impl LogMachine {
-    /// A group without topics.
+    /// Creates a state machine with no topics.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Topics that there are.
+    /// The number of topics.
     pub fn len(&self) -> usize {
         self.topics.len()
     }
 
-    /// Whether there is no topic.
+    /// Whether there are no topics.
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
 
-    /// What is known of a topic.
+    /// The options and state of a topic.
     pub fn topic(&self, name: &[u8]) -> Option<TopicView> {
         self.topics.get(name).map(|topic| topic.view())
     }
@@ -107,13 +103,13 @@ impl LogMachine {
         let floor = |(name, topic): (&Bytes, &Arc<Topic>)| {
             topic.floor().map(|floor| ((floor, topic.id), name.clone()))
         };
-        let floors = topics.iter().filter_map(floor).collect();
+        let low_water_marks = topics.iter().filter_map(floor).collect();
         let bytes = topics.values().map(|topic| topic.bytes).fold(0, u64::saturating_add);
         let mut ages = Ages::default();
         topics.iter().for_each(|(name, topic)| ages.set(name, topic.options.shortest_seconds()));
         let cursors = topics.values().map(|topic| topic.cursors.len()).sum();
         let consumer_groups = topics.values().map(|topic| topic.groups.len()).sum();
-        Self { topics, clock, extent, floors, bytes, ages, cursors, consumer_groups }
+        Self { topics, clock, extent, low_water_marks, bytes, ages, cursors, consumer_groups }
     }
 
     fn change(&mut self, index: u64, command: Command, effects: &mut Effects) -> Changed {
@@ -139,7 +135,7 @@ impl LogMachine {
         }
     }
 
-    /// Refuses a command that is for another topic of the same name.
+    /// Rejects a command addressed to a different incarnation of the topic.
     fn check_id(&self, command: &Command, id: Option<u64>) -> Result<(), Refusal> {
         let Some(was) = id else { return Ok(()) };
         let name = command.topic().ok_or(Refusal::Invalid)?;
@@ -169,7 +165,7 @@ impl LogMachine {
         if options.compaction.is_some() && !all_have_keys {
             return Err(Refusal::KeyMissing);
         }
-        // The offsets of one topic last for longer than anything else.
+        // In practice, a topic never exhausts its offsets.
         let Some(end) = next.checked_add(u64::from(count)) else { return Err(Refusal::Records) };
         if expected.is_some_and(|expected| expected != next) {
             return Err(Refusal::OffsetMismatch { current: next });
@@ -186,17 +182,17 @@ impl LogMachine {
         Ok(Answer::Appended { id, first: next, next: end })
     }
 
-    /// Where the records of the present command are.
-    fn place(&self, index: u64) -> Place {
+    /// The location of the current command's records.
+    fn place(&self, index: u64) -> Location {
         let stamp = self.clock.saturating_add(self.step().unwrap_or(STEP_MAX));
-        Place { index, position: self.extent.position(), stamp }
+        Location { index, position: self.extent.position(), stamp }
     }
 
     fn is_mirror(&self, name: &Bytes) -> bool {
         self.topics.get(name).is_some_and(|topic| topic.is_mirror())
     }
 
-    /// Appends records of another cluster, with the offsets that they have there.
+    /// Appends records from another cluster, preserving their offsets.
     fn copy(&mut self, index: u64, copy: &Copy) -> Changed {
         let Copy { topic: name, id: was, next, batches } = copy;
         let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
@@ -220,12 +216,12 @@ impl LogMachine {
         Ok(Answer::Appended { id: *was, first: copy.next, next })
     }
 
-    /// Adds a topic; the caller has checked the limits.
+    /// Adds a topic whose options the caller has validated.
     fn insert(&mut self, index: u64, name: &Bytes, options: TopicOptions) -> Result<(), Refusal> {
         if self.topics.len() >= TOPICS_MAX {
             return Err(Refusal::TopicsFull { limit: TOPICS_MAX as u64 });
         }
-        // Copies: the command is a slice of a frame, which would live as long as the topic.
+        // Copy the name: it is a slice that would keep a whole frame alive as long as the topic.
         let name = Bytes::copy_from_slice(name);
         self.topics.insert(name, Arc::new(Topic::new(index, options)));
         Ok(())
@@ -243,7 +239,7 @@ impl LogMachine {
             Some(_) => {}
             None => {
                 self.insert(index, name, options)?;
-                self.count_age(name, options, effects);
+                self.update_age_limit(name, options, effects);
             }
         }
         self.topic(name).map(Answer::Topic).ok_or(Refusal::TopicUnknown)
@@ -256,21 +252,21 @@ impl LogMachine {
             topic.trim_to_size();
             topic.view()
         })?;
-        self.count_age(name, options, effects);
+        self.update_age_limit(name, options, effects);
         Ok(Answer::Topic(view))
     }
 
     fn delete(&mut self, name: &Bytes, effects: &mut Effects) -> Answer {
         if let Some(topic) = self.topics.remove(name) {
             if let Some(floor) = topic.floor() {
-                self.floors.remove(&(floor, topic.id));
+                self.low_water_marks.remove(&(floor, topic.id));
             }
             self.bytes = self.bytes.saturating_sub(topic.bytes);
             self.cursors -= topic.cursors.len();
             self.consumer_groups -= topic.groups.len();
             topic.groups.alarms().for_each(|alarm| effects.clear_alarm(alarm.id));
             let options = TopicOptions { age: None, compaction: None, ..topic.options };
-            self.count_age(name, options, effects);
+            self.update_age_limit(name, options, effects);
         }
         Answer::Done
     }
@@ -282,7 +278,7 @@ impl LogMachine {
             topic.groups.trim(topic.first, &mut alarms);
             topic.first
         })?;
-        take_alarms(name, alarms, effects);
+        apply_timer_changes(name, alarms, effects);
         Ok(Answer::Offset(first))
     }
 
@@ -318,7 +314,7 @@ impl LogMachine {
         if is_new && matches!(response, GroupResponse::Refused(_)) {
             self.topics.remove(name);
         }
-        take_alarms(name, alarms, effects);
+        apply_timer_changes(name, alarms, effects);
         Ok(Answer::Group(response.encode()))
     }
 
@@ -366,7 +362,7 @@ impl LogMachine {
         Ok(Answer::Done)
     }
 
-    /// Advances the clock, unless that was done since the time began to count.
+    /// Advances the clock, unless it has already moved since the timer was set.
     fn advance(&mut self, seen: u32, step: u32, effects: &mut Effects) -> Answer {
         if seen == self.clock {
             self.clock = self.clock.saturating_add(step.min(STEP_MAX));
@@ -386,12 +382,12 @@ impl LogMachine {
             topic.groups.trim(topic.first, &mut alarms);
         });
         if expired.is_ok() {
-            take_alarms(name, alarms, effects);
+            apply_timer_changes(name, alarms, effects);
         }
     }
 
-    /// Notes the age limit of a topic.
-    fn count_age(&mut self, name: &Bytes, options: TopicOptions, effects: &mut Effects) {
+    /// Updates a topic's age limit, and the clock timer if its step changes.
+    fn update_age_limit(&mut self, name: &Bytes, options: TopicOptions, effects: &mut Effects) {
         let before = self.step();
         self.ages.set(name, options.shortest_seconds());
         if self.step() != before {
@@ -400,19 +396,19 @@ impl LogMachine {
     }
 
     fn set_clock(&self, effects: &mut Effects) {
-        match self.clock_alarm() {
+        match self.clock_timer() {
             Some(alarm) => effects.set_alarm(alarm),
-            None => effects.clear_alarm(CLOCK_ALARM),
+            None => effects.clear_alarm(CLOCK_TIMER),
         }
     }
 
-    fn clock_alarm(&self) -> Option<Alarm> {
+    fn clock_timer(&self) -> Option<Alarm> {
         let step = self.step()?;
         let command = Command::Clock { seen: self.clock, step }.encode().ok()?;
-        Some(Alarm { id: CLOCK_ALARM, after: Duration::from_secs(step.into()), command })
+        Some(Alarm { id: CLOCK_TIMER, after: Duration::from_secs(step.into()), command })
     }
 
-    /// By how much the clock advances at once; none if no topic needs it.
+    /// The clock step in seconds, or `None` if no topic needs the clock.
     fn step(&self) -> Option<u32> {
         self.ages.shortest().map(|age| (age / STEPS_IN_AGE).clamp(1, STEP_MAX))
     }
@@ -430,17 +426,17 @@ impl LogMachine {
         self.bytes = self.bytes.saturating_sub(bytes).saturating_add(topic.bytes);
         let id = topic.id;
         if before != after {
-            before.map(|floor| self.floors.remove(&(floor, id)));
-            // Not the given name, which may be a slice of a frame that would stay in memory.
+            before.map(|floor| self.low_water_marks.remove(&(floor, id)));
+            // Use the stored name: `name` may be a slice that would keep a whole frame alive.
             let kept = self.topics.get_key_value(name).map(|(kept, _)| kept.clone());
             if let (Some(floor), Some(kept)) = (after, kept) {
-                self.floors.insert((floor, id), kept);
+                self.low_water_marks.insert((floor, id), kept);
             }
         }
         Ok(changed)
     }
 
-    /// Notes the new places of records that were carried forward.
+    /// Updates the index for relocated records.
     fn carry(&mut self, index: u64, parts: &Bytes) -> Answer {
         for part in Part::all(parts.clone()) {
             let topic = self.topics.get(&part.topic);
@@ -451,13 +447,13 @@ impl LogMachine {
         Answer::Done
     }
 
-    /// The records so far back that the log is larger than it should be.
+    /// Collects the records to relocate: those old enough to keep the log above its target size.
     fn spare(&self, slack: u64, past: &dyn AppliedLog) -> Changed {
         let wanted = self.bytes.saturating_mul(2).saturating_add(slack);
-        let mut carry = Carry::new(past);
+        let mut carry = Relocation::new(past);
         if self.log_floor().is_some_and(|floor| self.extent.since(floor) > wanted) {
             let end = self.extent.last(wanted);
-            for name in self.floors.range(..(end, 0)).map(|(_, name)| name) {
+            for name in self.low_water_marks.range(..(end, 0)).map(|(_, name)| name) {
                 if let Some(topic) = self.topics.get(name) {
                     carry.add(name, topic)?;
                 }
@@ -469,8 +465,8 @@ impl LogMachine {
         Ok(Answer::Spare(carry.finish()))
     }
 
-    /// The log contains an append that was not applied.
-    fn pass_over(&mut self, append: &Append) {
+    /// Accounts for an append that is in the log but was not applied.
+    fn skip_append(&mut self, append: &Append) {
         if let Some(topic) = self.topics.get_mut(&append.topic)
             && topic.open.is_some()
         {
@@ -523,13 +519,13 @@ impl LogMachine {
         }
     }
 
-    /// The topic to read, if it is the one that is meant.
+    /// Returns the topic to read, provided that its id matches.
     fn read(&self, read: &Read) -> Result<&Topic, Refusal> {
         let topic = self.topics.get(&read.topic).ok_or(Refusal::TopicUnknown)?;
         if read.id == 0 || read.id == topic.id { Ok(topic) } else { Err(Refusal::TopicUnknown) }
     }
 
-    /// Whether a query about groups has to wait. A replica that lags may not know the topic yet.
+    /// Whether a consumer group query must wait. A lagging replica may not have the topic yet.
     fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
         let Ok(query) = GroupQuery::decode(query) else { return false };
         self.topics.get(topic).map_or(matches!(query, GroupQuery::Ready { .. }), |topic| {
@@ -537,14 +533,13 @@ impl LogMachine {
         })
     }
 
-    /// Whether a reader has to wait, because there are no records for it yet.
+    /// Whether a read must wait for records.
     fn is_ahead(&self, read: &Read) -> bool {
         match self.topics.get(&read.topic) {
             Some(topic) if read.id == 0 || read.id == topic.id => read.from >= topic.next,
-            // A replica that lags may see the one that is meant later.
+            // A lagging replica may not have applied the topic's recreation yet.
             Some(topic) => topic.id < read.id,
-            // A reader that already knows the topic then asks the leader whether it was removed, or is only
-            // missing here.
+            // A reader that knows the topic id fails here, then checks with the leader whether the topic was deleted or this replica is lagging.
             None => read.id == 0,
         }
     }
@@ -569,7 +564,7 @@ impl Machine for LogMachine {
         };
         let answer = changed.unwrap_or_else(|refusal| {
             if let Some(append) = Append::peek(command) {
-                self.pass_over(&append);
+                self.skip_append(&append);
             }
             Answer::Refused(refusal)
         });
@@ -579,7 +574,7 @@ impl Machine for LogMachine {
 
     fn skip(&mut self, index: u64, command: &Bytes) {
         if let Some(append) = Append::peek(command) {
-            self.pass_over(&append);
+            self.skip_append(&append);
         }
         self.extent.add(index, command.len(), self.log_floor());
     }
@@ -605,14 +600,14 @@ impl Machine for LogMachine {
     }
 
     fn log_floor(&self) -> Option<u64> {
-        self.floors.first_key_value().map(|((floor, _), _)| *floor)
+        self.low_water_marks.first_key_value().map(|((floor, _), _)| *floor)
     }
 
     fn alarms(&self) -> Vec<Alarm> {
         let of_groups = self.topics.iter().flat_map(|(name, topic)| {
-            topic.groups.alarms().filter_map(|alarm| around(name, &alarm))
+            topic.groups.alarms().filter_map(|alarm| wrap_timer(name, &alarm))
         });
-        self.clock_alarm().into_iter().chain(of_groups).collect()
+        self.clock_timer().into_iter().chain(of_groups).collect()
     }
 
     fn snapshot(&self) -> Image {
@@ -626,20 +621,20 @@ impl Machine for LogMachine {
     }
 }
 
-/// Converts an alarm of a topic's groups.
-fn around(name: &Bytes, alarm: &GroupAlarm) -> Option<Alarm> {
+/// Wraps a consumer group timer in a log command.
+fn wrap_timer(name: &Bytes, alarm: &GroupAlarm) -> Option<Alarm> {
     let command = Command::Group { topic: name.clone(), command: alarm.command.encode() };
-    // The topic exists, so its name is one.
+    // The topic exists, so its name is valid.
     let command = command.encode().ok()?;
     Some(Alarm { id: alarm.id, after: alarm.after, command })
 }
 
-fn take_alarms(name: &Bytes, changes: Vec<AlarmChange>, effects: &mut Effects) {
+fn apply_timer_changes(name: &Bytes, changes: Vec<AlarmChange>, effects: &mut Effects) {
     for change in changes {
         match change {
             AlarmChange::Clear(id) => effects.clear_alarm(id),
             AlarmChange::Set(alarm) => {
-                if let Some(alarm) = around(name, &alarm) {
+                if let Some(alarm) = wrap_timer(name, &alarm) {
                     effects.set_alarm(alarm);
                 }
             }
@@ -647,7 +642,7 @@ fn take_alarms(name: &Bytes, changes: Vec<AlarmChange>, effects: &mut Effects) {
     }
 }
 
-/// Rows after a name that begin with a prefix, and whether there are more.
+/// Returns the rows after `after` whose names start with `prefix`, and whether more follow.
 fn page<V, R>(
     all: &BTreeMap<Bytes, V>,
     prefix: &[u8],
@@ -656,11 +651,11 @@ fn page<V, R>(
     row: impl Fn(&V) -> R,
 ) -> (Vec<(Bytes, R)>, bool) {
     let limit = usize::from(limit.clamp(1, PAGE_ROWS_MAX));
-    let is_behind = |name: &[u8]| after.is_empty() || name > after.as_ref();
+    let is_after = |name: &[u8]| after.is_empty() || name > after.as_ref();
     let begin = prefix.max(after.as_ref());
     let rows = all.range::<[u8], _>((Bound::Included(begin), Bound::Unbounded));
     let mut rows = rows
-        .skip_while(|(name, _)| !is_behind(name))
+        .skip_while(|(name, _)| !is_after(name))
         .take_while(|(name, _)| name.starts_with(prefix))
         .map(|(name, value)| (name.clone(), row(value)));
     let page = rows.by_ref().take(limit).collect();

@@ -1,8 +1,6 @@
-//! Shell: Runs a replica of a group of topics, and keeps its log small while it leads.
+//! Shell: Starts a log replica and runs its maintenance while it is the leader.
 //!
-//! The machine decides whether records have to be carried forward, and when a topic is worth a round of
-//! compaction. This module asks it from time to time and proposes the commands. Whatever fails is tried again
-//! the next time.
+//! The state machine decides when records must be relocated and when a topic is due for compaction. This module polls it periodically and proposes the commands. Failures are retried on the next pass.
 
 pub(super) mod cleaner;
 
@@ -24,21 +22,19 @@ use crate::replica::{Replica, ReplicaError, ReplicaSettings, WeakReplica};
 use crate::wal::{Disk, RealDisk};
 use cleaner::{Cleaner, RoundError, Step};
 
-/// The most commands in a row; then other work has its turn.
+/// Maximum consecutive relocation commands, so that other maintenance can run.
 const ROUNDS_MAX: usize = 1_000;
-/// Pause between two of them, in which writes of clients find the quorum free.
+/// Pause between maintenance commands, which leaves the quorum free for client writes.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The longest that one of them may take.
+/// The timeout of one maintenance command.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How the leader keeps the log small.
+/// Settings for the leader's log maintenance.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Upkeep {
-    /// How often it checks [default: 5 s]. Larger: disk space is freed later. Smaller: more checks, which are
-    /// cheap.
+    /// The interval between checks [default: 5 s]. Checks are cheap; a longer interval frees disk space later.
     pub every: Duration,
-    /// Bytes that the log may have beyond twice what is kept [default: 64 MiB; at least 1 MiB]. Larger: more
-    /// disk space, but less is written twice.
+    /// How far the Raft log may exceed twice the retained bytes [default: 64 MiB; at least 1 MiB]. Higher values use more disk space but rewrite less.
     pub slack_bytes: u64,
 }
 
@@ -48,16 +44,16 @@ impl Default for Upkeep {
     }
 }
 
-/// Starts a replica of a group of topics on `node`, counted from 0: see [`Replica::start`].
+/// Starts a replica of the zero-based Raft group `group` on `node`. See [`Replica::start`].
 ///
 /// # Panics
 ///
-/// As [`Replica::start`]; and if the number of the group is too high.
+/// As [`Replica::start`], and if `group` is out of range.
 pub fn start(node: &Node, group: u16, settings: ReplicaSettings) -> Replica {
     start_on(Arc::new(RealDisk), node, group, settings)
 }
 
-/// As [`start`], on a disk of the caller's choice.
+/// Like [`start`], but on the given disk.
 ///
 /// # Panics
 ///
@@ -68,18 +64,19 @@ pub fn start_on(
     group: u16,
     settings: ReplicaSettings,
 ) -> Replica {
-    try_start_on(disk, node, group, settings).expect("a node starts one replica of a group")
+    try_start_on(disk, node, group, settings)
+        .expect("a node runs at most one replica of a Raft group")
 }
 
-/// As [`start_on`], without a panic for a group that the node has already.
+/// Like [`start_on`], but returns an error if the node already runs this Raft group.
 ///
 /// # Errors
 ///
-/// [`RegisterError::Taken`]: the node has a replica of this group. Nothing was started.
+/// [`RegisterError::Taken`]: the node already has a replica of this Raft group. Nothing was started.
 ///
 /// # Panics
 ///
-/// Outside a tokio runtime, and if the number of the group is too high.
+/// Outside a tokio runtime, or if `group` is out of range.
 pub fn try_start_on(
     disk: Arc<dyn Disk>,
     node: &Node,
@@ -91,9 +88,7 @@ pub fn try_start_on(
     Ok(replica)
 }
 
-/// Makes a replica of a group of topics keep its log small while it leads, until it is gone. Records that are
-/// kept, but lie before many that are not, are appended again; see [`Command::Carry`]. [`start`] already does
-/// this.
+/// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is dropped. Retained records that precede many dropped ones are relocated; see [`Command::Carry`]. [`start`] already calls this.
 ///
 /// # Panics
 ///
@@ -106,22 +101,24 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
                 return;
             }
             tokio::time::sleep(upkeep.every).await;
-            // Compaction comes first, since dropped records need not be carried.
+            // Compact first, because dropped records need no relocation.
             if let Err(error) = compact(&weak).await {
-                tracing::debug!(%error, "topics were not compacted");
+                tracing::debug!(%error, "compaction failed");
             }
-            if let Err(error) = carry(&weak, upkeep.slack_bytes).await {
-                tracing::debug!(%error, "records were not carried forward");
+            if let Err(error) = relocate(&weak, upkeep.slack_bytes).await {
+                tracing::debug!(%error, "record relocation failed");
             }
         }
     });
 }
 
-/// Compacts every topic that is worth it, once.
+/// Runs one compaction round for every topic that is due.
 async fn compact(replica: &WeakReplica) -> Result<(), ReplicaError> {
     let mut after = Bytes::new();
     loop {
-        let Some(Answer::Dirty(Some(dirty))) = ask(replica, &Query::Dirty { after }).await? else {
+        let Some(Answer::Dirty(Some(dirty))) =
+            query_replica(replica, &Query::Dirty { after }).await?
+        else {
             return Ok(());
         };
         after = dirty.topic.clone();
@@ -131,11 +128,10 @@ async fn compact(replica: &WeakReplica) -> Result<(), ReplicaError> {
         match clean(replica, &mut cleaner).await? {
             Ok(()) => {
                 let (before, left) = cleaner.bytes;
-                tracing::debug!(topic, before, left, "a topic was compacted");
+                tracing::debug!(topic, before, left, "topic compacted");
             }
-            // It was trimmed or deleted meanwhile, or another replica leads; otherwise the next attempt
-            // continues.
-            Err(error) => tracing::info!(topic, %error, "a topic was not compacted"),
+            // The topic was trimmed or deleted, or leadership changed. Otherwise the next pass continues.
+            Err(error) => tracing::info!(topic, %error, "topic compaction aborted"),
         }
     }
 }
@@ -148,14 +144,16 @@ async fn clean(
     loop {
         let (index, answer) = match cleaner.step() {
             Step::Over => return Ok(Ok(())),
-            Step::Ask(query) => (0, ask(replica, &query).await?),
+            Step::Query(query) => (0, query_replica(replica, &query).await?),
             Step::Propose(command) => {
-                let command = command.encode().expect("its names are from the machine");
-                let applied = alive(replica)?.propose(command, TIMEOUT).await?;
+                let command = command.encode().expect("names from the state machine are valid");
+                let applied = upgrade(replica)?.propose(command, TIMEOUT).await?;
                 (applied.index, Answer::decode(&applied.response).ok())
             }
         };
-        let taken = answer.ok_or(RoundError::Odd).and_then(|answer| cleaner.take(index, answer));
+        let taken = answer
+            .ok_or(RoundError::UnexpectedAnswer)
+            .and_then(|answer| cleaner.take(index, answer));
         if taken.is_err() {
             return Ok(taken);
         }
@@ -163,32 +161,35 @@ async fn clean(
     }
 }
 
-/// The replica, for one step only: if its last handle is dropped, it must not have to wait for a whole round.
-fn alive(replica: &WeakReplica) -> Result<Replica, ReplicaError> {
+/// Upgrades the handle for one step only, so that dropping the replica does not wait for a whole round.
+fn upgrade(replica: &WeakReplica) -> Result<Replica, ReplicaError> {
     replica.upgrade().ok_or(ReplicaError::Stopped)
 }
 
-/// Sends a query to this replica, which has to lead.
-async fn ask(replica: &WeakReplica, query: &Query) -> Result<Option<Answer>, ReplicaError> {
-    let query = query.encode().expect("its names are from the machine");
-    Ok(Answer::decode(&alive(replica)?.read_stale(query).await?.response).ok())
+/// Queries this replica, which must be the leader.
+async fn query_replica(
+    replica: &WeakReplica,
+    query: &Query,
+) -> Result<Option<Answer>, ReplicaError> {
+    let query = query.encode().expect("names from the state machine are valid");
+    Ok(Answer::decode(&upgrade(replica)?.read_stale(query).await?.response).ok())
 }
 
-async fn carry(replica: &WeakReplica, slack_bytes: u64) -> Result<(), ReplicaError> {
+async fn relocate(replica: &WeakReplica, slack_bytes: u64) -> Result<(), ReplicaError> {
     let slack = slack_bytes.max(1024 * 1024);
     for _ in 0..ROUNDS_MAX {
-        let answer = ask(replica, &Query::Spare { slack }).await?;
+        let answer = query_replica(replica, &Query::Spare { slack }).await?;
         let Some(command) = answer.and_then(command) else { return Ok(()) };
-        alive(replica)?.propose(command, TIMEOUT).await?;
+        upgrade(replica)?.propose(command, TIMEOUT).await?;
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
 }
 
-/// The command that the machine wants to be proposed, if any.
+/// The relocation command that the state machine requests, if any.
 fn command(answer: Answer) -> Option<Bytes> {
     if let Answer::Refused(refusal) = answer {
-        tracing::warn!(%refusal, "records cannot be carried forward: the log keeps all since");
+        tracing::warn!(%refusal, "cannot relocate records: the Raft log cannot be truncated past them");
     }
     let Answer::Spare(parts) = answer else { return None };
     if parts.is_empty() { None } else { Command::Carry(parts).encode().ok() }

@@ -1,24 +1,23 @@
-//! Shell: Appends records of another cluster to a topic that mirrors one there.
+//! Shell: Appends records copied from another cluster to a mirror topic.
 
 use crate::log::batch::Batch;
 use crate::log::command::answer::Answer;
 use crate::log::copy::{Copy, LEVEL, MARK};
 use crate::log::record::{self, InvalidRecord, WithHeaders};
-use crate::log::{Cursor, Error, Stored, Topic, TopicView, answered, odd};
+use crate::log::{Cursor, Error, Stored, Topic, TopicView, decode_answer, unexpected_answer};
 use crate::protocol::headers::Headers;
 
-/// The cursor by which the topic is a mirror.
+/// The cursor that marks the topic as a mirror.
 pub(super) fn mark(topic: &Topic) -> Cursor {
     topic.cursor(String::from_utf8_lossy(MARK))
 }
 
-/// Whether the members have agreed on a feature level with mirrors.
+/// Whether the agreed feature level supports mirrors.
 pub(super) async fn may_mirror(topic: &Topic) -> Result<bool, Error> {
     Ok(topic.client().await?.agreed_level() >= LEVEL)
 }
 
-/// Appends records with their offsets and timestamps to the topic that `view` shows, if it still ends at `next`.
-/// Returns where it ends then.
+/// Appends records, preserving offsets and timestamps, to the topic identified by `view`, provided that its next offset is still `next`. Returns the new next offset.
 pub(super) async fn copy(
     topic: &Topic,
     view: &TopicView,
@@ -27,13 +26,13 @@ pub(super) async fn copy(
 ) -> Result<u64, Error> {
     let batches = batches(records)?;
     let copy = Copy { topic: topic.name_bytes(), id: view.id, next, batches };
-    match answered(topic.client().await?.command(copy.encode()).await?)? {
+    match decode_answer(topic.client().await?.command(copy.encode()).await?)? {
         (_, Answer::Appended { next, .. }) => Ok(next),
-        (node, _) => Err(odd(node)),
+        (node, _) => Err(unexpected_answer(node)),
     }
 }
 
-/// Records that follow each other and have the same time go together.
+/// Groups consecutive records with equal timestamps into batches.
 fn batches(records: &[(Stored, Headers)]) -> Result<Vec<Batch>, InvalidRecord> {
     let together = |(one, _): &(Stored, Headers), (next, _): &(Stored, Headers)| {
         (one.offset + 1, one.timestamp) == (next.offset, next.timestamp)

@@ -1,34 +1,34 @@
-//! What an append returns.
+//! Results of append operations.
 
 use crate::replica::AckLevel;
 
-/// Records that were appended.
+/// The result of a committed append.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Appended {
-    /// The offset of the first of them; the others follow without a gap.
+    /// The offset of the first record. The others follow consecutively.
     pub first: u64,
     /// The number of records.
     pub count: u64,
-    /// The log index of the command, in the log of the topic's group.
+    /// The index of the command in the Raft log of the topic's Raft group.
     pub index: u64,
-    /// The term of the leader that answered.
+    /// The term of the responding leader.
     pub term: u64,
-    /// How durable the records are.
+    /// The acknowledgement level reached.
     pub level: AckLevel,
 }
 
-/// Records that were appended or handed over, as far as the requested level tells.
+/// The result of an append. Which fields are set depends on the requested acknowledgement level.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Accepted {
-    /// The offset of the first of them; none below the level of the quorum, where it is not decided yet.
+    /// The offset of the first record; `None` below quorum level, where it is not yet assigned.
     pub first: Option<u64>,
     /// The number of records.
     pub count: u64,
-    /// The log index of the command, in the log of the topic's group; none if there was no answer.
+    /// The index of the command in the Raft log of the topic's Raft group; `None` without a response.
     pub index: Option<u64>,
-    /// The term of the leader that answered; none if there was no answer.
+    /// The term of the responding leader; `None` without a response.
     pub term: Option<u64>,
-    /// How durable the records are.
+    /// The acknowledgement level reached.
     pub level: AckLevel,
 }
 

@@ -1,11 +1,8 @@
-//! Shell: Sends appends that wait at the same time as one batch.
+//! Shell: Coalesces concurrent appends into batches.
 //!
-//! While a batch is in flight, further appends collect and leave as the next one. So a single append does not
-//! wait, and many share one entry of the log, its sync and its round trip. Nothing is delayed to fill a
-//! batch.
+//! While one batch is in flight, further appends queue up and form the next. A single append is sent immediately, and concurrent ones share a Raft entry, its sync and its round trip. Nothing is delayed to fill a batch.
 //!
-//! Invariant: a handle has one batch in flight at a time, so records are in the topic in the order in which
-//! they were appended, even after retries.
+//! Invariant: a handle has at most one batch in flight, so records keep their append order, even across retries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,70 +15,70 @@ use crate::log::command::refusal::Refusal;
 use crate::log::error::Error;
 use crate::log::record::WithHeaders;
 
-/// Records of one batch.
+/// Maximum records per batch.
 const RECORDS_MAX: usize = 1_024;
-/// Bytes of one batch, unless one record has more.
+/// Maximum bytes per batch, unless a single append is larger.
 const BYTES_MAX: usize = 1024 * 1024;
-/// KiB of records that may wait; further appends wait for room.
+/// Queue capacity in KiB. Further appends wait for capacity.
 const WAITING_KIB_MAX: usize = 16 * 1024;
 
-/// Where records are appended.
+/// The destination of a batch.
 pub(super) trait Appender: Clone + Send + Sync + 'static {
-    /// Appends records one after the other, all or none.
+    /// Appends the records atomically, at consecutive offsets.
     fn append_together(
         &self,
         records: &[WithHeaders],
     ) -> impl Future<Output = Result<Appended, Error>> + Send;
 }
 
-/// The appends that wait for one topic.
+/// The append queue of one topic handle.
 #[derive(Debug)]
 pub(super) struct Batcher {
     state: Mutex<State>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     waiting: VecDeque<Waiting>,
-    /// Whether a task is sending them.
+    /// Whether a task is draining the queue.
     is_sending: bool,
 }
 
-/// Records that are to be appended together.
+/// A queued append, whose records must stay together.
 #[derive(Debug)]
 struct Waiting {
     records: Vec<WithHeaders>,
     bytes: usize,
     reply: oneshot::Sender<Result<Appended, Error>>,
-    /// Returned when the append is answered.
-    _room: OwnedSemaphorePermit,
+    /// Released when the append completes.
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Batcher {
     pub(super) fn new() -> Self {
-        Self { state: Mutex::default(), room: Arc::new(Semaphore::new(WAITING_KIB_MAX)) }
+        Self { state: Mutex::default(), capacity: Arc::new(Semaphore::new(WAITING_KIB_MAX)) }
     }
 
-    /// Waits for room for so many bytes.
-    pub(super) async fn room(&self, bytes: usize) -> OwnedSemaphorePermit {
+    /// Waits for `bytes` of queue capacity.
+    pub(super) async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
         let kib = (bytes / 1024 + 1).min(WAITING_KIB_MAX);
-        let kib = u32::try_from(kib).expect("it was limited");
-        let room = Arc::clone(&self.room).acquire_many_owned(kib).await;
-        room.expect("nobody closes it")
+        let kib = u32::try_from(kib).expect("capped above");
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(kib).await;
+        permit.expect("the semaphore is never closed")
     }
 
-    /// Adds records to those that wait, and makes sure that a task sends them.
+    /// Queues the records and spawns the sending task unless it is running.
     pub(super) fn put(
         self: &Arc<Self>,
         topic: &impl Appender,
         records: Vec<WithHeaders>,
-        room: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) -> oneshot::Receiver<Result<Appended, Error>> {
         let (reply, answer) = oneshot::channel();
         let bytes = records.iter().map(WithHeaders::encoded_bytes).sum();
         let mut state = self.state.lock();
-        state.waiting.push_back(Waiting { records, bytes, reply, _room: room });
+        state.waiting.push_back(Waiting { records, bytes, reply, _permit: permit });
         if !std::mem::replace(&mut state.is_sending, true) {
             let (batcher, topic) = (Arc::clone(self), topic.clone());
             tokio::spawn(async move { batcher.send_all(topic).await });
@@ -89,15 +86,15 @@ impl Batcher {
         answer
     }
 
-    /// Sends one batch after the other until nothing waits.
+    /// Sends batches sequentially until the queue is empty.
     async fn send_all(self: Arc<Self>, topic: impl Appender) {
-        // If the runtime ends, those that still wait notice that their channel is closed.
+        // If the runtime shuts down, waiting callers see their channel close.
         while let Some(batch) = self.take() {
             send(&topic, batch).await;
         }
     }
 
-    /// The next batch; none if nothing waits, and then the task ends.
+    /// Takes the next batch. Returns `None` if the queue is empty, which ends the task.
     fn take(&self) -> Option<Vec<Waiting>> {
         let mut state = self.state.lock();
         let (mut batch, mut records, mut bytes) = (Vec::new(), 0, 0);
@@ -114,7 +111,7 @@ impl Batcher {
 }
 
 impl Waiting {
-    /// Whether the topic may have refused the batch because of its other records.
+    /// Whether the refusal can only have been caused by other records in the batch.
     fn is_blameless(&self, refusal: Refusal) -> bool {
         if let Refusal::TooLarge { limit } = refusal {
             return self.records.iter().all(|record| record.bytes() as u64 <= limit);
@@ -123,18 +120,17 @@ impl Waiting {
     }
 }
 
-/// Appends a batch, and answers each append in it. If the topic refuses one record, the others must not fail
-/// with it.
+/// Appends a batch and replies to each append in it. A rejected record must not fail the other appends.
 async fn send(topic: &impl Appender, mut batch: Vec<Waiting>) {
     while !batch.is_empty() {
         let result = append(topic, &batch).await;
-        let Err(Error::Refused(refusal)) = &result else { return tell(batch, &result) };
+        let Err(Error::Refused(refusal)) = &result else { return reply_all(batch, &result) };
         let (rest, to_blame): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|waiting| waiting.is_blameless(*refusal));
         if to_blame.is_empty() {
-            return tell(rest, &result);
+            return reply_all(rest, &result);
         }
-        tell(to_blame, &result);
+        reply_all(to_blame, &result);
         batch = rest;
     }
 }
@@ -145,7 +141,7 @@ async fn append(topic: &impl Appender, batch: &[Waiting]) -> Result<Appended, Er
     topic.append_together(&records).await
 }
 
-fn tell(batch: Vec<Waiting>, result: &Result<Appended, Error>) {
+fn reply_all(batch: Vec<Waiting>, result: &Result<Appended, Error>) {
     let mut before = 0;
     for waiting in batch {
         let count = waiting.records.len() as u64;
@@ -162,14 +158,14 @@ mod tests {
 
     fn waiting(batcher: &Batcher, records: usize, bytes: usize) {
         let (reply, _) = oneshot::channel();
-        let room = Arc::clone(&batcher.room).try_acquire_owned().unwrap();
+        let permit = Arc::clone(&batcher.capacity).try_acquire_owned().unwrap();
         let records = vec![WithHeaders::default(); records];
-        batcher.state.lock().waiting.push_back(Waiting { records, bytes, reply, _room: room });
+        batcher.state.lock().waiting.push_back(Waiting { records, bytes, reply, _permit: permit });
     }
 
-    /// Batches are large where much waits, and no larger than their limits but for a single one.
+    /// A backlog produces full batches. Only a single oversized append may exceed the limits.
     #[test]
-    fn batch_takes_what_waits_within_its_limits() {
+    fn batch_drains_queue_up_to_its_limits() {
         let batcher = Batcher::new();
         let sizes = || batcher.take().map(|batch| batch.len());
         assert_eq!(sizes(), None);
@@ -179,7 +175,7 @@ mod tests {
             waiting(&batcher, records, bytes);
         }
         assert_eq!(sizes(), Some(2), "1,025 records");
-        assert_eq!(sizes(), Some(1), "a byte too much");
+        assert_eq!(sizes(), Some(1), "over the byte limit");
         for _ in 0..4 {
             assert_eq!(sizes(), Some(1));
         }

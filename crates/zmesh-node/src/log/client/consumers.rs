@@ -1,4 +1,4 @@
-//! The client of consumer groups, whose members share the work on a topic.
+//! The client side of consumer groups.
 
 pub(in crate::log) mod delivery;
 pub(in crate::log) mod error;

@@ -1,10 +1,10 @@
-//! Shell: Cursors: offsets in a topic that are stored under a name.
+//! Shell: Cursors: named, durable offsets in a topic.
 
 use bytes::Bytes;
 
-use super::known_topic::Told;
+use super::known_topic::KnownTopic;
 use super::topic::Topic;
-use super::{answered, odd};
+use super::{decode_answer, unexpected_answer};
 use crate::log::bookmark::Origin;
 use crate::log::command::answer::Answer;
 use crate::log::command::query::Query;
@@ -12,111 +12,98 @@ use crate::log::command::refusal::Refusal;
 use crate::log::command::{Command, Expected, TOPIC_ID_LEVEL};
 use crate::log::error::Error;
 
-/// A named offset that is replicated with the topic, so that a reader can continue after a restart, on any
-/// node. The idea is Liftbridge's.
+/// A named offset that is replicated with the topic, so that a reader can resume after a restart, on any node. The idea comes from Liftbridge.
 ///
-/// A cursor only changes when it is stored: reading records does not move it, storing it acknowledges
-/// nothing, and records are not kept for it. Store the offset of the next record to read, after the records
-/// before it have been processed. A topic has up to 1,024 cursors.
+/// A cursor changes only when it is stored: reading does not advance it, storing it acknowledges nothing, and it does not affect retention. Store the offset of the next record to read, after processing all earlier records. A topic has up to 1,024 cursors.
 ///
-/// A cursor belongs to its topic. The handle remembers the topic for which it was last loaded, or first
-/// stored. If that was deleted and created again since, storing and clearing are refused with
-/// [`Refusal::TopicRemade`](crate::log::Refusal), because the old offset means nothing in the new topic.
-/// [`load`](Self::load) switches to the new one.
+/// The handle is bound to the topic incarnation for which it was last loaded or first stored. If that topic has since been deleted and recreated, storing and clearing fail with [`Refusal::TopicRemade`](crate::log::Refusal), because the old offset is meaningless in the new topic. [`load`](Self::load) rebinds the handle to the new topic.
 #[derive(Clone, Debug)]
 pub struct Cursor {
     topic: Topic,
     name: Bytes,
-    told: Told,
+    known_topic: KnownTopic,
 }
 
 impl Topic {
-    /// The handle to a cursor, whether it exists or not.
+    /// Returns a handle to a cursor, which need not exist.
     pub fn cursor(&self, name: impl Into<String>) -> Cursor {
         Cursor::new(self.clone(), name.into())
     }
 
-    /// The cursors of the topic, sorted by name, from behind `after` on (an empty one begins with the first):
-    /// at most `limit`, and at most 1,000.
+    /// Lists the topic's cursors, sorted by name, starting after `after` (empty for the first page). Returns at most `limit` cursors, capped at 1,000.
     ///
     /// # Errors
     ///
-    /// [`Error`]; it changes nothing.
+    /// [`Error`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn cursors(&self, after: &str, limit: u16) -> Result<Vec<(String, u64)>, Error> {
         let began = self.clock().now();
-        // As in `offset_at`.
-        let (origin, _) = self.look(began).await?;
-        self.told.set(origin);
+        // Identify the topic first, because the response does not.
+        let (origin, _) = self.lookup(began).await?;
+        self.known_topic.set(origin);
         let (topic, after) = (self.name_bytes(), Bytes::from(after.to_owned()));
         let query = Query::Cursors { topic, after, limit }.encode()?;
-        match answered(self.client_of(Some(origin), began).await?.query(query).await?)? {
+        match decode_answer(self.client_of(Some(origin), began).await?.query(query).await?)? {
             (_, Answer::Cursors { cursors, .. }) => {
                 let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
                 Ok(cursors.into_iter().map(|(cursor, offset)| (name(cursor), offset)).collect())
             }
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 }
 
 impl Cursor {
     pub(super) fn new(topic: Topic, name: String) -> Self {
-        Self { topic, name: name.into(), told: Told::default() }
+        Self { topic, name: name.into(), known_topic: KnownTopic::default() }
     }
 
-    /// The stored offset; none if it was never stored, or was cleared. Sees every store that was acknowledged
-    /// before the call.
+    /// Returns the stored offset, or `None` if it was never stored or was cleared. Sees every store acknowledged before the call.
     ///
     /// # Errors
     ///
-    /// [`Error`], with [`Refusal::TopicUnknown`](crate::log::Refusal) if there is no topic. It
-    /// changes nothing.
+    /// [`Error`], with [`Refusal::TopicUnknown`](crate::log::Refusal) if the topic does not exist. The call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn load(&self) -> Result<Option<u64>, Error> {
         let query = Query::Cursor { topic: self.topic.name_bytes(), cursor: self.name.clone() };
         let query = query.encode()?;
-        // This comes first, since the answer does not say which topic it is about: this one or a later one.
-        // If it is a later one, stores are refused.
+        // Identify the topic first, because the response does not. If the response is from a later incarnation, subsequent stores are rejected.
         let began = self.topic.clock().now();
-        let (origin, _) = self.topic.look(began).await?;
-        match answered(self.topic.client_of(Some(origin), began).await?.query(query).await?)? {
+        let (origin, _) = self.topic.lookup(began).await?;
+        match decode_answer(self.topic.client_of(Some(origin), began).await?.query(query).await?)? {
             (_, Answer::Cursor(offset)) => {
-                self.told.set(origin);
-                self.topic.told().set(origin);
+                self.known_topic.set(origin);
+                self.topic.known_topic().set(origin);
                 Ok(offset)
             }
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 
-    /// Stores an offset, whatever was stored before. Returns once it is on the disks of a quorum.
+    /// Stores an offset unconditionally. Returns once it is durable on a quorum.
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) means that the topic is another one. With
-    /// [`Effect::Unknown`](crate::error::Effect::Unknown) the offset may have been stored, or may still be. It is
-    /// safe to store it again.
+    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) if the topic was recreated. With [`Effect::Unknown`](crate::error::Effect::Unknown) the offset may have been stored, or may still be. Retrying is safe.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it.
+    /// Dropping the future does not cancel the operation.
     pub async fn store(&self, offset: u64) -> Result<(), Error> {
         self.set(Expected::Any, offset).await
     }
 
-    /// As [`store`](Self::store), but only if the present offset is `expected`, or if there is none and none
-    /// is expected. So two readers that use the same cursor notice each other.
+    /// Like [`store`](Self::store), but only if the current offset equals `expected`, where `None` means that the cursor must not exist. This lets two readers of the same cursor detect each other.
     ///
     /// # Errors
     ///
-    /// As [`store`](Self::store); [`Refusal::CursorMismatch`](crate::log::Refusal) has the present offset.
+    /// As [`store`](Self::store); [`Refusal::CursorMismatch`](crate::log::Refusal) contains the current offset.
     ///
     /// # Cancel safety
     ///
@@ -125,7 +112,7 @@ impl Cursor {
         self.set(expected.map_or(Expected::Absent, Expected::Offset), offset).await
     }
 
-    /// Removes the cursor. It is not an error if there is none.
+    /// Deletes the cursor. Succeeds if it does not exist.
     ///
     /// # Errors
     ///
@@ -133,7 +120,7 @@ impl Cursor {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn clear(&self) -> Result<(), Error> {
         let topic = self.topic.name_bytes();
         self.change(&Command::ClearCursor { topic, cursor: self.name.clone() }).await
@@ -147,18 +134,17 @@ impl Cursor {
         self.change(&Command::SetCursor { topic, cursor, expected, offset }).await?;
         match replicas_check {
             true => Ok(()),
-            false => self.undo_if_remade(origin, offset).await,
+            false => self.undo_if_recreated(origin, offset).await,
         }
     }
 
-    /// Replicas of the first release store an offset in whichever topic has the name when it arrives. If that
-    /// was a new one, the cursor goes back to its beginning, so that no record is left out.
-    async fn undo_if_remade(&self, origin: Origin, offset: u64) -> Result<(), Error> {
+    /// Replicas of the first release store an offset without checking the topic id. If the topic was recreated, resets the cursor to 0 so that no record is skipped.
+    async fn undo_if_recreated(&self, origin: Origin, offset: u64) -> Result<(), Error> {
         let checked = self.topic.check(origin, self.topic.clock().now()).await;
         let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
         let (topic, cursor) = (self.topic.name_bytes(), self.name.clone());
         let expected = Expected::Offset(offset);
-        // A refusal means that the new topic does not have this offset.
+        // A refusal means that the offset was not stored in the new topic.
         self.topic
             .command_of(None, &Command::SetCursor { topic, cursor, expected, offset: 0 })
             .await?;
@@ -167,19 +153,19 @@ impl Cursor {
 
     async fn change(&self, command: &Command) -> Result<(), Error> {
         let origin = self.origin().await?;
-        match answered(self.topic.command_of(Some(origin), command).await?)? {
+        match decode_answer(self.topic.command_of(Some(origin), command).await?)? {
             (_, Answer::Done) => Ok(()),
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 
-    /// The topic that the cursor belongs to: if it was not loaded, the last one that `topic` was told about.
+    /// The topic incarnation that the cursor is bound to. Until loaded, this is the last one that the topic handle saw.
     async fn origin(&self) -> Result<Origin, Error> {
-        let origin = match self.told.get().or_else(|| self.topic.told().get()) {
+        let origin = match self.known_topic.get().or_else(|| self.topic.known_topic().get()) {
             Some(origin) => origin,
-            None => self.topic.look(self.topic.clock().now()).await?.0,
+            None => self.topic.lookup(self.topic.clock().now()).await?.0,
         };
-        self.told.set(origin);
+        self.known_topic.set(origin);
         Ok(origin)
     }
 }

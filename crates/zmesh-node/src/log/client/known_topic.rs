@@ -1,4 +1,4 @@
-//! The topic that a handle was last told about.
+//! Tracks which topic incarnation a handle's offsets refer to.
 
 use std::sync::Arc;
 
@@ -6,11 +6,11 @@ use parking_lot::Mutex;
 
 use crate::log::bookmark::Origin;
 
-/// The topic that a handle was last told about, if any. Clones share it.
+/// The topic incarnation that a handle last saw, if any. Shared between clones.
 #[derive(Clone, Debug, Default)]
-pub(in crate::log) struct Told(Arc<Mutex<Option<Origin>>>);
+pub(in crate::log) struct KnownTopic(Arc<Mutex<Option<Origin>>>);
 
-impl Told {
+impl KnownTopic {
     pub(super) fn by(origin: Origin) -> Self {
         Self(Arc::new(Mutex::new(Some(origin))))
     }
@@ -19,7 +19,7 @@ impl Told {
         *self.0.lock()
     }
 
-    /// The topic that an offset belongs to; any topic for offset 0.
+    /// The incarnation that `offset` refers to. Returns `None` for offset 0, which is valid in any.
     pub(super) fn of(&self, offset: u64) -> Option<Origin> {
         self.get().filter(|_| offset > 0)
     }

@@ -1,41 +1,39 @@
-//! What happens to a reader that falls behind: it blocks, skips records or gets an error.
+//! Policies for a slow reader: block, skip records or fail.
 //!
-//! Pure: the time is passed in. The idea is the suicidal snail of the ZeroMQ guide: a reader that is too slow
-//! should say so, rather than work on outdated records.
+//! Pure: the time is passed in. This is the Suicidal Snail pattern from the ZeroMQ guide: a slow reader should fail rather than process outdated records.
 
 use std::time::Duration;
 
 /// What a tail does when its reader falls behind.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum OnLag {
-    /// It blocks: only what the reader takes is fetched. Records wait in the log as long as they are kept.
+    /// Applies backpressure: records are fetched only as they are consumed, and remain available until retention removes them.
     #[default]
     Block,
     /// It skips the oldest records until the reader is within the limits, and [counts](super::Tail::skipped)
     /// them.
     DropOldest(Lag),
-    /// It ends with [`TooSlow`](crate::log::Error::TooSlow).
+    /// Fails with [`TooSlow`](crate::log::Error::TooSlow).
     Fail(Lag),
 }
 
-/// How far a reader may be behind; without a limit, any distance.
+/// The maximum lag of a reader. A field set to `None` imposes no limit.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Lag {
-    /// How many records it may still have to take.
+    /// The maximum number of unread records.
     pub records: Option<u64>,
-    /// How old the oldest record that it has not taken may be: the time from the writer's timestamp to the
-    /// reader's wall clock. If these clocks differ, the age is wrong by as much.
+    /// The maximum age of the oldest unread record, from the producer's timestamp to the reader's wall clock. Clock skew between the two directly affects the result.
     pub age: Option<Duration>,
 }
 
-/// Where a reader is.
+/// The position of a reader.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Position {
-    /// The next offset that it takes.
+    /// The next offset to read.
     pub(super) next: u64,
     /// The offset after the last record of the topic.
     pub(super) end: u64,
-    /// The timestamp of the next record, in milliseconds since 1970.
+    /// The timestamp of the next record, in milliseconds since the Unix epoch.
     pub(super) timestamp: u64,
 }
 
@@ -51,18 +49,18 @@ impl Position {
 }
 
 impl Lag {
-    /// Whether a reader is further behind than this.
+    /// Whether a reader at `at` exceeds either limit.
     pub(super) fn is_exceeded(&self, at: Position, now_ms: u64) -> bool {
         self.records.is_some_and(|limit| at.records() > limit)
             || self.age.is_some_and(|limit| at.records() > 0 && at.age(now_ms) > limit)
     }
 
-    /// The offset from which on the number of records is within the limit.
+    /// The lowest offset that satisfies the record limit.
     pub(super) fn near_enough(&self, end: u64) -> u64 {
         self.records.map_or(0, |limit| end.saturating_sub(limit))
     }
 
-    /// The timestamp from which on the age is within the limit.
+    /// The oldest timestamp that satisfies the age limit.
     pub(super) fn young_enough(&self, now_ms: u64) -> Option<u64> {
         let age = u64::try_from(self.age?.as_millis()).unwrap_or(u64::MAX);
         Some(now_ms.saturating_sub(age))
@@ -73,7 +71,7 @@ impl Lag {
 mod tests {
     use super::*;
 
-    /// Both sides of each limit, and neither without one.
+    /// Checks both sides of each limit, and the unlimited default.
     #[test]
     fn lag_is_exceeded_beyond_its_limits_only() {
         let at = Position { next: 10, end: 15, timestamp: 1_000 };
@@ -88,6 +86,6 @@ mod tests {
         assert_eq!(age(499).young_enough(1_500), Some(1_001));
         assert!(!Lag::default().is_exceeded(at, u64::MAX));
         let all = Position { next: 15, ..at };
-        assert!(!age(0).is_exceeded(all, u64::MAX), "there is nothing that could be old");
+        assert!(!age(0).is_exceeded(all, u64::MAX), "no unread records");
     }
 }

@@ -1,8 +1,6 @@
 //! Shell: Follows a topic.
 //!
-//! The reader has one page, and the next one is fetched meanwhile; no more is fetched until the reader takes
-//! it. Invariant: records are given in the order of their offsets, each once, and only those that
-//! [`Tail::skipped`] counts are left out.
+//! The next page is prefetched while the reader consumes the current one, and no further. Invariant: records are returned once each, in offset order, and only those counted by [`Tail::skipped`] are omitted.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,7 +11,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::lag::{OnLag, Position};
-use super::reach::{origin, page, stored};
+use super::lookup::{origin, page, stored};
 use super::topic::{ReadLimits, Stored, Topic};
 use crate::error::ErrorCode;
 use crate::log::bookmark::{Bookmark, Origin};
@@ -25,17 +23,14 @@ use crate::protocol::headers::Headers;
 use crate::replica::ClientError;
 use crate::time::{Clock, Time};
 
-/// Wait before another replica is asked when one failed.
+/// Delay before trying another replica after a failure.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Returns the records of a topic one after the other, and waits for those that are not there yet.
+/// Returns the records of a topic in order, and waits for new ones.
 ///
-/// Only records on the disks of a quorum are returned, in order, each once and without gaps. A tail reads
-/// from a replica of its own node, if there is one, else from any other. When that is lost, or has had
-/// nothing new for a while, it continues at another.
+/// Only committed records are returned, without duplicates or gaps. A tail prefers a replica on its own node, and otherwise reads from any replica. It switches replicas when the current one fails or has had no new records for a while.
 ///
-/// At the end of the topic, or while there is no topic, it waits without limit; only the wait for each answer
-/// of a replica has the timeout of the [`Log`](super::Log).
+/// At the end of the topic, or while the topic does not exist, it waits indefinitely. The timeout of the [`Log`](super::Log) applies only to each response from a replica.
 ///
 /// # Examples
 ///
@@ -43,7 +38,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// # async fn example(topic: zmesh::log::Topic) -> Result<(), zmesh::log::Error> {
 /// use zmesh::log::{Lag, OnLag, Start};
 ///
-/// // Rather fail than work on what is a thousand records old.
+/// // Fail rather than fall more than 1,000 records behind.
 /// let limit = Lag { records: Some(1_000), age: None };
 /// let mut tail = topic.tail(Start::End).on_lag(OnLag::Fail(limit));
 /// loop {
@@ -56,40 +51,40 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct Tail {
     on_lag: OnLag,
     limits: ReadLimits,
-    /// The offset to return next, once it is known where to begin.
+    /// The next offset to return, once the start is resolved.
     position: Option<u64>,
     /// The end of the topic when the last page was read.
     end: u64,
     skipped: u64,
     page: VecDeque<(Stored, Headers)>,
-    /// Those of the record that was returned last.
+    /// The headers of the last record returned.
     headers: Headers,
-    /// The next page, while it is being fetched.
+    /// The prefetch of the next page.
     ahead: Option<JoinHandle<Fetched>>,
     source: Source,
     start: Start,
-    /// The stream has returned its last error.
+    /// The stream has yielded a terminal error.
     #[cfg(feature = "stream")]
     has_ended: bool,
 }
 
-/// Where the records come from.
+/// The state needed to fetch pages.
 #[derive(Clone, Debug)]
 struct Source {
     topic: Topic,
-    /// The topic that is read, once it is known.
+    /// The topic incarnation being read, once known.
     origin: Option<Origin>,
-    /// Changes whenever another replica is to be asked.
+    /// Selects the replica; incremented to switch to another.
     turn: usize,
     clock: Clock,
 }
 
-/// Where a page is to begin.
+/// The start of a page to fetch.
 #[derive(Clone, Copy, Debug)]
-enum Begin {
+enum PageStart {
     Offset(u64),
     Start(Start),
-    /// The first record with at least this time and at least this offset.
+    /// The first record with a timestamp of at least `time` and an offset of at least `least`.
     Time {
         time: u64,
         least: u64,
@@ -99,29 +94,26 @@ enum Begin {
 /// Records with their headers, and the end of the topic.
 type Found = (Vec<(Stored, Headers)>, u64);
 
-/// A page that was fetched.
+/// The result of fetching a page.
 #[derive(Debug)]
 struct Fetched {
     source: Source,
-    /// Where it begins, if that could be found out; this stays valid after a later error.
+    /// The start offset, if it was resolved. Valid even if `result` is an error.
     begin: Option<u64>,
-    /// Its records, at least one, and the end of the topic. Records at its beginning may be missing if they
-    /// are not kept any more.
+    /// At least one record, and the end of the topic. Leading records may be missing if retention removed them.
     result: Result<Found, Error>,
 }
 
 impl Topic {
-    /// Follows the topic: returns the records that are there, and then those that are appended.
+    /// Follows the topic: returns existing records, then new ones as they are appended.
     pub fn tail(&self, from: Start) -> Tail {
         Tail::new(self.clone(), from)
     }
 
-    /// As [`tail`](Self::tail), from a bookmark on. It ends with
-    /// [`Refusal::TopicRemade`](crate::log::Refusal) or [`ClientError::OtherCluster`] if the topic is not the
-    /// one of the bookmark.
-    pub fn tail_at(&self, place: &Bookmark) -> Tail {
-        let topic = self.told_of(place.origin);
-        Tail::new(topic, Start::Offset(place.offset))
+    /// Like [`tail`](Self::tail), but starts at a bookmark. Fails with [`Refusal::TopicRemade`](crate::log::Refusal) or [`ClientError::OtherCluster`] if the bookmark belongs to a different topic.
+    pub fn tail_at(&self, bookmark: &Bookmark) -> Tail {
+        let topic = self.bound_to(bookmark.origin);
+        Tail::new(topic, Start::Offset(bookmark.offset))
     }
 }
 
@@ -145,62 +137,56 @@ impl Tail {
         }
     }
 
-    /// What happens when the reader falls behind [default: [`OnLag::Block`]]. The number of records behind is
-    /// known for each page, so it is noticed one page late at most.
+    /// Sets the slow-reader policy [default: [`OnLag::Block`]]. The end of the topic is updated once per page, so lag is detected at most one page late.
     pub fn on_lag(mut self, on_lag: OnLag) -> Self {
         self.on_lag = on_lag;
         self
     }
 
-    /// How much is fetched at once. At most two such pages are in memory.
+    /// Sets the page size. At most two pages are held in memory.
     pub fn with_limits(mut self, limits: ReadLimits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// [`with_limits`](Self::with_limits), under its former name.
+    /// Former name of [`with_limits`](Self::with_limits).
     #[doc(hidden)]
     pub fn limits(self, limits: ReadLimits) -> Self {
         self.with_limits(limits)
     }
 
-    /// The offset that is returned next; none as long as it is not known where to begin.
+    /// The next offset to be returned, or `None` until the start is resolved.
     pub fn position(&self) -> Option<u64> {
         self.position
     }
 
-    /// The position of the next record, for programs that store their position themselves; none as long as
-    /// the topic has not been seen.
+    /// A bookmark for the next record, for applications that store their own position. `None` until the topic has been found.
     pub fn bookmark(&self) -> Option<Bookmark> {
         let (origin, offset) = (self.source.origin?, self.position?);
         Some(Bookmark { origin, offset })
     }
 
-    /// The headers of the record that was returned last.
+    /// The headers of the last record returned.
     pub fn headers(&self) -> &Headers {
         &self.headers
     }
 
-    /// The number of records that were skipped: by [`OnLag::DropOldest`], or, with it, because they were not
-    /// kept any more.
+    /// The number of records skipped under [`OnLag::DropOldest`], including those that retention had already removed.
     pub fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// The next record. Waits until there is one.
+    /// Waits for the next record.
     ///
     /// # Errors
     ///
-    /// [`Error`]; the tail keeps its position, and continues there when it is called again.
+    /// [`Error`]. The tail keeps its position, and the next call resumes from it.
     ///
     /// - [`Error::TooSlow`]: the reader is further behind than [`OnLag::Fail`] allows.
-    /// - [`Error::Refused`] with [`Refusal::OffsetTooOld`]: the next record is not kept any more. With
-    ///   [`OnLag::DropOldest`] the tail continues at the oldest that is kept instead.
-    /// - [`Error::Refused`] with [`Refusal::TopicUnknown`]: the topic was deleted; with
-    ///   [`Refusal::TopicRemade`], there is another one of its name, whose records are not returned.
-    /// - [`Error::Client`] with [`ClientError::OtherCluster`]: there is another cluster now, whose records
-    ///   are not returned.
-    /// - [`Error::Client`]: no replica has answered within the timeout.
+    /// - [`Error::Refused`] with [`Refusal::OffsetTooOld`]: the next record is no longer retained. With [`OnLag::DropOldest`] the tail skips to the oldest retained record instead.
+    /// - [`Error::Refused`] with [`Refusal::TopicUnknown`]: the topic was deleted. With [`Refusal::TopicRemade`]: it was also recreated; the new topic's records are not returned.
+    /// - [`Error::Client`] with [`ClientError::OtherCluster`]: the cluster was replaced; the new cluster's records are not returned.
+    /// - [`Error::Client`]: no replica responded within the timeout.
     ///
     /// # Cancel safety
     ///
@@ -218,7 +204,7 @@ impl Tail {
         }
     }
 
-    /// The next record of the page, unless the reader is too far behind.
+    /// Takes the next buffered record, applying the slow-reader policy.
     fn take(&mut self) -> Result<Option<Stored>, Error> {
         let Some((first, _)) = self.page.front() else { return Ok(None) };
         let now = self.source.topic.unix_ms();
@@ -252,15 +238,15 @@ impl Tail {
             next = next.max(first.offset + 1);
             self.page.pop_front();
         }
-        // What is being fetched may have to be skipped as well.
+        // The prefetched page may have to be skipped as well.
         self.stop();
-        self.fetch(Begin::Time { time, least: next });
+        self.fetch(PageStart::Time { time, least: next });
     }
 
-    /// Waits for the page that is being fetched, and starts to fetch the next one.
+    /// Waits for the prefetched page, then starts prefetching the next.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.ahead.is_none() {
-            self.fetch(self.position.map_or(Begin::Start(self.start), Begin::Offset));
+            self.fetch(self.position.map_or(PageStart::Start(self.start), PageStart::Offset));
         }
         let Some(ahead) = &mut self.ahead else { return Poll::Ready(Err(ended())) };
         let fetched = ready!(Pin::new(ahead).poll(cx));
@@ -273,12 +259,12 @@ impl Tail {
         let (records, end) = result?;
         (self.end, self.page) = (end, records.into());
         if let Some((last, _)) = self.page.back() {
-            self.fetch(Begin::Offset(last.offset + 1));
+            self.fetch(PageStart::Offset(last.offset + 1));
         }
         Poll::Ready(Ok(()))
     }
 
-    fn fetch(&mut self, from: Begin) {
+    fn fetch(&mut self, from: PageStart) {
         let skips = matches!(self.on_lag, OnLag::DropOldest(_));
         self.ahead = Some(tokio::spawn(self.source.clone().fetch(from, self.limits, skips)));
     }
@@ -311,8 +297,8 @@ impl futures_core::Stream for Tail {
 }
 
 impl Source {
-    /// Asks one replica after the other until there is a record, or an error is final.
-    async fn fetch(mut self, from: Begin, limits: ReadLimits, skips: bool) -> Fetched {
+    /// Tries the replicas in turn until one returns a record or an error is terminal.
+    async fn fetch(mut self, from: PageStart, limits: ReadLimits, skips: bool) -> Fetched {
         let (begin, result) = match self.resolve(from).await {
             Ok(begin) => (Some(begin), self.fetch_from(begin, limits, skips).await),
             Err(error) => (None, Err(error)),
@@ -320,29 +306,31 @@ impl Source {
         Fetched { source: self, begin, result }
     }
 
-    /// The offset at which to begin.
-    async fn resolve(&mut self, from: Begin) -> Result<u64, Error> {
+    /// Resolves `from` to an offset.
+    async fn resolve(&mut self, from: PageStart) -> Result<u64, Error> {
         let start = match from {
-            Begin::Offset(offset) | Begin::Time { time: 0, least: offset } => return Ok(offset),
-            Begin::Time { time, least } => {
+            PageStart::Offset(offset) | PageStart::Time { time: 0, least: offset } => {
+                return Ok(offset);
+            }
+            PageStart::Time { time, least } => {
                 let found = self.topic.find(self.origin, time, self.clock.now()).await?;
                 return Ok(found.max(least));
             }
-            Begin::Start(start) => start,
+            PageStart::Start(start) => start,
         };
         if let Start::Offset(offset) = start
-            && let Some(origin) = self.topic.told().of(offset)
+            && let Some(origin) = self.topic.known_topic().of(offset)
         {
             self.origin = Some(origin);
             return Ok(offset);
         }
-        // The topic is looked up even if the offset is known: it may be created again during the wait.
-        let begin = match self.topic.look(self.clock.now()).await {
+        // Look up the topic even if the offset is known, to detect a recreation while waiting.
+        let begin = match self.topic.lookup(self.clock.now()).await {
             Ok((origin, view)) => {
                 self.found(origin);
                 (view.first, view.next)
             }
-            // The tail begins when the topic is created.
+            // The tail starts once the topic is created.
             Err(Error::Refused(Refusal::TopicUnknown)) => (0, 0),
             Err(error) => return Err(error),
         };
@@ -353,11 +341,11 @@ impl Source {
         })
     }
 
-    /// Remembers the topic for all further reads, and for offsets that the program gets.
+    /// Binds further reads, and the offsets returned to the application, to this incarnation.
     fn found(&mut self, origin: Origin) {
         if self.origin != Some(origin) {
             self.origin = Some(origin);
-            self.topic.told().set(origin);
+            self.topic.known_topic().set(origin);
         }
     }
 
@@ -368,13 +356,13 @@ impl Source {
         skips: bool,
     ) -> Result<Found, Error> {
         let timeout = self.topic.log().timeout;
-        let mut heard = self.clock.now();
+        let mut last_response = self.clock.now();
         loop {
-            let error = match self.ask(from, limits).await {
+            let error = match self.long_poll(from, limits).await {
                 Ok((origin, page)) if page.batches.is_empty() => {
                     self.found(origin);
                     // Another replica may be better connected.
-                    (heard, self.turn) = (self.clock.now(), self.turn.wrapping_add(1));
+                    (last_response, self.turn) = (self.clock.now(), self.turn.wrapping_add(1));
                     continue;
                 }
                 Ok((origin, page)) => match self.check(from, origin, &page) {
@@ -387,16 +375,16 @@ impl Source {
                 }
                 Err(Error::Refused(Refusal::TopicUnknown)) => {
                     self.check_topic().await?;
-                    (heard, self.turn) = (self.clock.now(), self.turn.wrapping_add(1));
+                    (last_response, self.turn) = (self.clock.now(), self.turn.wrapping_add(1));
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
                 Err(error) => error,
             };
-            // A replica that is gone or damaged may not be the only one.
+            // If this replica is unreachable or corrupt, another one may work.
             let is_of_replica = error.is_retryable()
                 || matches!(error.code(), ErrorCode::NoReplica | ErrorCode::Corrupt);
-            if !is_of_replica || self.is_late(heard, timeout) {
+            if !is_of_replica || self.has_timed_out(last_response, timeout) {
                 return Err(error);
             }
             self.turn = self.turn.wrapping_add(1);
@@ -404,8 +392,8 @@ impl Source {
         }
     }
 
-    /// Asks the replica whose turn it is for records, and waits there until there are some.
-    async fn ask(&self, from: u64, limits: ReadLimits) -> Result<(Origin, Page), Error> {
+    /// Long-polls the currently selected replica for records.
+    async fn long_poll(&self, from: u64, limits: ReadLimits) -> Result<(Origin, Page), Error> {
         let client = self.topic.client_of(self.origin, self.clock.now()).await?;
         let query = self.topic.read_query(&client, self.origin, from, limits);
         let replicas = client.replicas();
@@ -414,14 +402,14 @@ impl Source {
             Some(replica) if !client.is_local() || !self.turn.is_multiple_of(2) => {
                 client.wait_on(replica, query).await?
             }
-            // Without a replica, the client finds out why there is none: there may be another cluster.
+            // With no replica, let the client determine the cause: the cluster may have been replaced.
             Some(_) | None => client.wait(query).await?,
         };
         let page = page(answer)?;
         Ok((origin(&client, page.id), page))
     }
 
-    /// The records of a page. They have to begin at the requested offset, or behind a gap.
+    /// Decodes a page. It must start at the requested offset unless the topic has gaps.
     fn check(&mut self, from: u64, origin: Origin, page: &Page) -> Result<Found, Error> {
         let records = stored(page, from)?;
         if records.first().is_none_or(|(first, _)| first.offset != from && !page.gaps) {
@@ -429,13 +417,13 @@ impl Source {
         }
         self.found(origin);
         if !self.topic.log().local.is_empty() {
-            // Back to the replica of this node.
+            // Switch back to the local replica.
             self.turn = self.turn.next_multiple_of(2);
         }
         Ok((records, page.next))
     }
 
-    /// Fails if the topic is not there any more. A replica that lags may not know that yet; the leader does.
+    /// Fails if the topic no longer exists. Queries the leader, because a lagging replica may not know yet.
     async fn check_topic(&self) -> Result<(), Error> {
         match self.origin {
             Some(origin) => self.topic.check(origin, self.clock.now()).await,
@@ -443,12 +431,15 @@ impl Source {
         }
     }
 
-    fn is_late(&self, heard: Time, timeout: Duration) -> bool {
-        self.clock.now().saturating_since(heard) >= timeout
+    fn has_timed_out(&self, last_response: Time, timeout: Duration) -> bool {
+        self.clock.now().saturating_since(last_response) >= timeout
     }
 }
 
 fn ended() -> Error {
-    ClientError::Refused { code: ErrorCode::ShuttingDown, message: "the runtime ends".to_owned() }
-        .into()
+    ClientError::Refused {
+        code: ErrorCode::ShuttingDown,
+        message: "the runtime is shutting down".to_owned(),
+    }
+    .into()
 }

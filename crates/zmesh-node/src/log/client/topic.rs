@@ -8,8 +8,8 @@ use tokio::sync::OnceCell;
 
 use super::appended::{Accepted, Appended};
 use super::batch::{Appender, Batcher};
-use super::known_topic::Told;
-use super::{Log, answered, odd};
+use super::known_topic::KnownTopic;
+use super::{Log, decode_answer, unexpected_answer};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::log::bookmark::{Bookmark, Origin};
@@ -25,23 +25,16 @@ use crate::replica::session::IdempotencyKey;
 use crate::replica::{Acknowledged, Acks, Applied, Client, ClientError};
 use crate::time::Clock;
 
-/// How long an append with headers waits for the replicas to agree that they understand them, which new members do
-/// soon after they have joined.
-const AGREES_WITHIN: Duration = Duration::from_secs(1);
-/// Time between two looks.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// How long an append with headers waits for the replicas to agree on a feature level that supports them. New members agree shortly after joining.
+const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between checks of the feature level.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A handle to one topic. Clones are cheap, and append in one common order.
+/// A handle to one topic. Clones are cheap and share one append order.
 ///
-/// The first append creates the topic with default options, which keep all records, unless
-/// [`existing`](Self::existing) is called. See [`Log`].
+/// Unless [`existing`](Self::existing) is called, the first append creates the topic with default options, which retain all records. See [`Log`].
 ///
-/// The handle remembers which topic it was last told about, by a [view](Self::view), a [read](Self::read) or
-/// any other answer with offsets; offsets are taken for those of this topic. If it was deleted and created
-/// again since, reading, appending or trimming at an offset is refused with
-/// [`Refusal::TopicRemade`](crate::log::Refusal) until the handle is told about the new one. If there is
-/// another cluster now, the error is [`ClientError::OtherCluster`]. Offset 0 is the beginning of any topic.
-/// Programs that store offsets themselves should store [bookmarks](Bookmark).
+/// The handle is bound to the topic incarnation that it last saw in a [view](Self::view), a [read](Self::read) or another response with offsets, and interprets offsets relative to it. If the topic has since been deleted and recreated, reading, appending or trimming at an offset fails with [`Refusal::TopicRemade`](crate::log::Refusal) until the handle sees the new topic. If the cluster was replaced, the error is [`ClientError::OtherCluster`]. Offset 0 is valid in any incarnation. Applications that store their own position should store [bookmarks](Bookmark).
 #[derive(Clone, Debug)]
 pub struct Topic {
     pub(super) log: Log,
@@ -49,41 +42,40 @@ pub struct Topic {
     must_exist: bool,
     pub(super) client: Arc<OnceCell<Client>>,
     batcher: Arc<Batcher>,
-    pub(super) told: Told,
+    pub(super) known_topic: KnownTopic,
 }
 
 /// A record with its offset in a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Stored {
-    /// Its offset, counted from 0.
+    /// The offset, counted from 0.
     pub offset: u64,
-    /// When its writer appended it, by the writer's clock, in milliseconds since 1970. For information only:
-    /// the order is that of the offsets.
+    /// The producer's timestamp, in milliseconds since the Unix epoch. Informational only: offsets define the order.
     pub timestamp: u64,
-    /// What was appended.
+    /// The record as appended.
     pub record: Record,
 }
 
-/// Records that were read.
+/// The result of a read.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Records {
-    /// In order; without gaps unless `gaps` is set.
+    /// The records in offset order, without gaps unless `gaps` is set.
     pub records: Vec<Stored>,
     /// Whether records may be missing because a later one has the same key: the topic was
     /// [compacted](crate::log::Compaction).
     pub gaps: bool,
-    /// The oldest offset that is kept.
+    /// The oldest retained offset.
     pub first: u64,
     /// The offset that the next record will get.
     pub end: u64,
 }
 
-/// How much is read at once.
+/// Limits for a single read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReadLimits {
-    /// Bytes [default: 1 MiB; up to 4 MiB]. A larger first batch is returned alone.
+    /// Maximum bytes [default: 1 MiB; up to 4 MiB]. If the first batch is larger, only that batch is returned.
     pub bytes: u32,
-    /// Records [default: 65,536].
+    /// Maximum records [default: 65,536].
     pub records: u32,
 }
 
@@ -113,51 +105,44 @@ impl Topic {
             must_exist: false,
             client: Arc::default(),
             batcher,
-            told: Told::default(),
+            known_topic: KnownTopic::default(),
         }
     }
 
-    /// Does not create the topic: an append to a topic that does not exist is refused.
+    /// Disables automatic creation: appends fail if the topic does not exist.
     pub fn existing(mut self) -> Self {
         self.must_exist = true;
         self.batcher = Arc::new(Batcher::new());
         self
     }
 
-    /// Its name.
+    /// The name of the topic.
     pub fn name(&self) -> &str {
         &self.name
     }
 
     // ---- appending -------------------------------------------------------------------------
 
-    /// Appends a record, perhaps [with headers](Record::with_headers). Returns its offset once it is on the disks of a
-    /// quorum.
+    /// Appends a record, optionally [with headers](Record::with_headers). Returns its offset once it is durable on a quorum.
     ///
-    /// The record is appended once, however often it has to be submitted. Records of this handle and its
-    /// clones are in the topic in the order of the calls. While a batch is in flight, further records collect
-    /// and are sent together, in batches of up to 1,024 records or 1 MiB. The timeout counts from when the
-    /// batch is sent.
+    /// The record is appended exactly once, regardless of retries. Appends through this handle and its clones preserve call order. While a batch is in flight, further records are queued and then sent in batches of up to 1,024 records or 1 MiB. The timeout starts when the batch is sent.
     ///
     /// # Errors
     ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the record may have been appended, or may
-    /// still be. If more than 16 MiB are waiting, the call waits for room; if there is none within the
-    /// timeout, the error is `WOULD_BLOCK` and nothing was sent.
+    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the record may have been appended, or may still be. If more than 16 MiB are queued, the call waits for capacity. If that wait times out, the error is `WOULD_BLOCK` and nothing was sent.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel the record.
+    /// Dropping the future does not cancel the append.
     pub async fn append(&self, record: impl Into<WithHeaders>) -> Result<Appended, Error> {
         self.append_batch(vec![record]).await
     }
 
-    /// Appends records one after the other, all or none; otherwise as [`append`](Self::append).
+    /// Appends records atomically, at consecutive offsets. Otherwise like [`append`](Self::append).
     ///
     /// # Errors
     ///
-    /// As [`append`](Self::append); there must be 1 to 65,536 records, of no more than 8 MiB less 1 KiB
-    /// together.
+    /// As [`append`](Self::append). A batch must have 1 to 65,536 records and total at most 8 MiB minus 1 KiB.
     ///
     /// # Cancel safety
     ///
@@ -168,23 +153,20 @@ impl Topic {
     {
         let records: Vec<WithHeaders> = records.into_iter().map(Into::into).collect();
         let bytes = self.check_records(&records).await?;
-        let room = tokio::time::timeout(self.log.timeout, self.batcher.room(bytes)).await;
-        let Ok(room) = room else { return Err(full().into()) };
-        match self.batcher.put(self, records, room).await {
+        let permit = tokio::time::timeout(self.log.timeout, self.batcher.reserve(bytes)).await;
+        let Ok(permit) = permit else { return Err(full().into()) };
+        match self.batcher.put(self, records, permit).await {
             Ok(result) => result,
             // The runtime has shut down while the batch was in flight.
             Err(_) => Err(lost().into()),
         }
     }
 
-    /// Appends records if the first of them gets the offset `expected`: a caller that has read up to there
-    /// knows that no other record came in between. It does not wait for other appends of the handle.
+    /// Appends records only if the first one gets the offset `expected`. A caller that has read up to that offset thus knows that no other record intervened. Does not wait for the handle's other appends.
     ///
     /// # Errors
     ///
-    /// As [`append_batch`](Self::append_batch); [`Refusal::OffsetMismatch`](crate::log::Refusal) has the
-    /// offset that the next record will get, and [`Refusal::TopicRemade`](crate::log::Refusal) means that the
-    /// topic is another one.
+    /// As [`append_batch`](Self::append_batch). [`Refusal::OffsetMismatch`](crate::log::Refusal) contains the actual next offset; [`Refusal::TopicRemade`](crate::log::Refusal) means that the topic was recreated.
     ///
     /// # Cancel safety
     ///
@@ -196,17 +178,15 @@ impl Topic {
         let append = self.encode(records).await?;
         let append = Append { expected: Some(expected), must_exist: self.must_exist, ..append };
         let (count, command) = (u64::from(append.count), Command::Append(append));
-        let (node, applied) = self.command_of(self.told.of(expected), &command).await?;
+        let (node, applied) = self.command_of(self.known_topic.of(expected), &command).await?;
         self.appended(node, applied, count)
     }
 
-    /// Appends records that are appended once, whichever program does it and however often: see
-    /// [`Client::once`]. With `expected`, the first of them has to get this offset. The call does not wait for
-    /// other appends of the handle, and may be overtaken by them.
+    /// Appends records idempotently: repeating the call with the same key, from any process, appends them only once. See [`Client::once`]. If `expected` is set, the first record must get that offset. The call is not ordered relative to the handle's other appends.
     ///
     /// # Errors
     ///
-    /// As [`append_at`](Self::append_at); with the code `SERIAL_MISMATCH` the key was used for something else.
+    /// As [`append_at`](Self::append_at). The code `SERIAL_MISMATCH` means that the key was used for a different command.
     ///
     /// # Cancel safety
     ///
@@ -227,17 +207,13 @@ impl Topic {
         self.appended(node, applied, count)
     }
 
-    /// Appends records one after the other, and returns when `acks` is reached: sooner than
-    /// [`append_batch`](Self::append_batch), or when more replicas have them.
+    /// Appends records at consecutive offsets and returns once the acknowledgement level `acks` is reached, which may be weaker or stronger than that of [`append_batch`](Self::append_batch).
     ///
-    /// Below the level of the quorum they are appended at most once, or not at all if anything goes wrong,
-    /// and it is not reported if the topic refuses them. The call does not wait for other appends of the
-    /// handle, and may be overtaken by them.
+    /// Below quorum level the records are appended at most once: any failure may lose them, and a rejection by the topic is not reported. The call is not ordered relative to the handle's other appends.
     ///
     /// # Errors
     ///
-    /// As [`append_batch`](Self::append_batch); with the code `NOT_ON_ALL` the records are in the topic, but
-    /// the level was not reached.
+    /// As [`append_batch`](Self::append_batch). The code `NOT_ON_ALL` means that the records were appended but the requested level was not reached.
     ///
     /// # Cancel safety
     ///
@@ -272,7 +248,7 @@ impl Topic {
         Ok(Append::with_headers(self.name_bytes(), self.unix_ms(), &records)?)
     }
 
-    /// The size of the records, if they can be one batch that the replicas understand.
+    /// Checks that the records form a valid batch that the replicas support, and returns its size.
     async fn check_records(&self, records: &[WithHeaders]) -> Result<usize, Error> {
         let bytes = check(records)?;
         let began = self.clock().now();
@@ -280,56 +256,53 @@ impl Topic {
             if self.client_of(None, began).await?.agreed_level() >= HEADERS_LEVEL {
                 break;
             }
-            if self.clock().now().saturating_since(began) >= AGREES_WITHIN {
+            if self.clock().now().saturating_since(began) >= FEATURE_LEVEL_TIMEOUT {
                 return Err(Error::NoHeaders);
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(bytes)
     }
 
-    /// Whether records may have headers: all members understand them.
+    /// Whether all members support record headers.
     #[doc(hidden)]
     pub async fn takes_headers(&self) -> Result<bool, Error> {
         let client = self.client_of(None, self.clock().now()).await?;
         Ok(client.agreed_level() >= HEADERS_LEVEL)
     }
 
-    /// The result of an append of `count` records that was applied.
+    /// Decodes the result of an applied append of `count` records.
     fn appended(&self, node: NodeId, applied: Applied, count: u64) -> Result<Appended, Error> {
         let (index, term, level) = (applied.index, applied.term, applied.level);
-        match answered((node, applied))? {
+        match decode_answer((node, applied))? {
             (_, Answer::Appended { id, first, .. }) => {
-                // A handle that already knows offsets keeps its topic.
-                if self.told.get().is_none() {
+                // An append never rebinds a handle that is already bound to an incarnation.
+                if self.known_topic.get().is_none() {
                     let cluster = self.client.get().and_then(Client::cluster);
-                    self.told.set(cluster.map(|cluster| Origin { cluster, id }));
+                    self.known_topic.set(cluster.map(|cluster| Origin { cluster, id }));
                 }
                 Ok(Appended { first, count, index, term, level })
             }
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 
     // ---- reading ---------------------------------------------------------------------------
 
-    /// Reads records from an offset on; returns none if there are none yet. Sees every record that was
-    /// acknowledged before the call, and only records on the disks of a quorum.
+    /// Reads records starting at offset `from`; the result is empty if there are none yet. Sees every record acknowledged before the call, and only committed records.
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read changes nothing. [`Refusal::OffsetTooOld`](crate::log::Refusal) has the oldest
-    /// offset that is kept, and [`Refusal::TopicRemade`](crate::log::Refusal) means that the topic is another
-    /// one.
+    /// [`Error`]; a read has no side effects. [`Refusal::OffsetTooOld`](crate::log::Refusal) contains the oldest retained offset; [`Refusal::TopicRemade`](crate::log::Refusal) means that the topic was recreated.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn read(&self, from: u64, limits: ReadLimits) -> Result<Records, Error> {
         Ok(self.read_with_headers(from, limits).await?.0)
     }
 
-    /// As [`read`](Self::read), with the headers of each record, in the same order.
+    /// Like [`read`](Self::read), but also returns the headers of each record, in the same order.
     ///
     /// # Errors
     ///
@@ -337,32 +310,32 @@ impl Topic {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn read_with_headers(
         &self,
         from: u64,
         limits: ReadLimits,
     ) -> Result<(Records, Vec<Headers>), Error> {
-        let (origin, records, headers) = self.read_of(self.told.of(from), from, limits).await?;
-        self.told.set(origin);
+        let (origin, records, headers) =
+            self.read_of(self.known_topic.of(from), from, limits).await?;
+        self.known_topic.set(origin);
         Ok((records, headers))
     }
 
-    /// As [`read`](Self::read), from a bookmark on.
+    /// Like [`read`](Self::read), but starts at a bookmark.
     ///
     /// # Errors
     ///
-    /// As [`read`](Self::read); [`Refusal::TopicRemade`](crate::log::Refusal) or
-    /// [`ClientError::OtherCluster`] means that the topic is not the one of the bookmark.
+    /// As [`read`](Self::read). [`Refusal::TopicRemade`](crate::log::Refusal) or [`ClientError::OtherCluster`] means that the bookmark belongs to a different topic.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
-    pub async fn read_at(&self, place: &Bookmark, limits: ReadLimits) -> Result<Records, Error> {
-        Ok(self.read_at_with_headers(place, limits).await?.0)
+    /// Dropping the future has no effect.
+    pub async fn read_at(&self, bookmark: &Bookmark, limits: ReadLimits) -> Result<Records, Error> {
+        Ok(self.read_at_with_headers(bookmark, limits).await?.0)
     }
 
-    /// As [`read_at`](Self::read_at), with the headers of each record, in the same order.
+    /// Like [`read_at`](Self::read_at), but also returns the headers of each record, in the same order.
     ///
     /// # Errors
     ///
@@ -370,149 +343,144 @@ impl Topic {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn read_at_with_headers(
         &self,
-        place: &Bookmark,
+        bookmark: &Bookmark,
         limits: ReadLimits,
     ) -> Result<(Records, Vec<Headers>), Error> {
-        let of = Some(place.origin);
-        let (origin, records, headers) = self.read_of(of, place.offset, limits).await?;
-        self.told.set(origin);
+        let of = Some(bookmark.origin);
+        let (origin, records, headers) = self.read_of(of, bookmark.offset, limits).await?;
+        self.known_topic.set(origin);
         Ok((records, headers))
     }
 
-    /// The offset of the first record that has at least this timestamp, in milliseconds since 1970, or comes
-    /// after one that has; the offset of the next record if there is none. Timestamps are those of the
-    /// writers' clocks.
+    /// Returns the offset of the first record whose timestamp, or that of an earlier record, is at least `timestamp` (milliseconds since the Unix epoch). Returns the next offset if there is no such record. Timestamps come from the producers' clocks.
     ///
     /// # Errors
     ///
-    /// [`Error`]; it changes nothing.
+    /// [`Error`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn offset_at(&self, timestamp: u64) -> Result<u64, Error> {
         let began = self.clock().now();
-        // The answer does not say which topic it is about: this one, or one that the handle does not know.
-        let (origin, _) = self.look(began).await?;
-        self.told.set(origin);
+        // Identify the topic first, because the response does not.
+        let (origin, _) = self.lookup(began).await?;
+        self.known_topic.set(origin);
         self.find(Some(origin), timestamp, began).await
     }
 
-    /// The offset that the next record will get: after every record that was acknowledged before the call.
+    /// Returns the offset that the next record will get. Reflects every append acknowledged before the call.
     ///
     /// # Errors
     ///
-    /// [`Error`]; it changes nothing.
+    /// [`Error`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn end(&self) -> Result<u64, Error> {
         Ok(self.view().await?.next)
     }
 
-    /// A handle that remembers this topic.
-    pub(super) fn told_of(&self, origin: Origin) -> Self {
-        Self { told: Told::by(origin), ..self.clone() }
+    /// Returns a handle bound to the given incarnation.
+    pub(super) fn bound_to(&self, origin: Origin) -> Self {
+        Self { known_topic: KnownTopic::by(origin), ..self.clone() }
     }
 
-    /// An offset that the handle was told, as a bookmark; none if it has not been told about any topic yet.
+    /// Converts an offset from this handle to a bookmark. Returns `None` if the handle has not seen the topic yet.
     pub fn bookmark(&self, offset: u64) -> Option<Bookmark> {
-        self.told.get().map(|origin| Bookmark { origin, offset })
+        self.known_topic.get().map(|origin| Bookmark { origin, offset })
     }
 
-    // ---- the topic itself ------------------------------------------------------------------
+    // ---- topic management ------------------------------------------------------------------
 
-    /// Creates the topic. It is not an error if it exists with the same options.
+    /// Creates the topic. Succeeds if it already exists with the same options.
     ///
     /// # Errors
     ///
-    /// [`Error`]: [`Refusal::TopicExists`](crate::log::Refusal) if it has other options; with
-    /// [`Effect::Unknown`](crate::error::Effect::Unknown) it may have been created.
+    /// [`Error`]: [`Refusal::TopicExists`](crate::log::Refusal) if it exists with different options. With [`Effect::Unknown`](crate::error::Effect::Unknown) it may have been created.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn create(&self, options: TopicOptions) -> Result<TopicView, Error> {
         self.change_topic(&Command::Create { topic: self.name_bytes(), options }).await
     }
 
-    /// Replaces all options of the topic. Records beyond the new limits are removed at once, or soon if the
-    /// limit is their age.
+    /// Replaces all options of the topic. New size and count limits apply immediately, a new age limit shortly afterwards.
     ///
     /// # Errors
     ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have been done.
+    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn configure(&self, options: TopicOptions) -> Result<TopicView, Error> {
         self.change_topic(&Command::Configure { topic: self.name_bytes(), options }).await
     }
 
-    /// Removes the topic with all its records, cursors and groups. It is not an error if there is none. Its
-    /// tails end; a new topic of the same name begins at offset 0.
+    /// Deletes the topic with all its records, cursors and consumer groups. Succeeds if it does not exist. Its tails fail, and a new topic of the same name starts at offset 0.
     ///
     /// # Errors
     ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have been done.
+    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete(&self) -> Result<(), Error> {
-        match answered(self.command_of(None, &Command::Delete { topic: self.name_bytes() }).await?)?
-        {
+        match decode_answer(
+            self.command_of(None, &Command::Delete { topic: self.name_bytes() }).await?,
+        )? {
             (_, Answer::Done) => {
-                self.told.set(None);
+                self.known_topic.set(None);
                 Ok(())
             }
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 
-    /// Removes the records before an offset, and returns the oldest offset that is kept.
+    /// Deletes the records below offset `before`, and returns the oldest retained offset.
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) means that the topic is another one, and with
-    /// [`Effect::Unknown`](crate::error::Effect::Unknown) the operation may have been done.
+    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) if the topic was recreated. With [`Effect::Unknown`](crate::error::Effect::Unknown) the trim may have taken effect.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
         let command = Command::Trim { topic: self.name_bytes(), before };
-        match answered(self.command_of(self.told.of(before), &command).await?)? {
+        match decode_answer(self.command_of(self.known_topic.of(before), &command).await?)? {
             (_, Answer::Offset(first)) => Ok(first),
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 
-    /// The options and the present state of the topic.
+    /// Returns the options and current state of the topic.
     ///
     /// # Errors
     ///
-    /// [`Error`]: [`Refusal::TopicUnknown`](crate::log::Refusal) if there is none. It changes nothing.
+    /// [`Error`]: [`Refusal::TopicUnknown`](crate::log::Refusal) if the topic does not exist. The call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn view(&self) -> Result<TopicView, Error> {
-        let (origin, view) = self.look(self.clock().now()).await?;
-        self.told.set(origin);
+        let (origin, view) = self.lookup(self.clock().now()).await?;
+        self.known_topic.set(origin);
         Ok(view)
     }
 
-    // ---- for the other parts of the client -------------------------------------------------
+    // ---- client internals ------------------------------------------------------------------
 
-    /// The topic that the handle and its clones were last told about.
-    pub(super) fn told(&self) -> &Told {
-        &self.told
+    /// The topic incarnation that the handle and its clones last saw.
+    pub(super) fn known_topic(&self) -> &KnownTopic {
+        &self.known_topic
     }
 
     #[doc(hidden)]
@@ -520,12 +488,12 @@ impl Topic {
         Bytes::from(self.name.clone())
     }
 
-    /// The wall clock of the node that the topic is reached through.
+    /// The wall clock of the handle's node.
     pub(super) fn unix_ms(&self) -> u64 {
         self.log.node.wall().unix_ms()
     }
 
-    /// The monotonic clock of that node.
+    /// The monotonic clock of the handle's node.
     pub(in crate::log) fn clock(&self) -> Clock {
         self.log.node.clock()
     }
@@ -535,15 +503,15 @@ impl Topic {
     }
 
     async fn change_topic(&self, command: &Command) -> Result<TopicView, Error> {
-        match answered(self.command_of(None, command).await?)? {
+        match decode_answer(self.command_of(None, command).await?)? {
             (_, Answer::Topic(view)) => Ok(view),
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 }
 
 impl Stored {
-    /// The record as `zmesh log read --json` and HTTP write it. What is no text is in base64, and says so.
+    /// The JSON form used by `zmesh log read --json` and the HTTP API. Binary data is base64-encoded and marked as such.
     #[cfg(feature = "replica")]
     pub fn to_json(&self) -> serde_json::Value {
         let (value, encoding) = json::encoded(self.value());
@@ -559,7 +527,7 @@ impl Stored {
         record
     }
 
-    /// As [`to_json`](Self::to_json), with the headers of the record if it has any.
+    /// Like [`to_json`](Self::to_json), but includes the record's headers, if any.
     #[cfg(feature = "replica")]
     pub fn to_json_with(&self, headers: &Headers) -> serde_json::Value {
         let mut record = self.to_json();
@@ -569,18 +537,18 @@ impl Stored {
         record
     }
 
-    /// Its key, if it has one.
+    /// The record's key, if any.
     pub fn key(&self) -> Option<&Bytes> {
         self.record.key.as_ref()
     }
 
-    /// Its content.
+    /// The record's value.
     pub fn value(&self) -> &Bytes {
         &self.record.value
     }
 }
 
-/// The size of the records, if they can be one batch.
+/// Checks that the records form a valid batch, and returns its size.
 fn check(records: &[WithHeaders]) -> Result<usize, Error> {
     if records.is_empty() || records.len() > crate::log::BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count.into());
@@ -600,14 +568,14 @@ fn check(records: &[WithHeaders]) -> Result<usize, Error> {
 fn full() -> ClientError {
     ClientError::Refused {
         code: ErrorCode::WouldBlock,
-        message: "too many records wait to be appended".to_owned(),
+        message: "the append queue is full".to_owned(),
     }
 }
 
 fn lost() -> ClientError {
     ClientError::Unknown {
         code: ErrorCode::ShuttingDown,
-        message: "the runtime ended".to_owned(),
+        message: "the runtime shut down".to_owned(),
         command: None,
     }
 }

@@ -1,4 +1,4 @@
-//! Answers of a log, as bytes.
+//! Log responses and their encoding.
 //!
 //! ```text
 //! answer    0                                                          done
@@ -9,11 +9,11 @@
 //!           5 | more u8 | (topic | view)...                            topics
 //!           6 | present u8 | offset u64                                cursor
 //!           7 | more u8 | (cursor | offset u64)...                     cursors
-//!           8 | response of groups                                     groups
+//!           8 | consumer group response                                consumer group
 //!           9 | carry, or nothing                                      spare
 //!          10 | nothing, or topic | id u64 | from u64 | until u64 | tombstones u64   dirty
 //!         255 | number u8 | detail u64                                 refused
-//!         255 | 19 | is u64 | was u64                                  refused: another topic
+//!         255 | 19 | is u64 | was u64                                  refused: topic recreated
 //! batch     base u64 | timestamp ms u64 | count u32 | bytes u32 | record...
 //! view      id u64 | options | first u64 | next u64 | bytes u64 | timestamp ms u64 | cursors u32
 //! topic, cursor   bytes u8 | name
@@ -44,66 +44,64 @@ const SPARE: u8 = 9;
 const DIRTY: u8 = 10;
 const REFUSED: u8 = 255;
 
-/// An answer of the log.
+/// A response from the log state machine.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Answer {
     /// Records were appended.
     Appended {
         /// The topic's id.
         id: u64,
-        /// Offset of the first of them.
+        /// The offset of the first record.
         first: u64,
-        /// The offset after the last of them.
+        /// The offset after the last record.
         next: u64,
     },
-    /// The offset of a cursor; none if there is none.
+    /// The offset of a cursor, or `None` if it does not exist.
     Cursor(Option<u64>),
-    /// Cursors in the order of their names.
+    /// A page of cursors, sorted by name.
     Cursors {
-        /// Each with its offset.
+        /// Cursor names and offsets.
         cursors: Vec<(Bytes, u64)>,
-        /// Whether there are more after them.
+        /// Whether more cursors follow.
         more: bool,
     },
-    /// A topic that is worth a round of compaction; none if none is.
+    /// A topic that is due for compaction, if any.
     Dirty(Option<Dirty>),
     /// The command was applied.
     Done,
-    /// The answer of a topic's groups: a [`GroupResponse`](crate::log::consumers::GroupResponse), which is
-    /// not decoded here.
+    /// An encoded [`GroupResponse`](crate::log::consumers::GroupResponse), which is not decoded here.
     Group(Bytes),
-    /// An offset: the one that was searched, or the first that is kept.
+    /// The offset found by a search, or the oldest retained offset after a trim.
     Offset(u64),
     /// Records of a topic.
     Records(Page),
-    /// The command or query was refused, and changed nothing.
+    /// The command or query was rejected and had no effect.
     Refused(Refusal),
-    /// What is to be carried forward, as the body of [`Command::Carry`](crate::log::Command::Carry);
-    /// nothing if there is no need.
+    /// The records to relocate, as the body of a [`Command::Carry`](crate::log::Command::Carry). Empty if no relocation is needed.
     Spare(Bytes),
     /// A topic.
     Topic(TopicView),
-    /// Topics in the order of their names.
+    /// A page of topics, sorted by name.
     Topics {
-        /// Each with its name.
+        /// Topic names and states.
         topics: Vec<(Bytes, TopicView)>,
-        /// Whether there are more after them.
+        /// Whether more topics follow.
         more: bool,
     },
 }
 
-/// What a round of compaction has to do.
+/// The offset ranges for a compaction round.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Dirty {
     /// The topic.
     pub topic: Bytes,
     /// The topic's id.
     pub id: u64,
-    /// Before this offset, no record is replaced by a later one that is also before it.
+    /// The records below this offset are already compacted: they contain no duplicate keys.
     pub from: u64,
-    /// Before this offset, records may be compacted.
+    /// Records below this offset may be compacted.
     pub until: u64,
-    /// Before this offset, tombstones may be dropped.
+    /// Tombstones below this offset may be dropped.
     pub tombstones: u64,
 }
 
@@ -112,9 +110,9 @@ pub struct Dirty {
 pub struct Page {
     /// The topic's id.
     pub id: u64,
-    /// The oldest offset that is kept.
+    /// The oldest retained offset.
     pub first: u64,
-    /// The offset that the next record will have, as far as the replica that answered has applied.
+    /// The offset of the next record, according to the responding replica's applied state.
     pub next: u64,
     /// Whether records may be missing because a later one has the same key.
     pub gaps: bool,
@@ -122,34 +120,33 @@ pub struct Page {
     pub batches: Vec<Batch>,
 }
 
-/// The options and the present state of a topic.
+/// The options and current state of a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct TopicView {
     /// Distinguishes the topic from a deleted one of the same name: the log index of the entry that created
     /// it.
     pub id: u64,
-    /// Its options.
+    /// The topic options.
     pub options: TopicOptions,
-    /// The oldest offset that is kept.
+    /// The oldest retained offset.
     pub first: u64,
     /// The offset that the next record will have.
     pub next: u64,
-    /// Bytes of the records that are kept, in whole intervals of the index.
+    /// Bytes of retained records, rounded to whole index intervals.
     pub bytes: u64,
-    /// The latest timestamp of any record so far, by its writer's clock, in milliseconds since 1970; 0 if
-    /// there was no record.
+    /// The highest producer timestamp so far, in milliseconds since the Unix epoch, or 0 if nothing was appended.
     pub timestamp: u64,
-    /// The number of its cursors.
+    /// The number of cursors.
     pub cursors: u32,
 }
 
-/// The bytes are not an answer.
+/// The bytes are not a valid response.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("not an answer of the log")]
+#[error("malformed log response")]
 pub struct InvalidAnswer;
 
 impl Answer {
-    /// The bytes of the answer.
+    /// Encodes the response.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -201,11 +198,11 @@ impl Answer {
         out.freeze()
     }
 
-    /// Reads an answer; names and records are slices of `bytes`.
+    /// Decodes a response. Names and records are slices of `bytes`.
     ///
     /// # Errors
     ///
-    /// [`InvalidAnswer`]: the bytes are something else.
+    /// [`InvalidAnswer`]: the input is malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidAnswer> {
         Self::read(&mut bytes.clone()).map_err(|_| InvalidAnswer)
     }
@@ -313,7 +310,7 @@ fn put(out: &mut BytesMut, kind: u8, numbers: &[u64]) {
     }
 }
 
-/// Reads names with their values until nothing is left.
+/// Decodes name-value rows to the end of the input.
 fn rows<T>(
     input: &mut Bytes,
     take: impl Fn(&mut Bytes) -> Result<T, InvalidCommand>,
@@ -362,7 +359,7 @@ mod tests {
     fn some_answer() -> impl Strategy<Value = Answer> {
         let name = || "[a-z]{1,9}".prop_map(|name| Bytes::from(name.into_bytes()));
         let refusal = (1_u8..20, any::<u64>()).prop_map(|(number, detail)| {
-            // Those without a detail have none on the wire.
+            // Variants without a detail field discard the value.
             let refusal = Refusal::from_parts(number, detail).unwrap();
             Answer::Refused(refusal)
         });
@@ -391,12 +388,12 @@ mod tests {
     }
 
     proptest! {
-        /// What is read is what was answered, or it is no answer.
+        /// A response decodes to what was encoded, and a truncated one is rejected.
         #[test]
         fn answers_round_trip(answer in some_answer(), cut in any::<prop::sample::Index>()) {
             let bytes = answer.encode();
             prop_assert_eq!(Answer::decode(&bytes), Ok(answer.clone()));
-            // Rows have no number before them, so a page may end between two of them.
+            // Rows have no count prefix, so a page cut between two rows is still valid.
             let cut = bytes.slice(..cut.index(bytes.len()));
             if let Ok(less) = Answer::decode(&cut) {
                 prop_assert_eq!(less.encode(), cut);
@@ -411,7 +408,7 @@ mod tests {
             }
         }
 
-        /// Whatever a peer sends is an answer or is refused.
+        /// Arbitrary peer input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(kind in 0_u8..11, bytes in prop::collection::vec(any::<u8>(), 0..90)) {
             let mut all = vec![kind];
@@ -420,9 +417,9 @@ mod tests {
         }
     }
 
-    /// A reader that believes a page with a hole would skip records, unless the hole is said to be.
+    /// Accepting a page with an undeclared gap would make a reader skip records.
     #[test]
-    fn page_with_a_hole_is_none() {
+    fn page_with_undeclared_gap_is_rejected() {
         let batch = |base| Batch { base, timestamp: 0, count: 2, records: Bytes::new() };
         let page = |gaps, batches, next| {
             let page = Page { id: 1, first: 0, next, gaps, batches };
@@ -433,7 +430,7 @@ mod tests {
         assert_eq!(page(false, vec![batch(3), batch(4)], 8), Err(InvalidAnswer));
         assert!(page(true, vec![batch(3), batch(6)], 8).is_ok());
         assert_eq!(page(true, vec![batch(3), batch(4)], 8), Err(InvalidAnswer));
-        assert_eq!(page(false, vec![batch(3)], 4), Err(InvalidAnswer), "behind the high watermark");
+        assert_eq!(page(false, vec![batch(3)], 4), Err(InvalidAnswer), "beyond the high watermark");
         assert_eq!(page(false, vec![batch(u64::MAX)], u64::MAX), Err(InvalidAnswer));
     }
 }

@@ -1,19 +1,19 @@
-//! Queries to a log, as bytes.
+//! Log queries and their encoding.
 //!
 //! ```text
 //! query     1 | topic | id u64 | from u64 | bytes u32 | records u32    read
-//!           ... | 1                                                    read, with the headers of records
+//!           ... | 1                                                    read with record headers
 //!           2 | topic | timestamp ms u64                               offset by time
 //!           3 | topic                                                  one topic
 //!           4 | prefix | after | limit u16                             topics
 //!           5 | topic | cursor                                         one cursor
 //!           6 | topic | after | limit u16                              cursors
-//!           7 | topic | query of groups                                groups
+//!           7 | topic | consumer group query                           consumer group
 //!           8 | slack u64                                              spare
 //!           9 | after                                                  dirty
 //!          10 | topic | id u64 | until u64                             sweep
 //! topic, cursor   bytes u8 | name
-//! prefix, after   bytes u8 | name, or the beginning of one, or nothing
+//! prefix, after   bytes u8 | name or name prefix, possibly empty
 //! ```
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
@@ -25,7 +25,7 @@ use crate::codec::Reader;
 use crate::log::name::{is_name, put_name, take_name, take_prefix};
 
 const READ: u8 = 1;
-/// Behind a read: the reader understands headers. For replicas that have agreed on the feature level of headers.
+/// Suffix of a read that requests record headers. Sent only if the agreed feature level supports headers.
 const WITH_HEADERS: u8 = 1;
 const FIND: u8 = 2;
 const TOPIC: u8 = 3;
@@ -37,97 +37,96 @@ const SPARE: u8 = 8;
 const DIRTY: u8 = 9;
 const SWEEP: u8 = 10;
 
-/// Rows of one page of topics or cursors.
+/// Maximum rows per page of topics or cursors.
 pub const PAGE_ROWS_MAX: u16 = 1_000;
 
-/// A question that changes nothing.
+/// A read-only query.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Query {
-    /// Where a cursor is.
+    /// Gets the offset of a cursor.
     Cursor {
         /// The topic.
         topic: Bytes,
         /// The cursor.
         cursor: Bytes,
     },
-    /// A page of the cursors of a topic, by name.
+    /// Lists a page of a topic's cursors, sorted by name.
     Cursors {
         /// The topic.
         topic: Bytes,
-        /// Begins behind this name; with the first if it is empty.
+        /// Start after this name; empty for the first page.
         after: Bytes,
-        /// The most that are wanted.
+        /// The maximum number of rows.
         limit: u16,
     },
-    /// The next topic that is worth a round of compaction.
+    /// Finds the next topic that is due for compaction.
     Dirty {
-        /// Behind this name; the first if it is empty.
+        /// Start after this name; empty to start with the first topic.
         after: Bytes,
     },
-    /// The first record that was not appended before a time.
+    /// Finds the first record appended at or after a time.
     Find {
         /// The topic.
         topic: Bytes,
-        /// The time, in milliseconds since 1970.
+        /// The time, in milliseconds since the Unix epoch.
         timestamp: u64,
     },
-    /// Something about the groups of a topic.
+    /// A consumer group query.
     Group {
         /// The topic.
         topic: Bytes,
         /// A [`GroupQuery`](crate::log::consumers::GroupQuery), which is not decoded here.
         query: Bytes,
     },
-    /// The records from an offset on. As a query that waits it is answered when there are any.
+    /// Reads records starting at an offset. As a waiting query, it completes once there are any.
     Read(Read),
-    /// What should be carried forward, so that the log has no more than twice the bytes that are
-    /// kept, and `slack` bytes.
+    /// Finds the records to relocate so that the Raft log holds at most twice the retained bytes plus `slack`.
     Spare {
-        /// Bytes.
+        /// The additional allowance, in bytes.
         slack: u64,
     },
-    /// The next points of the sweep of a topic, in the form of a carry, as many as fit into one command.
+    /// Reads the next index points of a topic's sweep, in relocation format, as many as fit in one command.
     Sweep {
         /// The topic.
         topic: Bytes,
-        /// Its id.
+        /// The topic's id.
         id: u64,
-        /// Those that end before here; if it is 0, all that are left of a sweep that is under way.
+        /// Only points that end before this offset; 0 for all remaining points of the sweep in progress.
         until: u64,
     },
-    /// What is known of a topic.
+    /// Gets the options and state of a topic.
     Topic {
         /// The topic.
         topic: Bytes,
     },
-    /// A page of the topics, by name.
+    /// Lists a page of topics, sorted by name.
     Topics {
-        /// Those whose names begin like this.
+        /// Only names with this prefix.
         prefix: Bytes,
-        /// Begins behind this name; with the first if it is empty.
+        /// Start after this name; empty for the first page.
         after: Bytes,
-        /// The most that are wanted.
+        /// The maximum number of rows.
         limit: u16,
     },
 }
 
-/// Which records are wanted.
+/// The parameters of a read.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Read {
     /// The topic.
     pub topic: Bytes,
-    /// The [id](crate::log::TopicView::id) that it has to have; any if 0.
+    /// The required topic [id](crate::log::TopicView::id), or 0 for any.
     pub id: u64,
     /// The first offset.
     pub from: u64,
-    /// Bytes that are wanted at most; a batch is given if it is the first, whatever its size.
+    /// The byte limit. The first batch is returned regardless of its size.
     pub bytes_max: u32,
-    /// Records that are wanted at most, likewise.
+    /// The record limit, with the same exception for the first batch.
     pub records_max: u32,
 }
 
 impl Query {
-    /// The bytes to ask with.
+    /// Encodes the query.
     ///
     /// # Errors
     ///
@@ -183,14 +182,14 @@ impl Query {
         Ok(out.freeze())
     }
 
-    /// As [`encode`](Self::encode), for a read of records with their headers.
+    /// Like [`encode`](Self::encode), but for a read that requests record headers.
     pub(in crate::log) fn encode_with_headers(&self) -> Result<Bytes, InvalidCommand> {
         let mut out = BytesMut::from(self.encode()?);
         out.put_u8(WITH_HEADERS);
         Ok(out.freeze())
     }
 
-    /// As [`decode`](Self::decode), and whether records are wanted with their headers.
+    /// Like [`decode`](Self::decode), but also returns whether record headers were requested.
     #[doc(hidden)]
     pub fn decode_with_headers(
         bytes: &Bytes,
@@ -203,11 +202,11 @@ impl Query {
         }
     }
 
-    /// Reads a query; names are slices of `bytes`.
+    /// Decodes a query. Names are slices of `bytes`.
     ///
     /// # Errors
     ///
-    /// [`InvalidCommand`] says what is wrong.
+    /// [`InvalidCommand`]: the input is malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         let mut input = bytes.clone();
         let kind = input.u8()?;
@@ -314,7 +313,7 @@ mod tests {
     }
 
     proptest! {
-        /// What is asked is what was meant, and half of it is nothing.
+        /// A query decodes to what was encoded, and a truncated one is rejected.
         #[test]
         fn queries_round_trip(query in some_query()) {
             let bytes = query.encode().unwrap();
@@ -330,7 +329,7 @@ mod tests {
             }
         }
 
-        /// Whatever a client sends is a query or is refused.
+        /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             drop(Query::decode(&Bytes::from(bytes)));

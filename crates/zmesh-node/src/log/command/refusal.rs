@@ -1,6 +1,6 @@
-//! Why a log refuses a command or a query.
+//! Reasons why the log rejects a command or query.
 //!
-//! Pure. A refused command has changed nothing.
+//! Pure. A rejected command has no effect.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -10,107 +10,106 @@ use super::InvalidCommand;
 use crate::codec::Reader;
 use crate::log::record::InvalidRecord;
 
-/// The detail by which a mirror differs from a topic with other options.
+/// The detail value that distinguishes `Mirror` from `TopicExists`, which share a number.
 const MIRROR: u64 = 1;
 
-/// Why a command or a query was refused. It changed nothing.
+/// Why a command or query was rejected. It had no effect.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The replica that was asked lacks old records of the topic; other replicas have them.
-    #[error("the replica has the log only from entry {first} on: it is catching up")]
+    /// The queried replica lacks the topic's old records; other replicas have them.
+    #[error("the replica is catching up: its log starts at entry {first}")]
     Behind {
-        /// The first log entry that it has.
+        /// The index of the replica's first log entry.
         first: u64,
     },
     /// The cursor is not at the expected offset.
-    #[error("the cursor is at {current}, not where it was expected")]
+    #[error("the cursor is at {current}, not at the expected offset")]
     CursorMismatch {
-        /// Its present offset.
+        /// The current offset.
         current: u64,
     },
-    /// There is no such cursor, but one was expected.
-    #[error("there is no such cursor, but one was expected")]
+    /// The cursor was expected to exist, but does not.
+    #[error("the expected cursor does not exist")]
     CursorMissing,
-    /// The topic, or the group of topics, has as many cursors as it may have.
-    #[error("there are {limit} cursors already, which is the limit")]
+    /// The topic or its Raft group has reached the cursor limit.
+    #[error("the limit of {limit} cursors is reached")]
     CursorsFull {
         /// The limit.
         limit: u64,
     },
-    /// The log on the disk of the replica that was asked cannot be read.
-    #[error("the log of the replica cannot be read")]
+    /// The queried replica cannot read its WAL.
+    #[error("the replica cannot read its WAL")]
     Damaged,
-    /// There are already as many groups of consumers as are allowed.
-    #[error("there are {limit} groups of consumers already, which is the limit")]
+    /// The consumer group limit is reached.
+    #[error("the limit of {limit} consumer groups is reached")]
     GroupsFull {
         /// The limit.
         limit: u64,
     },
-    /// The bytes are not a command or query.
-    #[error("not a command or a query of the log")]
+    /// The command or query is malformed.
+    #[error("malformed log command or query")]
     Invalid,
     /// The topic is compacted by key, and a record has no key.
-    #[error("records of this topic need a key: it is compacted")]
+    #[error("records in a compacted topic must have a key")]
     KeyMissing,
-    /// The topic has the records of another cluster, and takes no others.
+    /// The topic mirrors another cluster and accepts no other records.
     #[error("the topic is a mirror of another cluster, and only `zmesh mirror` appends to it")]
     Mirror,
     /// A name is invalid.
-    #[error("a name has 1 to 255 letters, digits, dots, underscores and hyphens of ASCII")]
+    #[error("a name must be 1 to 255 ASCII letters, digits, dots, underscores or hyphens")]
     Name,
-    /// The first record would not have got the offset that was expected.
-    #[error("the next offset is {current}, not the one that was expected")]
+    /// The first record would not have received the expected offset.
+    #[error("the next offset is {current}, not the expected offset")]
     OffsetMismatch {
-        /// The offset that it would have got.
+        /// The actual next offset.
         current: u64,
     },
-    /// The records at this offset are not kept any more.
-    #[error("the oldest offset that is kept is {first}")]
+    /// The records at this offset are no longer retained.
+    #[error("the oldest retained offset is {first}")]
     OffsetTooOld {
-        /// The first that is kept.
+        /// The oldest retained offset.
         first: u64,
     },
-    /// An option is outside its limits.
-    #[error("an option of the topic is outside its limits")]
+    /// An option is out of range.
+    #[error("a topic option is out of range")]
     Options,
-    /// The round of compaction is over, or its step does not match the topic.
-    #[error("the step does not fit to the round of compaction of the topic")]
+    /// The compaction round has ended, or the step does not match the topic.
+    #[error("the step does not match the topic's compaction round")]
     RoundOver,
-    /// The bytes are not records, or not as many as stated.
-    #[error("not a batch of records")]
+    /// The records are malformed or do not match the stated count.
+    #[error("malformed record batch")]
     Records,
-    /// The topic exists with other options.
-    #[error("the topic exists with other options")]
+    /// The topic exists with different options.
+    #[error("the topic exists with different options")]
     TopicExists,
-    /// The topic was deleted and created again: the offset, or whatever was given, belongs to the former one.
-    /// To continue, read or view the topic again.
-    #[error("the topic was deleted and made again: it was the one with id {was}, and is {is}")]
+    /// The topic was deleted and recreated, and the request refers to the old one. To continue, read or view the topic again.
+    #[error("the topic was deleted and recreated: its id changed from {was} to {is}")]
     TopicRemade {
-        /// The [id](crate::log::TopicView::id) of the topic that was meant.
+        /// The [id](crate::log::TopicView::id) that the request referred to.
         was: u64,
-        /// The id of the present one.
+        /// The id of the current topic.
         is: u64,
     },
-    /// The group has as many topics as it may have.
-    #[error("there are {limit} topics in this group already, which is the limit")]
+    /// The Raft group has reached the topic limit.
+    #[error("the limit of {limit} topics in this Raft group is reached")]
     TopicsFull {
         /// The limit.
         limit: u64,
     },
-    /// There is no such topic, or the one that was meant was deleted.
+    /// The topic does not exist, or the requested incarnation was deleted.
     #[error("there is no such topic")]
     TopicUnknown,
-    /// A record or a batch has more bytes than the topic allows.
-    #[error("a record of this topic has at most {limit} bytes")]
+    /// A record or batch exceeds the topic's size limit.
+    #[error("records in this topic are limited to {limit} bytes")]
     TooLarge {
-        /// The most that a record may have.
+        /// The maximum record size, in bytes.
         limit: u64,
     },
 }
 
 impl Refusal {
-    /// The code on the wire, in output and in documentation.
+    /// The stable error code used on the wire, in output and in documentation.
     pub const fn code(self) -> ErrorCode {
         match self {
             Self::Behind { .. } => ErrorCode::LogBehind,
@@ -135,7 +134,7 @@ impl Refusal {
         }
     }
 
-    /// Adds its bytes to an answer.
+    /// Appends the encoded refusal to a response.
     pub(crate) fn put(self, out: &mut BytesMut) {
         let (number, detail) = self.parts();
         out.put_u8(number);
@@ -154,7 +153,7 @@ impl Refusal {
         Ok(refusal)
     }
 
-    /// Number and detail in an answer.
+    /// The refusal number and detail value in the encoding.
     const fn parts(self) -> (u8, u64) {
         match self {
             Self::Invalid => (1, 0),
@@ -164,7 +163,7 @@ impl Refusal {
             Self::TooLarge { limit } => (5, limit),
             Self::TopicUnknown => (6, 0),
             Self::TopicExists => (7, 0),
-            // Clients that know no mirrors pass over the detail.
+            // Clients that predate mirrors ignore the detail.
             Self::Mirror => (7, MIRROR),
             Self::TopicsFull { limit } => (8, limit),
             Self::OffsetMismatch { current } => (9, current),

@@ -1,4 +1,4 @@
-//! Commands and queries of groups as bytes.
+//! Consumer group commands and queries, and their encoding.
 //!
 //! ```text
 //! command  0 | group | start | options                                  create
@@ -24,7 +24,7 @@
 //! text     bytes u8 | UTF-8; group and after are texts
 //! ```
 //!
-//! Numbers are little endian. Pure; decoding never panics, and what it returns is within its limits.
+//! Numbers are little endian. Pure; decoding never panics and enforces all limits.
 
 use std::time::Duration;
 
@@ -37,136 +37,135 @@ use super::response::{Settlement, Verdict};
 use super::wheel::WheelKind;
 use crate::codec::{Malformed, Reader, Writer};
 
-/// A change of the groups of a topic.
+/// A command that modifies the consumer groups of a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum GroupCommand {
-    /// Makes a group. That it is there already with the same options is no error.
+    /// Creates a consumer group. Succeeds if it already exists with the same options.
     Create {
-        /// Its name.
+        /// Name of the consumer group.
         group: String,
-        /// Where it begins, if it is new.
+        /// The start position, used only if the consumer group is new.
         start: Start,
-        /// How it hands out records.
+        /// The delivery options.
         options: GroupOptions,
     },
-    /// Removes a group and its state. It is not an error if there is none.
+    /// Deletes a consumer group and its state. Succeeds if it does not exist.
     Delete {
-        /// Its name.
+        /// Name of the consumer group.
         group: String,
     },
-    /// Gives dead letters up: they count as done.
+    /// Discards dead letters, which then count as done.
     Drop {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
         /// The records, at most [`BATCH_MAX`].
         offsets: Vec<u64>,
     },
-    /// Gives a member records.
+    /// Assigns records to a consumer.
     Fetch {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
-        /// The id of the member that gets them.
+        /// The id of the consumer.
         member: u64,
-        /// How many at most; never more than [`BATCH_MAX`].
+        /// The maximum number of records, capped at [`BATCH_MAX`].
         max: u32,
     },
-    /// Takes a member in. A group that is not there is created with default options and begins
-    /// with the oldest record. A member with this name that is there leaves.
+    /// Adds a consumer, replacing any consumer of the same name. A missing consumer group is created with default options and starts at the oldest record.
     Join {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
-        /// Name of the member.
+        /// Name of the consumer.
         name: String,
     },
-    /// A sign of life of a member.
+    /// A consumer heartbeat.
     KeepAlive {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
-        /// Who.
+        /// The id of the consumer.
         member: u64,
     },
-    /// A member leaves; its records are available to others at once.
+    /// Removes a consumer. Its records are immediately available to others.
     Leave {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
-        /// Who.
+        /// The id of the consumer.
         member: u64,
     },
-    /// Dead letters are tried again from the beginning.
+    /// Requeues dead letters and resets their attempt counts.
     Requeue {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
         /// The records, at most [`BATCH_MAX`].
         offsets: Vec<u64>,
     },
-    /// A member settles records.
+    /// Settles deliveries on behalf of a consumer.
     Settle {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
-        /// The id of the member.
+        /// The id of the consumer.
         member: u64,
-        /// What became of them.
+        /// The verdict for all listed deliveries.
         verdict: Verdict,
-        /// Which deliveries, at most [`BATCH_MAX`].
+        /// The deliveries, at most [`BATCH_MAX`].
         deliveries: Vec<Settlement>,
     },
-    /// A round of a wheel is over. The leader proposes this when an [alarm](super::GroupAlarm) goes off.
+    /// Ends a round of a timer wheel. The leader proposes this when a [timer](super::GroupAlarm) fires.
     Tick {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
-        /// The id of the group: there may be another one of the same name by now.
+        /// The id of the consumer group, in case it was recreated under the same name.
         id: u64,
-        /// Which of its wheels.
+        /// The wheel to advance.
         wheel: WheelKind,
-        /// Which round.
+        /// The round that has ended.
         round: u64,
     },
 }
 
-/// A question about the groups of a topic.
+/// A query about the consumer groups of a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum GroupQuery {
-    /// Which dead letters a group has, in pages.
+    /// Lists a page of dead letters.
     Dead {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
         /// The lowest offset of the page.
         from: u64,
-        /// Rows at most; never more than [`BATCH_MAX`].
+        /// The maximum number of rows, capped at [`BATCH_MAX`].
         max: u32,
     },
-    /// Which groups there are, by name, in pages.
+    /// Lists a page of consumer groups, sorted by name.
     Groups {
-        /// The last name of the page before; empty for the first.
+        /// The last name of the previous page; empty for the first page.
         after: String,
-        /// Rows at most; never more than [`BATCH_MAX`].
+        /// The maximum number of rows, capped at [`BATCH_MAX`].
         max: u32,
     },
-    /// Who is in a group, in pages.
+    /// Lists a page of consumers.
     Members {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
         /// The lowest id of the page.
         from: u64,
-        /// Rows at most; never more than [`BATCH_MAX`].
+        /// The maximum number of rows, capped at [`BATCH_MAX`].
         max: u32,
     },
-    /// Whether there is something for a member. Asked with a wait it is answered when there is.
+    /// Checks whether records are available for a consumer. As a waiting query, it completes once there are any.
     Ready {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
-        /// The id of the member.
+        /// The id of the consumer.
         member: u64,
     },
-    /// How a group is doing.
+    /// Gets the status of a consumer group.
     Status {
-        /// Name of the group.
+        /// Name of the consumer group.
         group: String,
     },
 }
 
 impl GroupCommand {
-    /// The name of the group that it is about.
+    /// The name of the target consumer group.
     pub fn group(&self) -> &str {
         match self {
             Self::Create { group, .. }
@@ -182,7 +181,7 @@ impl GroupCommand {
         }
     }
 
-    /// The bytes to propose.
+    /// Encodes the command for proposal.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(self.number());
@@ -219,12 +218,11 @@ impl GroupCommand {
         out.freeze()
     }
 
-    /// Reads a command.
+    /// Decodes a command.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]: the bytes are something else, or a name, an option or a count is outside its
-    /// limits.
+    /// [`Refusal`]: the input is malformed, or a name, option or count is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
         let mut input = bytes;
         let command = read_command(&mut input).and_then(|command| input.end().map(|()| command));
@@ -268,7 +266,7 @@ impl GroupCommand {
 }
 
 impl GroupQuery {
-    /// The bytes to ask with.
+    /// Encodes the query.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -296,17 +294,17 @@ impl GroupQuery {
         out.freeze()
     }
 
-    /// Reads a query.
+    /// Decodes a query.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]: the bytes are something else, or a name is outside its limits.
+    /// [`Refusal`]: the input is malformed, or a name is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
         let mut input = bytes;
         let query = read_query(&mut input).and_then(|query| input.end().map(|()| query));
         let query = query.map_err(|Malformed| Refusal::Malformed)?;
         match &query {
-            // Before the first name stands the empty one.
+            // An empty name requests the first page.
             Self::Groups { after, .. } if after.is_empty() => {}
             Self::Groups { after: name, .. }
             | Self::Dead { group: name, .. }

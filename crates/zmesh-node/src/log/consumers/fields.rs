@@ -1,4 +1,4 @@
-//! Fields that commands, responses and snapshots of consumer groups share.
+//! Field encodings shared by consumer group commands, responses and snapshots.
 //!
 //! Pure.
 
@@ -18,7 +18,7 @@ pub(super) fn put_millis(out: &mut BytesMut, time: Duration) {
     out.put_u64_le(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
 }
 
-/// Names are checked where they come in; one that is too long becomes none, which is refused.
+/// Encodes an overlong name as empty, which validation rejects on decoding.
 #[doc(hidden)]
 pub fn put_text(out: &mut BytesMut, text: &str) {
     let fits = text.len() <= NAME_BYTES_MAX;

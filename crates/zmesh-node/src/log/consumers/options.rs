@@ -1,69 +1,62 @@
-//! The settings of a group, and their limits.
+//! Consumer group options and limits.
 //!
-//! Pure. The limits are part of the replicated state machine: all replicas must have the same.
+//! Pure. The limits are part of the replicated state machine, so they must be identical on all replicas.
 
 use std::time::Duration;
 
 use super::refusal::Refusal;
 use crate::log::name::is_name;
 
-/// Groups that a topic may have.
+/// Maximum consumer groups per topic.
 pub const GROUPS_MAX: usize = 64;
-/// Members that a group may have at a time.
+/// Maximum consumers per consumer group.
 pub const MEMBERS_MAX: usize = 1_024;
-/// The most records in one fetch, settlement or change of dead letters, and the most rows of a page.
+/// Maximum records per fetch, settlement or dead-letter operation, and maximum rows per page.
 pub const BATCH_MAX: usize = 1_024;
-/// The most pending records, and the most dead letters, that a group may have.
+/// Upper bound for a consumer group's pending-record and dead-letter limits.
 pub const PENDING_MAX: u32 = 65_536;
-/// The shortest time that a group may give its members.
+/// The minimum ack timeout and session timeout.
 pub const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// The longest time that a group may give its members, and the longest time for a record.
+/// The maximum ack timeout, session timeout and redelivery delay.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// How a group delivers records.
+/// The delivery options of a consumer group.
 ///
-/// Times are counted in coarse steps, which need few log entries. So whatever is due happens up to half as
-/// much later, and later still if the leader changes, but never early.
+/// Timeouts are measured in coarse steps to save log entries. A timeout never fires early, but may fire up to 50% late, or later after a leader change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct GroupOptions {
-    /// How long a member may work on a record before it is given to another one [default: 30 s; from 1 s to a
-    /// day]. Shorter: slow work is done twice. Longer: a record whose worker hangs has to wait. A member that
-    /// needs more time can ask for it.
+    /// How long a consumer may hold a record before it is redelivered [default: 30 s; from 1 s to 1 day]. If too short, slow work is duplicated; if too long, a hung consumer delays its records. A consumer can extend the timeout.
     #[serde(serialize_with = "as_millis", rename = "ack_timeout_ms")]
     pub ack_timeout: Duration,
-    /// How long a member may be silent before it is removed [default: 15 s; from 1 s to a day].
+    /// How long a consumer may be inactive before it is removed [default: 15 s; from 1 s to 1 day].
     #[serde(serialize_with = "as_millis", rename = "session_timeout_ms")]
     pub session_timeout: Duration,
-    /// How often a record is delivered before it becomes a dead letter [default: 5; at least 1].
+    /// Delivery attempts before a record becomes a dead letter [default: 5; at least 1].
     pub tries_max: u32,
-    /// Records that may be with members or wait for another try [default: 4,096; from 1 to 65,536]. With as
-    /// many pending, no new ones are delivered.
+    /// Maximum records in flight or awaiting redelivery [default: 4,096; from 1 to 65,536]. At the limit, no new records are delivered.
     pub pending_max: u32,
-    /// Records that may be with one member [default: 256; from 1 to 65,536]. Smaller: slow work is spread
-    /// more evenly.
+    /// Maximum records in flight per consumer [default: 256; from 1 to 65,536]. Lower values spread slow work more evenly.
     pub member_pending_max: u32,
-    /// Dead letters that do not count as pending [default: 4,096; at most 65,536]. Further ones do, so if
-    /// nobody handles its dead letters, a group stops delivering instead of losing records.
+    /// The number of dead letters that do not count as pending [default: 4,096; at most 65,536]. Any excess does count, so a consumer group with unhandled dead letters stops delivering instead of losing records.
     pub dead_max: u32,
 }
 
-/// Where a new group starts.
+/// The start position of a tail or a new consumer group.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Start {
-    /// With the next record that is appended.
+    /// The next record to be appended.
     End,
-    /// With the oldest record that is there.
+    /// The oldest retained record.
     #[default]
     First,
-    /// With this record. If it is not kept any more, with the oldest one; if it does not exist yet, with the
-    /// next one.
+    /// The record at this offset. A consumer group starts at the oldest record if this one is no longer retained, and at the next record if this one does not exist yet.
     Offset(u64),
 }
 
-/// The offsets of a topic's records.
+/// The offset range of a topic.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Bounds {
-    /// Offset of the oldest record that is there.
+    /// The oldest retained offset.
     pub first: u64,
     /// Offset that the next record will have.
     pub next: u64,
@@ -83,7 +76,7 @@ impl Default for GroupOptions {
 }
 
 impl GroupOptions {
-    /// Whether every option is within its limits, and times are whole milliseconds.
+    /// Checks that every option is in range and that durations are whole milliseconds.
     ///
     /// # Errors
     ///
@@ -98,7 +91,7 @@ impl GroupOptions {
 }
 
 impl Start {
-    /// The first offset that a group which is created now delivers.
+    /// The first offset that a consumer group created now would deliver.
     pub fn resolve(self, bounds: Bounds) -> u64 {
         match self {
             Self::End => bounds.next,
@@ -108,7 +101,7 @@ impl Start {
     }
 }
 
-/// Whether a name may be that of a group or a member: letters, digits, `.`, `_` and `-` of ASCII.
+/// Validates a consumer group or consumer name: ASCII letters, digits, `.`, `_` and `-`.
 ///
 /// # Errors
 ///
@@ -130,7 +123,7 @@ fn as_millis<S: serde::Serializer>(time: &Duration, serializer: S) -> Result<S::
 mod tests {
     use super::*;
 
-    /// Both sides of each limit: what was accepted once is replicated for ever.
+    /// Checks both sides of each limit, because accepted values are replicated permanently.
     #[test]
     fn options_are_checked_on_both_sides() {
         let good = GroupOptions::default();
@@ -158,7 +151,7 @@ mod tests {
         }
     }
 
-    /// A group begins where there are records, or will be.
+    /// The start position is clamped to the topic's offset range.
     #[test]
     fn start_is_within_the_topic() {
         let bounds = Bounds { first: 10, next: 20 };
@@ -173,7 +166,7 @@ mod tests {
         }
     }
 
-    /// What stands in a table, a message or a script needs no escape.
+    /// Names must not need escaping in tables, messages or scripts.
     #[test]
     fn names_are_short_and_plain() {
         assert_eq!(check_name("w1"), Ok(()));

@@ -1,44 +1,44 @@
-//! Why a group refuses a command or a query.
+//! Reasons why a consumer group rejects a command or query.
 //!
-//! Pure. A refused command has changed nothing.
+//! Pure. A rejected command has no effect.
 
 use crate::error::ErrorCode;
 
-/// Why an operation on a group was refused. It changed nothing.
+/// Why a consumer group operation was rejected. It had no effect.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The group exists with other options.
-    #[error("the group exists with other options")]
+    /// The consumer group exists with different options.
+    #[error("the consumer group exists with different options")]
     Differs,
-    /// The group has as many pending records as are allowed.
-    #[error("too many records of the group are pending")]
+    /// The consumer group has reached its limit of pending records.
+    #[error("the consumer group has too many pending records")]
     Full,
-    /// The name of the group or of the member is invalid.
-    #[error("a name has 1 to 255 letters, digits, dots, underscores and hyphens of ASCII")]
+    /// The consumer group name or consumer name is invalid.
+    #[error("a name must be 1 to 255 ASCII letters, digits, dots, underscores or hyphens")]
     InvalidName,
-    /// An option is outside its limits.
-    #[error("an option of the group is outside its limits")]
+    /// An option is out of range.
+    #[error("a consumer group option is out of range")]
     InvalidOptions,
-    /// The bytes are not a valid operation, or it names too many records.
-    #[error("not an operation on a group")]
+    /// The operation is malformed or lists too many records.
+    #[error("malformed consumer group operation")]
     Malformed,
-    /// The topic has no such group.
-    #[error("the topic has no such group")]
+    /// The topic has no such consumer group.
+    #[error("the topic has no such consumer group")]
     NoGroup,
-    /// The member has left, was silent for too long, or was replaced by another one.
-    #[error("not a member of the group")]
+    /// The consumer has left, timed out or been replaced.
+    #[error("the consumer is not in the consumer group")]
     NotMember,
-    /// The topic has as many groups as it may have.
-    #[error("the topic has too many groups")]
+    /// The topic has reached its limit of consumer groups.
+    #[error("the topic has too many consumer groups")]
     TooManyGroups,
-    /// The group has as many members as it may have.
-    #[error("the group has too many members")]
+    /// The consumer group has reached its limit of consumers.
+    #[error("the consumer group has too many consumers")]
     TooManyMembers,
 }
 
 impl Refusal {
-    /// All reasons.
+    /// All variants.
     pub(super) const ALL: [Self; 9] = [
         Self::Differs,
         Self::Full,
@@ -51,7 +51,7 @@ impl Refusal {
         Self::TooManyMembers,
     ];
 
-    /// The code on the wire.
+    /// The stable error code.
     pub const fn code(self) -> ErrorCode {
         match self {
             Self::Differs => ErrorCode::GroupDiffers,
@@ -63,7 +63,7 @@ impl Refusal {
         }
     }
 
-    /// The number in a response.
+    /// The number that encodes the refusal in a response.
     pub(super) const fn number(self) -> u8 {
         match self {
             Self::Differs => 1,

@@ -1,4 +1,4 @@
-//! Responses of groups, as bytes.
+//! Consumer group responses and their encoding.
 //!
 //! ```text
 //! response  0                                                           done
@@ -18,8 +18,7 @@
 //! list      count u32 | items; options and texts as in commands
 //! ```
 //!
-//! Numbers are little endian. Pure; decoding never panics and takes no more memory than there are
-//! bytes.
+//! Numbers are little endian. Pure; decoding never panics, and its allocations are bounded by the input size.
 
 use std::time::Duration;
 
@@ -30,71 +29,71 @@ use super::options::GroupOptions;
 use super::refusal::Refusal;
 use crate::codec::{Malformed, Reader, Writer};
 
-/// An answer of the groups of a topic.
+/// A response to a consumer group command or query.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum GroupResponse {
     /// A page of dead letters.
     Dead(Vec<DeadLetter>),
     /// The command was applied, or there was nothing to do.
     Done,
-    /// The records for a member; there may be none.
+    /// The records assigned to a consumer; possibly none.
     Fetched(Vec<Delivered>),
-    /// A page of groups.
+    /// A page of consumer groups.
     Groups(Vec<GroupStatus>),
-    /// The member has joined.
+    /// The consumer has joined.
     Joined {
-        /// Its id, which is new every time it joins.
+        /// The consumer id, which is new for every join.
         member: u64,
-        /// The options of the group.
+        /// The options of the consumer group.
         options: GroupOptions,
     },
-    /// A page of members.
+    /// A page of consumers.
     Members(Vec<MemberStatus>),
     /// Whether a fetch would return records.
     Ready(bool),
-    /// Nothing was changed.
+    /// The request was rejected and had no effect.
     Refused(Refusal),
     /// The outcome for each record, in order.
     Settled(Vec<Outcome>),
-    /// The status of a group.
+    /// The status of a consumer group.
     Status(Box<GroupStatus>),
 }
 
-/// A record that was given to a member.
+/// A record assigned to a consumer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Delivered {
-    /// Its offset in the topic.
+    /// The offset of the record.
     pub offset: u64,
-    /// The number of this delivery, with which it is settled.
+    /// The delivery number, needed to settle it.
     pub delivery: u64,
-    /// The number of this try, from 1.
+    /// The delivery attempt, starting at 1.
     pub tries: u32,
 }
 
 /// Identifies a delivery that is being settled.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Settlement {
-    /// The record.
+    /// The offset of the record.
     pub offset: u64,
-    /// The number of the delivery; only the last one of the record counts.
+    /// The delivery number. Only the record's latest delivery is valid.
     pub delivery: u64,
 }
 
-/// What a member decides about a record.
+/// A consumer's verdict on a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Verdict {
-    /// The work is done.
+    /// Processing succeeded.
     Ack,
-    /// The work failed: the record is tried again, or becomes a dead letter if it was tried too often.
+    /// Processing failed. The record is redelivered, or becomes a dead letter if its attempts are used up.
     Again {
-        /// Wait for at least this time; at most a day.
+        /// The minimum delay before redelivery; at most one day.
         after: Duration,
     },
-    /// Trying again is useless: the record becomes a dead letter.
+    /// Processing failed permanently. The record becomes a dead letter.
     Bury,
-    /// The member needs more time: the time for the record begins anew.
+    /// The consumer needs more time. The ack timeout restarts.
     Extend,
-    /// The member gives the record back unseen; this does not count as a try.
+    /// The consumer returns the record unprocessed. This does not count as an attempt.
     Release,
 }
 
@@ -102,88 +101,87 @@ pub enum Verdict {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// It was done.
+    /// The operation was applied.
     Done,
-    /// It was not done: the group has as many pending records as are allowed.
+    /// Not applied: the consumer group has reached its limit of pending records.
     Full,
-    /// It was not done: the record was given to another member, is done, or is not kept any more; or it is
-    /// not a dead letter.
+    /// Not applied: the record was reassigned, is already done, is no longer retained, or is not a dead letter.
     Stale,
 }
 
-/// A record that was tried too often. It stays in the topic.
+/// A record that failed permanently or used up its attempts. It remains in the topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct DeadLetter {
-    /// Its offset in the topic.
+    /// The offset of the record.
     pub offset: u64,
-    /// How often it was tried.
+    /// The number of delivery attempts.
     pub tries: u32,
 }
 
-/// The status of a member.
+/// The status of a consumer.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct MemberStatus {
-    /// Its id.
+    /// The consumer id.
     pub id: u64,
-    /// The name that it joined with.
+    /// The consumer name.
     pub name: String,
-    /// Records that it is working on.
+    /// The number of records assigned to the consumer.
     pub in_flight: u32,
 }
 
-/// The status of a group.
+/// The status of a consumer group.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct GroupStatus {
-    /// Its name.
+    /// The name of the consumer group.
     pub name: String,
-    /// The options of the group.
+    /// The options of the consumer group.
     pub options: GroupOptions,
-    /// All records below this offset are done, or are dead letters.
+    /// The low-water mark: all records below this offset are done or are dead letters.
     pub floor: u64,
     /// The lowest offset that was never delivered.
     pub next: u64,
     /// Records of the topic that are neither done nor dead letters.
     pub lag: u64,
-    /// Records that members are working on.
+    /// Records currently assigned to consumers.
     pub in_flight: u64,
-    /// Records that wait for another try.
+    /// Records ready for redelivery.
     pub available: u64,
-    /// Records that have to wait before they are tried again.
+    /// Records waiting for a redelivery delay to pass.
     pub delayed: u64,
-    /// Dead letters.
+    /// The number of dead letters.
     pub dead: u64,
-    /// Members.
+    /// The number of consumers.
     pub members: u64,
-    /// The counters since it was created.
+    /// Counters since the consumer group was created.
     pub counts: Counts,
 }
 
-/// Counters of a group since it was created.
+/// Counters of a consumer group since its creation.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Counts {
     /// Records that were acknowledged.
     pub acked: u64,
-    /// Deliveries that were not the first of their record.
+    /// Redeliveries.
     pub redelivered: u64,
-    /// Deliveries whose time was up.
+    /// Deliveries that exceeded the ack timeout.
     pub expired: u64,
-    /// Members that were silent for too long.
+    /// Consumers removed by the session timeout.
     pub lost: u64,
     /// Records that became dead letters.
     pub buried: u64,
     /// Dead letters that were dropped.
     pub dropped: u64,
-    /// Records that the topic dropped before they were done.
+    /// Records removed from the topic before they were done.
     pub skipped: u64,
 }
 
-/// The bytes are not a response of a group.
+/// The bytes are not a valid consumer group response.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("not a response of a group")]
+#[error("malformed consumer group response")]
 pub struct InvalidGroupResponse;
 
 impl GroupResponse {
-    /// The bytes of the answer.
+    /// Encodes the response.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(self.number());
@@ -218,11 +216,11 @@ impl GroupResponse {
         out.freeze()
     }
 
-    /// Reads an answer.
+    /// Decodes a response.
     ///
     /// # Errors
     ///
-    /// [`InvalidGroupResponse`]: the bytes are something else.
+    /// [`InvalidGroupResponse`]: the input is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidGroupResponse> {
         let mut input = bytes;
         let response = read(&mut input).and_then(|response| input.end().map(|()| response));
@@ -271,7 +269,7 @@ impl Outcome {
 }
 
 impl Counts {
-    /// In the order of the wire.
+    /// The counters in wire order.
     #[doc(hidden)]
     pub const fn numbers(&self) -> [u64; 7] {
         let Self { acked, redelivered, expired, lost, buried, dropped, skipped } = *self;

@@ -1,27 +1,25 @@
-//! Time in a group: rounds that are counted by replicated commands.
+//! Timer wheels: consumer group time, counted in rounds by replicated commands.
 //!
-//! The leader's timer only proposes the end of a round; what follows from it is decided where the command is
-//! applied. A wheel turns only while something waits for it, so an idle group costs nothing.
+//! The leader's timer only proposes the end of a round; the consequences are decided when the command is applied. A wheel runs only while it has something to time, so an idle consumer group costs nothing.
 //!
-//! Pure. Invariant: no two rounds of a wheel have the same number, so a command that comes late or twice does
-//! nothing.
+//! Pure. Invariant: a wheel never reuses a round number, so a late or duplicate tick has no effect.
 
 use std::time::Duration;
 
-/// What a wheel is for.
+/// The timeout that a timer wheel measures.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum WheelKind {
-    /// Records that are with members for too long.
+    /// The ack timeout of deliveries.
     Deliveries,
-    /// Members that are silent for too long.
+    /// The session timeout of consumers.
     Members,
 }
 
-/// Counts rounds.
+/// A round counter.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct Wheel {
-    /// The round that runs, or ran last.
+    /// The current round, or the last one if the wheel is stopped.
     #[doc(hidden)]
     pub round: u64,
     #[doc(hidden)]
@@ -31,7 +29,7 @@ pub struct Wheel {
 impl WheelKind {
     pub(super) const ALL: [Self; 2] = [Self::Deliveries, Self::Members];
 
-    /// The number in commands and in ids of alarms.
+    /// The number used in commands and timer ids.
     #[doc(hidden)]
     pub const fn number(self) -> u8 {
         match self {
@@ -40,20 +38,19 @@ impl WheelKind {
         }
     }
 
-    /// How long a round is.
+    /// The length of one round.
     #[doc(hidden)]
     pub fn step(self, timeout: Duration) -> Duration {
         timeout / self.steps()
     }
 
-    /// Whether the whole timeout has passed since a moment in `round`. The round of the moment
-    /// itself does not count, since it had begun before: late by up to a step, never early.
+    /// Whether the full timeout has passed since an event in `round`. That round itself is not counted because it started before the event, so expiry is up to one step late but never early.
     #[doc(hidden)]
     pub fn has_expired(self, round: u64, wheel: Wheel) -> bool {
         wheel.round.saturating_sub(round) > u64::from(self.steps())
     }
 
-    /// Rounds in a timeout: more are more exact, and more entries in the log.
+    /// Rounds per timeout. More rounds are more precise but need more log entries.
     const fn steps(self) -> u32 {
         match self {
             Self::Deliveries => 4,
@@ -63,7 +60,7 @@ impl WheelKind {
 }
 
 impl Wheel {
-    /// Makes it turn, if it does not, and returns the round.
+    /// Starts the wheel if it is stopped, and returns the current round.
     #[doc(hidden)]
     pub fn start(&mut self) -> u64 {
         if !self.is_turning {
@@ -78,14 +75,14 @@ impl Wheel {
         self.is_turning = false;
     }
 
-    /// A round is over; false if it is not the one that runs.
+    /// Ends `round`. Returns false if it is not the running round.
     #[doc(hidden)]
     pub fn turn(&mut self, round: u64) -> bool {
-        let is_meant = self.is_turning && round == self.round;
-        if is_meant {
+        let is_current = self.is_turning && round == self.round;
+        if is_current {
             self.round += 1;
         }
-        is_meant
+        is_current
     }
 
     /// The first round in which at least `after` has passed, for [`WheelKind::Deliveries`].
@@ -111,18 +108,18 @@ impl Wheel {
 mod tests {
     use super::*;
 
-    /// Each round has a number of its own, however often the wheel rests.
+    /// Round numbers stay unique across stops and restarts.
     #[test]
-    fn impulses_for_other_rounds_do_nothing() {
+    fn ticks_for_other_rounds_are_ignored() {
         let mut wheel = Wheel::default();
-        assert!(!wheel.turn(0), "a wheel that rests was turned");
+        assert!(!wheel.turn(0), "a stopped wheel advanced");
         let round = wheel.start();
         assert_eq!(wheel.start(), round, "started twice");
-        assert!(wheel.turn(round) && !wheel.turn(round), "turned twice by one impulse");
+        assert!(wheel.turn(round) && !wheel.turn(round), "one tick advanced twice");
         let old = wheel.round();
         wheel.stop();
         assert!(!wheel.turn(old));
-        assert!(wheel.start() > old, "an old impulse would be taken for a new one");
+        assert!(wheel.start() > old, "a stale tick would be accepted");
     }
 
     /// A timeout counts whole rounds only.
@@ -136,20 +133,20 @@ mod tests {
                 assert!(wheel.turn(wheel.round()));
                 turns += 1;
             }
-            // The first turn may come right after the moment that is counted from.
+            // The first tick may immediately follow the timed event.
             assert_eq!(turns, kind.steps() + 1, "{kind:?}");
         }
     }
 
-    /// A delay is at least what was asked for.
+    /// A delay is never shorter than requested.
     #[test]
     fn delay_is_never_short() {
         let timeout = Duration::from_secs(4);
         let mut wheel = Wheel::default();
         let round = wheel.start();
         for (millis, whole_rounds) in [(1, 1), (1_000, 1), (1_001, 2), (5_000, 5)] {
-            let ripe = wheel.round_after(Duration::from_millis(millis), timeout);
-            assert_eq!(ripe - round, whole_rounds + 1, "{millis} ms");
+            let due = wheel.round_after(Duration::from_millis(millis), timeout);
+            assert_eq!(due - round, whole_rounds + 1, "{millis} ms");
         }
     }
 }

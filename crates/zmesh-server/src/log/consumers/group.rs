@@ -1,12 +1,8 @@
-//! One group: which member has which record, and what is to be delivered again.
+//! The state of one consumer group: record assignments and pending redeliveries.
 //!
-//! Pure and deterministic; time comes as ticks of two [wheels](Wheel), which are replicated commands like
-//! everything else.
+//! Pure and deterministic. Time enters as ticks of two [timer wheels](Wheel), which are replicated commands like any other.
 //!
-//! Invariant: each offset from where the group began up to `next` is in exactly one of `in_flight`,
-//! `available`, `delayed` and `dead`, or its record is done. So records that are done take no memory.
-//! [`GroupOptions::pending_max`] limits the first three together with the dead letters beyond
-//! [`GroupOptions::dead_max`].
+//! Invariant: every offset from the start position up to `next` is either done or in exactly one of `in_flight`, `available`, `delayed` and `dead`, so completed records use no memory. [`GroupOptions::pending_max`] bounds the first three plus any dead letters in excess of [`GroupOptions::dead_max`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,70 +15,70 @@ use super::response::{
 };
 use super::wheel::{Wheel, WheelKind};
 
-/// The groups of a topic by their names. Clones share each group until it changes.
+/// A topic's consumer groups by name. Each is copy-on-write between clones.
 pub(super) type GroupMap = BTreeMap<String, Arc<State>>;
 
-/// The state of a group.
+/// The state of a consumer group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct State {
-    /// The index at which it was created, which no other group ever has.
+    /// The log index of its creation, which is unique.
     pub(super) id: u64,
     pub(super) options: GroupOptions,
     /// The lowest offset that was never delivered.
     pub(super) next: u64,
-    /// The number of the last delivery, from 1. A record that is delivered again gets a new one.
+    /// The last delivery number, counted from 1. Each redelivery gets a new number.
     pub(super) deliveries: u64,
     pub(super) in_flight: BTreeMap<u64, InFlight>,
     pub(super) available: BTreeMap<u64, Tried>,
     pub(super) delayed: BTreeMap<u64, Delayed>,
     pub(super) dead: BTreeMap<u64, Tried>,
-    /// By the index at which they joined.
+    /// The consumers, keyed by the log index of their join.
     pub(super) members: BTreeMap<u64, Member>,
-    /// Turns as long as records are with members, or wait for their time.
+    /// Runs while any record is in flight or delayed.
     pub(super) delivery_wheel: Wheel,
-    /// Turns as long as there are members.
+    /// Runs while there are consumers.
     pub(super) member_wheel: Wheel,
     pub(super) counts: Counts,
 }
 
-/// What is known of a record that was delivered before.
+/// The delivery history of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Tried {
-    /// How often, without those that the member gave back unseen.
+    /// The number of attempts, excluding deliveries that were released unprocessed.
     pub(super) tries: u32,
-    /// The last delivery: its member may still settle the record as done.
+    /// The last delivery number. Its consumer may still acknowledge the record.
     pub(super) delivery: u64,
 }
 
-/// A record that is with a member.
+/// A record assigned to a consumer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct InFlight {
     pub(super) member: u64,
     pub(super) tried: Tried,
-    /// Round of the wheel in which it was delivered, or its member asked for more time.
+    /// The wheel round of the delivery or of its last extension.
     pub(super) round: u64,
 }
 
-/// A record that is to be delivered again, but not yet.
+/// A record waiting for a delayed redelivery.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Delayed {
     pub(super) tried: Tried,
-    /// First round of the wheel in which it is available.
+    /// The first wheel round in which it is available.
     pub(super) round: u64,
 }
 
-/// The state of one member.
+/// The state of one consumer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Member {
     pub(super) name: String,
-    /// Round of the wheel in which it was heard last.
+    /// The wheel round of its last activity.
     pub(super) round: u64,
-    /// Records that are with it.
+    /// The number of records assigned to it.
     pub(super) in_flight: u32,
 }
 
 impl State {
-    /// A group without members that begins at `start`.
+    /// Creates an empty consumer group that starts at offset `start`.
     pub(super) fn new(id: u64, options: GroupOptions, start: u64) -> Self {
         Self {
             id,
@@ -100,7 +96,7 @@ impl State {
         }
     }
 
-    /// Takes a member in; its id is `index`. An earlier life of the same name leaves.
+    /// Adds a consumer with id `index`, replacing any consumer of the same name.
     pub(super) fn join(&mut self, index: u64, name: &str) -> Result<(), Refusal> {
         let earlier = self.members.iter().find(|(_, member)| member.name == name);
         let earlier = earlier.map(|(id, _)| *id);
@@ -113,17 +109,17 @@ impl State {
         let round = self.member_wheel.start();
         let member = Member { name: name.to_owned(), round, in_flight: 0 };
         self.members.insert(index, member);
-        self.rest();
+        self.stop_idle_wheels();
         Ok(())
     }
 
-    /// A member leaves, and its records become available. It is not an error if there is none.
+    /// Removes a consumer, if present, and makes its records available.
     pub(super) fn leave(&mut self, member: u64) {
         self.remove_member(member);
-        self.rest();
+        self.stop_idle_wheels();
     }
 
-    /// A member is alive.
+    /// Records activity from a consumer.
     pub(super) fn keep_alive(&mut self, member: u64) -> Result<(), Refusal> {
         let round = self.member_wheel.round();
         let member = self.members.get_mut(&member).ok_or(Refusal::NotMember)?;
@@ -131,7 +127,7 @@ impl State {
         Ok(())
     }
 
-    /// Gives a member records: first those that were delivered before, then new ones.
+    /// Assigns records to a consumer: redeliveries first, then new records.
     pub(super) fn fetch(
         &mut self,
         member: u64,
@@ -140,9 +136,9 @@ impl State {
     ) -> Result<Vec<Delivered>, Refusal> {
         self.trim(bounds.first);
         self.keep_alive(member)?;
-        let room = usize::try_from(max.min(self.room_of(member))).unwrap_or(BATCH_MAX);
+        let limit = usize::try_from(max.min(self.capacity_of(member))).unwrap_or(BATCH_MAX);
         let mut delivered = Vec::new();
-        while delivered.len() < room.min(BATCH_MAX) {
+        while delivered.len() < limit.min(BATCH_MAX) {
             let (offset, tries) = match self.available.pop_first() {
                 Some((offset, tried)) => (offset, tried.tries),
                 None if self.has_new(bounds) => {
@@ -153,21 +149,20 @@ impl State {
             };
             delivered.push(self.deliver(member, offset, tries));
         }
-        self.rest();
+        self.stop_idle_wheels();
         Ok(delivered)
     }
 
-    /// Whether a member would be given anything now.
+    /// Whether a fetch by this consumer would return any records.
     pub(super) fn is_ready(&self, member: u64, bounds: Bounds) -> Result<bool, Refusal> {
         if !self.members.contains_key(&member) {
             return Err(Refusal::NotMember);
         }
         let is_available = self.available.range(bounds.first..).next().is_some();
-        Ok(self.room_of(member) > 0 && (is_available || self.has_new(bounds)))
+        Ok(self.capacity_of(member) > 0 && (is_available || self.has_new(bounds)))
     }
 
-    /// A member settles deliveries. Even after it has left, it may settle the record as done if the last
-    /// delivery was its own.
+    /// Settles deliveries. A consumer that has left may still acknowledge a record that has not been redelivered since.
     pub(super) fn settle(
         &mut self,
         member: u64,
@@ -176,21 +171,21 @@ impl State {
         bounds: Bounds,
     ) -> Vec<Outcome> {
         self.trim(bounds.first);
-        // One that has left is heard all the same.
+        // Settlements from a consumer that has left are still processed.
         let _ignored = self.keep_alive(member);
         let outcomes = deliveries.iter().map(|delivery| self.settle_one(verdict, *delivery));
         let outcomes = outcomes.collect();
-        self.rest();
+        self.stop_idle_wheels();
         outcomes
     }
 
-    /// Dead letters are tried again, as if they had never been.
+    /// Makes dead letters available again, with their attempt counts reset.
     pub(super) fn requeue(&mut self, offsets: &[u64], bounds: Bounds) -> Vec<Outcome> {
         self.trim(bounds.first);
         offsets.iter().map(|offset| self.requeue_one(*offset)).collect()
     }
 
-    /// Dead letters are given up.
+    /// Discards dead letters.
     pub(super) fn drop_dead(&mut self, offsets: &[u64]) -> Vec<Outcome> {
         let drop_one = |offset| match self.dead.remove(offset) {
             Some(_) => {
@@ -202,7 +197,7 @@ impl State {
         offsets.iter().map(drop_one).collect()
     }
 
-    /// A round of a wheel is over. If `round` is not the present one, this does nothing.
+    /// Ends a round of a wheel. The tick is ignored unless `round` is the current round.
     pub(super) fn tick(&mut self, kind: WheelKind, round: u64, bounds: Bounds) {
         self.trim(bounds.first);
         match kind {
@@ -210,28 +205,27 @@ impl State {
             WheelKind::Members if self.member_wheel.turn(round) => self.expire_members(),
             WheelKind::Deliveries | WheelKind::Members => {}
         }
-        self.rest();
+        self.stop_idle_wheels();
     }
 
-    /// Forgets what the topic does not have any more.
+    /// Drops the state of records that the topic no longer retains.
     pub(super) fn trim(&mut self, first: u64) {
         let mut skipped = first.saturating_sub(self.next);
         self.next = self.next.max(first);
         let kept = self.in_flight.split_off(&first);
         let gone = std::mem::replace(&mut self.in_flight, kept);
         for record in gone.values() {
-            self.lighten(record.member);
+            self.decrement_in_flight(record.member);
         }
         skipped += gone.len() as u64;
         skipped += cut(&mut self.available, first);
         skipped += cut(&mut self.delayed, first);
         skipped += cut(&mut self.dead, first);
         self.counts.skipped += skipped;
-        self.rest();
+        self.stop_idle_wheels();
     }
 
-    /// When it is to be told that time has passed: the wheels that turn, their rounds and the
-    /// length of these.
+    /// The timers needed: each running wheel with its current round and round length.
     pub(super) fn wheels(&self) -> impl Iterator<Item = (WheelKind, u64, Duration)> {
         let kinds = [
             (WheelKind::Deliveries, self.delivery_wheel, self.options.ack_timeout),
@@ -241,13 +235,13 @@ impl State {
         turning.map(|(kind, wheel, timeout)| (kind, wheel.round(), kind.step(timeout)))
     }
 
-    /// What there is to see.
+    /// The status reported to clients.
     pub(super) fn status(&self, name: &str, bounds: Bounds) -> GroupStatus {
         let pending = self.pending();
         GroupStatus {
             name: name.to_owned(),
             options: self.options,
-            floor: self.floor(),
+            floor: self.low_water_mark(),
             next: self.next,
             lag: pending + bounds.next.saturating_sub(self.next),
             in_flight: self.in_flight.len() as u64,
@@ -259,7 +253,7 @@ impl State {
         }
     }
 
-    /// Members with ids from `from` on.
+    /// Lists consumers, starting at id `from`.
     pub(super) fn members(&self, from: u64, max: usize) -> Vec<MemberStatus> {
         let members = self.members.range(from..).take(max);
         let status = |(id, member): (&u64, &Member)| MemberStatus {
@@ -270,14 +264,14 @@ impl State {
         members.map(status).collect()
     }
 
-    /// Dead letters with offsets from `from` on.
+    /// Lists dead letters, starting at offset `from`.
     pub(super) fn dead_letters(&self, from: u64, max: usize) -> Vec<DeadLetter> {
         let dead = self.dead.range(from..).take(max);
         dead.map(|(offset, tried)| DeadLetter { offset: *offset, tries: tried.tries }).collect()
     }
 
-    /// The lowest offset that is neither done with nor a dead letter.
-    fn floor(&self) -> u64 {
+    /// The low-water mark: the lowest offset that is neither done nor a dead letter.
+    fn low_water_mark(&self) -> u64 {
         let first = [
             self.in_flight.keys().next(),
             self.available.keys().next(),
@@ -286,7 +280,7 @@ impl State {
         first.into_iter().flatten().copied().min().unwrap_or(self.next)
     }
 
-    /// Records that are neither done with nor dead letters that have room of their own.
+    /// The number of unfinished records, counting only those dead letters that exceed `dead_max`.
     pub(super) fn pending(&self) -> u64 {
         let alive = self.in_flight.len() + self.available.len() + self.delayed.len();
         alive as u64 + (self.dead.len() as u64).saturating_sub(u64::from(self.options.dead_max))
@@ -297,8 +291,8 @@ impl State {
         is_there && self.pending() < u64::from(self.options.pending_max)
     }
 
-    /// How many more records a member may have.
-    fn room_of(&self, member: u64) -> u32 {
+    /// How many more records may be assigned to a consumer.
+    fn capacity_of(&self, member: u64) -> u32 {
         let in_flight = self.members.get(&member).map_or(u32::MAX, |member| member.in_flight);
         self.options.member_pending_max.saturating_sub(in_flight)
     }
@@ -331,7 +325,7 @@ impl State {
         }
         let InFlight { member, mut tried, .. } = *record;
         self.in_flight.remove(&offset);
-        self.lighten(member);
+        self.decrement_in_flight(member);
         match verdict {
             Verdict::Ack => self.counts.acked += 1,
             Verdict::Again { after } => self.put_back(offset, tried, after),
@@ -345,7 +339,7 @@ impl State {
         Outcome::Done
     }
 
-    /// Settles a delivery whose time was up, while the record has not been given to another member.
+    /// Settles an expired delivery, provided that the record has not been reassigned.
     fn settle_late(&mut self, verdict: Verdict, settled: Settlement) -> Outcome {
         let Settlement { offset, delivery } = settled;
         let available = self.available.get(&offset);
@@ -372,7 +366,7 @@ impl State {
         Outcome::Done
     }
 
-    /// A delivery has failed: the record is tried again, unless it was tried too often.
+    /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used up.
     fn put_back(&mut self, offset: u64, tried: Tried, after: Duration) {
         if tried.tries >= self.options.tries_max {
             self.bury(offset, tried);
@@ -393,16 +387,16 @@ impl State {
         if self.members.remove(&member).is_none() {
             return;
         }
-        let its = self.in_flight.iter().filter(|(_, record)| record.member == member);
-        let its: Vec<_> = its.map(|(offset, record)| (*offset, record.tried)).collect();
-        for (offset, tried) in its {
+        let assigned = self.in_flight.iter().filter(|(_, record)| record.member == member);
+        let assigned: Vec<_> = assigned.map(|(offset, record)| (*offset, record.tried)).collect();
+        for (offset, tried) in assigned {
             self.in_flight.remove(&offset);
             self.put_back(offset, tried, Duration::ZERO);
         }
     }
 
-    /// One record less is with a member.
-    fn lighten(&mut self, member: u64) {
+    /// Decrements a consumer's in-flight count.
+    fn decrement_in_flight(&mut self, member: u64) {
         if let Some(member) = self.members.get_mut(&member) {
             member.in_flight -= 1;
         }
@@ -418,12 +412,12 @@ impl State {
         self.counts.expired += late.len() as u64;
         for (offset, record) in late {
             self.in_flight.remove(&offset);
-            self.lighten(record.member);
+            self.decrement_in_flight(record.member);
             self.put_back(offset, record.tried, Duration::ZERO);
         }
-        let ripe = self.delayed.iter().filter(|(_, delayed)| delayed.round <= wheel.round());
-        let ripe: Vec<_> = ripe.map(|(offset, delayed)| (*offset, delayed.tried)).collect();
-        for (offset, tried) in ripe {
+        let due = self.delayed.iter().filter(|(_, delayed)| delayed.round <= wheel.round());
+        let due: Vec<_> = due.map(|(offset, delayed)| (*offset, delayed.tried)).collect();
+        for (offset, tried) in due {
             self.delayed.remove(&offset);
             self.available.insert(offset, tried);
         }
@@ -442,8 +436,8 @@ impl State {
         }
     }
 
-    /// Stops the wheels that turn for nothing.
-    fn rest(&mut self) {
+    /// Stops the wheels that have nothing to time.
+    fn stop_idle_wheels(&mut self) {
         if self.in_flight.is_empty() && self.delayed.is_empty() {
             self.delivery_wheel.stop();
         }
@@ -453,7 +447,7 @@ impl State {
     }
 }
 
-/// Removes what lies below `first`, and counts it.
+/// Removes the entries below `first` and returns their number.
 fn cut<T>(records: &mut BTreeMap<u64, T>, first: u64) -> u64 {
     let kept = records.split_off(&first);
     std::mem::replace(records, kept).len() as u64

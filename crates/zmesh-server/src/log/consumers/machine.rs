@@ -1,4 +1,4 @@
-//! The groups of one topic as replicated state.
+//! The consumer groups of one topic, as replicated state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,57 +13,53 @@ use super::{
     Refusal, Start, WheelKind, snapshot,
 };
 
-/// The groups of one topic. Cheap to clone, so that a snapshot does not stop commands.
+/// The consumer groups of one topic. Cheap to clone, so that taking a snapshot does not block commands.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Groups {
-    /// Shared with clones until they change.
+    /// Copy-on-write between clones.
     pub(super) groups: GroupMap,
 }
 
-/// Something that a group wants to be told when time has passed: see
-/// [`Alarm`](crate::replica::Alarm), which the machine makes of it.
+/// A timer requested by a consumer group. The state machine converts it to an [`Alarm`](crate::replica::Alarm).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupAlarm {
-    /// Tells the alarms of all groups of a log apart: the index at which the group was created,
-    /// times two, and one more for the second.
+    /// Unique within the Raft group: twice the log index that created the consumer group, plus one for its second timer.
     pub id: u64,
-    /// After how long.
+    /// The delay until the timer fires.
     pub after: Duration,
-    /// What is to be applied then.
+    /// The command to apply when the timer fires.
     pub command: GroupCommand,
 }
 
-/// What a command changed about alarms.
+/// A timer change caused by a command.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum AlarmChange {
-    /// The alarm of this id is not wanted any more.
+    /// Cancels the timer with this id.
     Clear(u64),
-    /// The alarm is set. An alarm with the same id is replaced, and its time starts again.
+    /// Sets a timer, replacing and restarting any timer with the same id.
     Set(GroupAlarm),
 }
 
 impl Groups {
-    /// The [feature level](crate::replica::FEATURE_LEVEL) from which on members of
-    /// [former groups](Self::refuse_former) are refused.
+    /// The first [feature level](crate::replica::FEATURE_LEVEL) that rejects consumers of [deleted consumer groups](Self::refuse_former).
     pub(in crate::log) const LEVEL: u32 = 2;
 
-    /// A topic without groups.
+    /// Creates an empty set of consumer groups.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many groups there are.
+    /// The number of consumer groups.
     pub fn len(&self) -> usize {
         self.groups.len()
     }
 
-    /// Whether there are no groups.
+    /// Whether there are no consumer groups.
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
-    /// Applies a command that stands at `index` of the log, for a topic that has the records
-    /// `bounds`. Alarms that it set or cleared are added to `alarms`.
+    /// Applies the command at log index `index` to a topic whose offsets are `bounds`. Timer changes are appended to `alarms`.
     pub fn apply(
         &mut self,
         index: u64,
@@ -77,22 +73,19 @@ impl Groups {
         response.into()
     }
 
-    /// The answer to a member of a former group of the same name, if the command is from one. Deliveries are
-    /// numbered from the start in each group, so they could be confused. Ids of members are not: an id is the
-    /// index at which the member joined, and so below that of a group that was created later.
+    /// Returns the rejection if the command comes from a consumer of a deleted consumer group of the same name. Delivery numbers restart in each consumer group and could collide. Consumer ids cannot: an id is the log index of the join, so it is lower than the id of any consumer group created later.
     pub(in crate::log) fn refuse_former(&self, command: &GroupCommand) -> Option<GroupResponse> {
         let GroupCommand::Settle { group, member, deliveries, .. } = command else { return None };
         let is_former = self.groups.get(group).is_some_and(|group| *member < group.id);
         is_former.then(|| GroupResponse::Settled(vec![Outcome::Stale; deliveries.len()]))
     }
 
-    /// Answers a question.
+    /// Answers a query.
     pub fn query(&self, bounds: Bounds, query: &GroupQuery) -> GroupResponse {
         self.answer(bounds, query).into()
     }
 
-    /// Answers a query that waits for something to happen; none as long as it has not. A replica that lags
-    /// may not know the member yet.
+    /// Answers a waiting query, or returns `None` if it must keep waiting. That includes an unknown consumer, because this replica may be lagging.
     pub fn poll_query(&self, bounds: Bounds, query: &GroupQuery) -> Option<GroupResponse> {
         let response = self.query(bounds, query);
         let waits = matches!(query, GroupQuery::Ready { .. })
@@ -104,13 +97,12 @@ impl Groups {
         (!waits).then_some(response)
     }
 
-    /// Whether there is such a group.
+    /// Whether a consumer group with this name exists.
     pub fn contains(&self, name: &str) -> bool {
         self.groups.contains_key(name)
     }
 
-    /// The topic has dropped the records below `first`. Commands and queries report this as well, so this
-    /// only frees memory sooner.
+    /// Drops the state of records below `first`. Commands and queries also receive the topic's bounds, so this only frees memory sooner.
     pub fn trim(&mut self, first: u64, alarms: &mut Vec<AlarmChange>) {
         for (name, group) in &mut self.groups {
             let before = alarms_of(name, group);
@@ -119,21 +111,21 @@ impl Groups {
         }
     }
 
-    /// All alarms that are set, for a new leader, or for a topic that is removed.
+    /// All active timers, for a new leader to start or for a topic deletion to cancel.
     pub fn alarms(&self) -> impl Iterator<Item = GroupAlarm> {
         self.groups.iter().flat_map(|(name, group)| alarms_of(name, group))
     }
 
-    /// All groups as bytes; equal groups give equal bytes.
+    /// Encodes all consumer groups. Equal states produce equal bytes.
     pub fn encode(&self) -> Bytes {
         snapshot::encode(&self.groups)
     }
 
-    /// Reads what [`encode`](Self::encode) wrote.
+    /// Decodes the output of [`encode`](Self::encode).
     ///
     /// # Errors
     ///
-    /// [`InvalidSnapshot`]: the bytes are something else, or describe an impossible state.
+    /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
         snapshot::decode(bytes).map(|groups| Self { groups })
     }
@@ -175,7 +167,7 @@ impl Groups {
                 return Ok(GroupResponse::Settled(outcomes));
             }
             GroupCommand::Tick { group, id, wheel, round } => {
-                // The group may have been replaced or removed since.
+                // The consumer group may have been deleted or recreated since the timer was set.
                 if let Some(group) = self.groups.get_mut(group).filter(|group| group.id == *id) {
                     Arc::make_mut(group).tick(*wheel, *round, bounds);
                 }
@@ -249,7 +241,7 @@ fn alarms_of(name: &str, group: &State) -> Vec<GroupAlarm> {
     group.wheels().map(alarm).collect()
 }
 
-/// Each round has its own number, so an unchanged alarm keeps its time.
+/// Computes the timer changes. Round numbers are unique, so an unchanged timer is not restarted.
 fn compare(before: &[GroupAlarm], after: &[GroupAlarm], changes: &mut Vec<AlarmChange>) {
     let cleared = before.iter().filter(|old| !after.iter().any(|new| new.id == old.id));
     changes.extend(cleared.map(|old| AlarmChange::Clear(old.id)));

@@ -1,4 +1,4 @@
-//! The groups of a topic as bytes, for the snapshot of the topic.
+//! The snapshot format of a topic's consumer groups.
 //!
 //! ```text
 //! groups     version u8 | group list, by name
@@ -7,14 +7,13 @@
 //! wheel      round u64 | turning u8              of deliveries, then of members
 //! member     id u64 | name text | round u64
 //! in flight  tried | member u64 | round u64
-//! available  tried                               dead as well
+//! available  tried                               also used for dead
 //! delayed    tried | round u64
 //! tried      offset u64 | tries u32 | delivery u64
-//! list       count u32 | items, by what they begin with
+//! list       count u32 | items, sorted by their first field
 //! ```
 //!
-//! Pure. The input is checked, since an impossible state would not be noticed later. Equal groups give equal
-//! bytes.
+//! Pure. Decoding validates the input, because an inconsistent state would go unnoticed later. Equal states produce equal bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,16 +42,17 @@ pub(super) fn encode(groups: &GroupMap) -> Bytes {
 pub(super) fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
     let mut input = bytes;
     if input.u8().ok() != Some(VERSION) {
-        return Err(InvalidSnapshot::new("unknown version of the groups"));
+        return Err(InvalidSnapshot::new("unknown consumer group format version"));
     }
     let groups = input.list(read_group).and_then(|groups| input.end().map(|()| groups));
-    let groups = groups.map_err(|Malformed| InvalidSnapshot::new("groups are cut short"))?;
+    let groups =
+        groups.map_err(|Malformed| InvalidSnapshot::new("consumer groups are truncated"))?;
     let in_order = groups.windows(2).all(|pair| pair[0].0 < pair[1].0);
     if !in_order || groups.len() > GROUPS_MAX {
-        return Err(InvalidSnapshot::new("groups are not in order, or too many"));
+        return Err(InvalidSnapshot::new("consumer groups are out of order or too many"));
     }
-    if !groups.iter().all(|(name, group)| check_name(name).is_ok() && is_possible(group)) {
-        return Err(InvalidSnapshot::new("impossible group"));
+    if !groups.iter().all(|(name, group)| check_name(name).is_ok() && is_consistent(group)) {
+        return Err(InvalidSnapshot::new("inconsistent consumer group state"));
     }
     Ok(groups.into_iter().map(|(name, group)| (name, Arc::new(group))).collect())
 }
@@ -139,7 +139,7 @@ fn read_tried(input: &mut &[u8]) -> Result<(u64, Tried), Malformed> {
     Ok((offset, Tried { tries: input.u32()?, delivery: input.u64()? }))
 }
 
-/// Items with keys that ascend, as they were written.
+/// Reads a map whose keys must be in ascending order.
 fn read_map<T>(
     input: &mut &[u8],
     mut item: impl FnMut(&mut &[u8]) -> Result<(u64, T), Malformed>,
@@ -149,8 +149,8 @@ fn read_map<T>(
     if in_order { Ok(items.into_iter().collect()) } else { Err(Malformed) }
 }
 
-/// Whether commands could have made this group.
-fn is_possible(group: &State) -> bool {
+/// Whether this state is reachable through commands.
+fn is_consistent(group: &State) -> bool {
     let State { options, in_flight, available, delayed, dead, members, .. } = group;
     let offsets =
         [in_flight.keys().collect(), available.keys().collect(), delayed.keys().collect()];
@@ -172,7 +172,7 @@ fn is_possible(group: &State) -> bool {
     let wheels = [group.delivery_wheel.round, group.member_wheel.round];
     let counters = [group.id, group.next, group.deliveries].into_iter().chain(wheels);
     let mut counters = counters.chain(group.counts.numbers());
-    let have_room = counters.all(|counter| counter < u64::MAX / 2);
+    let far_from_overflow = counters.all(|counter| counter < u64::MAX / 2);
     let pending_max = u64::from(options.pending_max);
 
     let names: BTreeSet<_> = members.values().map(|member| &member.name).collect();
@@ -186,7 +186,7 @@ fn is_possible(group: &State) -> bool {
         && are_numbered
         && are_tried
         && may_be_tried
-        && have_room
+        && far_from_overflow
         && are_members
         && group.pending() <= pending_max
         && group.delivery_wheel.is_turning == turns

@@ -1,4 +1,4 @@
-//! What a group promises, one claim each.
+//! Tests of the consumer group guarantees, one per test.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::*;
 mod codec;
 mod model;
 
-/// A topic with one group that is called `g`.
+/// A topic with one consumer group named `g`.
 struct Topic {
     groups: Groups,
     bounds: Bounds,
@@ -64,7 +64,7 @@ impl Topic {
         dead
     }
 
-    /// Lets every alarm that is set go off once.
+    /// Fires every active timer once.
     fn tick(&mut self) {
         for alarm in self.groups.alarms().collect::<Vec<_>>() {
             self.apply(alarm.command);
@@ -84,24 +84,24 @@ fn tries(records: &[Delivered]) -> Vec<(u64, u32)> {
     records.iter().map(|record| (record.offset, record.tries)).collect()
 }
 
-/// The point of a group: two members never have the same record.
+/// The core guarantee: two consumers never hold the same record.
 #[test]
-fn each_record_is_with_one_member() {
+fn each_record_is_assigned_to_one_consumer() {
     let mut topic = Topic::new(5, options());
     let (a, b) = (topic.join("a"), topic.join("b"));
     let first = topic.fetch(a, 3);
     assert_eq!(tries(&first), [(0, 1), (1, 1), (2, 1)]);
     assert_eq!(tries(&topic.fetch(b, 9)), [(3, 1), (4, 1)]);
-    assert!(topic.fetch(a, 9).is_empty(), "given twice");
+    assert!(topic.fetch(a, 9).is_empty(), "delivered twice");
     assert_eq!(topic.settle(a, Verdict::Ack, first[0]), Outcome::Done);
     assert_eq!(topic.settle(a, Verdict::Ack, first[0]), Outcome::Stale, "acknowledged twice");
     let status = topic.status();
     assert_eq!((status.floor, status.next, status.lag, status.in_flight), (1, 5, 4, 4));
 }
 
-/// What a member had is not lost with it, and comes before what is new.
+/// A departed consumer's records are redelivered before new records.
 #[test]
-fn records_of_a_member_that_leaves_come_first_and_in_order() {
+fn departed_consumers_records_are_redelivered_first_and_in_order() {
     let mut topic = Topic::new(6, options());
     let (a, b) = (topic.join("a"), topic.join("b"));
     let held = topic.fetch(a, 3);
@@ -112,9 +112,9 @@ fn records_of_a_member_that_leaves_come_first_and_in_order() {
     assert_eq!(topic.apply(fetch), GroupResponse::Refused(Refusal::NotMember));
 }
 
-/// A worker that was restarted at once is not two workers.
+/// A worker that restarts quickly must not count as two consumers.
 #[test]
-fn second_life_of_a_member_ends_the_first() {
+fn rejoin_replaces_previous_incarnation() {
     let mut topic = Topic::new(2, options());
     let old = topic.join("a");
     topic.fetch(old, 1);
@@ -125,10 +125,9 @@ fn second_life_of_a_member_ends_the_first() {
     assert_eq!(topic.apply(alive), GroupResponse::Refused(Refusal::NotMember));
 }
 
-/// Slow work whose record nobody else has taken yet was not done in vain; but a delivery that was
-/// followed by another never speaks for it.
+/// A late acknowledgement counts while the record has not been reassigned. A superseded delivery never does.
 #[test]
-fn late_acknowledgement_counts_until_somebody_else_has_the_record() {
+fn late_acknowledgement_counts_until_redelivery() {
     let mut topic = Topic::new(2, options());
     let (a, b) = (topic.join("a"), topic.join("b"));
     let held = topic.fetch(a, 2);
@@ -141,7 +140,7 @@ fn late_acknowledgement_counts_until_somebody_else_has_the_record() {
     assert_eq!(topic.status().floor, 2);
 }
 
-/// Failing is tried as often as was said and not once more; giving back unseen is no try.
+/// A record gets exactly `tries_max` attempts. Releasing it is not an attempt.
 #[test]
 fn record_that_fails_too_often_becomes_a_dead_letter() {
     let mut topic = Topic::new(2, options());
@@ -162,12 +161,12 @@ fn record_that_fails_too_often_becomes_a_dead_letter() {
     assert_eq!(topic.apply(requeue), outcomes);
     let drop = GroupCommand::Drop { group: g(), offsets: vec![1, 0] };
     assert_eq!(topic.apply(drop), outcomes);
-    assert_eq!(tries(&topic.fetch(a, 1)), [(0, 1)], "the tries of a requeued record count anew");
+    assert_eq!(tries(&topic.fetch(a, 1)), [(0, 1)], "requeueing resets the attempts");
 }
 
-/// Nothing is given up because nobody looked: the group comes to stand instead.
+/// Unhandled dead letters are never discarded: the consumer group stalls instead.
 #[test]
-fn dead_letters_beyond_their_room_stop_the_group_and_are_kept() {
+fn excess_dead_letters_stall_delivery_and_are_kept() {
     let tight = GroupOptions { pending_max: 2, dead_max: 1, ..options() };
     let mut topic = Topic::new(10, tight);
     let a = topic.join("a");
@@ -175,7 +174,7 @@ fn dead_letters_beyond_their_room_stop_the_group_and_are_kept() {
         let record = topic.fetch(a, 1)[0];
         topic.settle(a, Verdict::Bury, record);
     }
-    assert!(topic.fetch(a, 1).is_empty(), "the dead letters grow without end");
+    assert!(topic.fetch(a, 1).is_empty(), "dead letters are unbounded");
     assert_eq!(topic.dead().len(), 3);
     let ready = GroupQuery::Ready { group: g(), member: a };
     assert_eq!(topic.groups.poll_query(topic.bounds, &ready), None);
@@ -184,12 +183,12 @@ fn dead_letters_beyond_their_room_stop_the_group_and_are_kept() {
     assert_eq!(tries(&topic.fetch(a, 9)), [(3, 1)]);
     let requeue = GroupCommand::Requeue { group: g(), offsets: vec![1, 2] };
     let outcomes = GroupResponse::Settled(vec![Outcome::Done, Outcome::Full]);
-    assert_eq!(topic.apply(requeue), outcomes, "more is pending than may be");
+    assert_eq!(topic.apply(requeue), outcomes, "pending limit exceeded");
 }
 
-/// Limits of one member and of all of them.
+/// Covers both the per-consumer and the overall limit.
 #[test]
-fn no_more_is_pending_than_may_be() {
+fn pending_limits_are_enforced() {
     let tight = GroupOptions { pending_max: 3, member_pending_max: 2, ..options() };
     let mut topic = Topic::new(10, tight);
     let (a, b) = (topic.join("a"), topic.join("b"));
@@ -200,14 +199,14 @@ fn no_more_is_pending_than_may_be() {
     assert_eq!(tries(&topic.fetch(b, 9)), [(3, 1)]);
 }
 
-/// A worker that hangs loses its records; one that asks for more time keeps them.
+/// A hung worker loses its records; one that extends the timeout keeps them.
 #[test]
-fn records_expire_unless_more_time_is_asked_for() {
+fn deliveries_expire_unless_extended() {
     let mut topic = Topic::new(2, GroupOptions { session_timeout: TIMEOUT_MAX, ..options() });
     let a = topic.join("a");
     let held = topic.fetch(a, 2);
     for _ in 0..5 {
-        assert_eq!(topic.status().in_flight, 2, "early");
+        assert_eq!(topic.status().in_flight, 2, "expired early");
         topic.tick();
         topic.settle(a, Verdict::Extend, held[0]);
         topic.apply(GroupCommand::KeepAlive { group: g(), member: a });
@@ -217,9 +216,9 @@ fn records_expire_unless_more_time_is_asked_for() {
     assert_eq!(topic.settle(a, Verdict::Extend, held[1]), Outcome::Stale);
 }
 
-/// Members that say nothing are gone; anything they say is a sign of life.
+/// Inactive consumers are removed. Any command counts as a heartbeat.
 #[test]
-fn silent_member_is_lost_with_what_it_has() {
+fn inactive_consumer_is_removed_and_its_records_redelivered() {
     let mut topic = Topic::new(2, options());
     let (a, b) = (topic.join("a"), topic.join("b"));
     topic.fetch(a, 1);
@@ -232,9 +231,9 @@ fn silent_member_is_lost_with_what_it_has() {
     assert_eq!(tries(&topic.fetch(b, 1)), [(0, 2)]);
 }
 
-/// An alarm costs an entry of the log each time that it goes off.
+/// Every timer that fires costs a log entry.
 #[test]
-fn group_that_rests_has_no_alarm() {
+fn idle_group_has_no_timer() {
     let mut topic = Topic::new(1, options());
     assert_eq!(topic.groups.alarms().count(), 0);
     let a = topic.join("a");
@@ -242,16 +241,16 @@ fn group_that_rests_has_no_alarm() {
     assert_eq!(topic.groups.alarms().count(), 2);
     topic.changes.clear();
     topic.apply(GroupCommand::KeepAlive { group: g(), member: a });
-    assert_eq!(topic.changes, [], "an alarm that is set anew at each command never goes off");
+    assert_eq!(topic.changes, [], "a timer restarted by every command never fires");
     topic.settle(a, Verdict::Ack, record);
     topic.apply(GroupCommand::Leave { group: g(), member: a });
     assert_eq!(topic.groups.alarms().count(), 0);
     assert_eq!(topic.changes, [AlarmChange::Clear(2), AlarmChange::Clear(3)]);
 }
 
-/// A group that was removed and made again under its name is another one.
+/// A consumer group recreated under the same name is distinct from the old one.
 #[test]
-fn alarm_of_a_group_that_is_gone_does_nothing() {
+fn timer_of_deleted_group_is_ignored() {
     let mut topic = Topic::new(1, options());
     let a = topic.join("a");
     topic.fetch(a, 1);
@@ -268,9 +267,9 @@ fn alarm_of_a_group_that_is_gone_does_nothing() {
     assert_eq!(topic.groups, before);
 }
 
-/// What retention took away cannot be worked on; that it is missing is counted.
+/// Records removed by retention cannot be processed, and are counted as skipped.
 #[test]
-fn records_that_the_topic_forgot_are_skipped_and_counted() {
+fn trimmed_records_are_skipped_and_counted() {
     let mut topic = Topic::new(10, options());
     let a = topic.join("a");
     let held = topic.fetch(a, 3);
@@ -284,7 +283,7 @@ fn records_that_the_topic_forgot_are_skipped_and_counted() {
     assert_eq!(tries(&topic.fetch(a, 1)), [(5, 1)]);
 }
 
-/// Both sides of each limit on how many there may be.
+/// Checks both sides of each count limit.
 #[test]
 fn groups_and_members_are_bounded() {
     let mut topic = Topic::new(0, options());
@@ -292,7 +291,7 @@ fn groups_and_members_are_bounded() {
         let (group, start) = (format!("g{number}"), Start::End);
         let create = GroupCommand::Create { group, start, options: options() };
         assert_eq!(topic.apply(create.clone()), GroupResponse::Done);
-        assert_eq!(topic.apply(create), GroupResponse::Done, "the same again is no error");
+        assert_eq!(topic.apply(create), GroupResponse::Done, "create is idempotent");
     }
     let join = GroupCommand::Join { group: "more".to_owned(), name: "a".to_owned() };
     assert_eq!(topic.apply(join), GroupResponse::Refused(Refusal::TooManyGroups));

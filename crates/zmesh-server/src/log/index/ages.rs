@@ -1,24 +1,24 @@
-//! The ages up to which the topics of a group keep their records.
+//! The age limits of a Raft group's topics.
 //!
-//! Every append needs the shortest of them, so it has to be known without a look at all topics.
+//! Every append needs the shortest limit, so it must be available without scanning all topics.
 //!
-//! Pure. Invariant: `counts` has each age in `of`, with the number of topics that have it.
+//! Pure. Invariant: `counts` maps each age in `of` to the number of topics with that age.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-/// See the module. Ages are in seconds.
+/// Age limits in seconds, with fast access to the shortest.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Ages {
-    /// By the name of the topic.
+    /// The age limit by topic name.
     of: BTreeMap<Bytes, u32>,
-    /// How many topics have each of them.
+    /// The number of topics per age limit.
     counts: BTreeMap<u32, usize>,
 }
 
 impl Ages {
-    /// Sets the age of a topic; none removes it.
+    /// Sets a topic's age limit; `None` removes it.
     pub(crate) fn set(&mut self, name: &Bytes, age: Option<u32>) {
         if let Some(before) = self.of.remove(name)
             && let Some(count) = self.counts.get_mut(&before)
@@ -29,13 +29,13 @@ impl Ages {
             }
         }
         if let Some(age) = age {
-            // Copied, since the name may be a slice of a frame, which would stay in memory.
+            // Copy the name: it may be a slice that would keep a whole frame alive.
             self.of.insert(Bytes::copy_from_slice(name), age);
             *self.counts.entry(age).or_default() += 1;
         }
     }
 
-    /// The shortest; none if there is none.
+    /// The shortest age limit, if any.
     pub(crate) fn shortest(&self) -> Option<u32> {
         self.counts.first_key_value().map(|(age, _)| *age)
     }
@@ -48,8 +48,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Whatever topics come, change and go, the shortest is that of those that are there, and
-        /// what was told of the others takes no memory.
+        /// After any sequence of changes, the minimum reflects the current topics, and removed topics use no memory.
         #[test]
         fn shortest_is_known_after_every_change(
             steps in prop::collection::vec((0_u8..6, prop::option::of(1_u32..5)), 1..60),

@@ -1,21 +1,19 @@
-//! How many bytes of the replicated log lie between an entry and its end.
+//! Estimates the size of the Raft log from a given entry to its end.
 //!
-//! The machine sees its commands and not the log, so it counts their bytes, and remembers the count for an
-//! entry now and then. That is exact enough to tell whether the log is much larger than what is still kept.
-//! Pure.
+//! The state machine sees commands rather than the log, so it sums their sizes and periodically records the running total. That is precise enough to detect a log that is much larger than the retained data. Pure.
 
 use std::collections::VecDeque;
 
 use bytes::{BufMut, BytesMut};
 
-/// Bytes between two marks.
+/// Minimum bytes between two marks.
 const MARK_BYTES: u64 = 256 * 1024;
 
-/// Bytes of all commands, and where some of them lie.
+/// The total size of all commands, with sampled positions.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Extent {
     position: u64,
-    /// An index, and the bytes of all commands before it; both ascending.
+    /// Pairs of a log index and the total size of the commands before it, both ascending.
     marks: VecDeque<(u64, u64)>,
 }
 
@@ -24,13 +22,12 @@ impl Extent {
         Self { position, marks: VecDeque::new() }
     }
 
-    /// Bytes of all commands so far.
+    /// The total size of all commands so far.
     pub(crate) fn position(&self) -> u64 {
         self.position
     }
 
-    /// A command of so many bytes stands at an index. What lies before `floor` is not asked for any
-    /// more.
+    /// Counts a command of `bytes` bytes at `index`. Discards the marks that are not needed from the low-water mark `floor` onwards.
     pub(crate) fn add(&mut self, index: u64, bytes: usize, floor: Option<u64>) {
         let last = self.marks.back().map(|(_, position)| *position);
         if last.is_none_or(|last| self.position - last >= MARK_BYTES) {
@@ -43,7 +40,7 @@ impl Extent {
         }
     }
 
-    /// A further mark, if it lies behind the last one.
+    /// Appends a mark. Returns false if it is out of order.
     pub(crate) fn push_mark(&mut self, index: u64, position: u64) -> bool {
         let follows = self.marks.back().is_none_or(|last| last.0 < index && last.1 <= position);
         let is_mark = follows && position <= self.position;
@@ -53,14 +50,14 @@ impl Extent {
         is_mark
     }
 
-    /// Bytes from an entry to the end, or a little more.
+    /// A close upper bound on the bytes from entry `index` to the end.
     pub(crate) fn since(&self, index: u64) -> u64 {
         let before = self.marks.partition_point(|(at, _)| *at <= index);
         let mark = before.checked_sub(1).and_then(|at| self.marks.get(at));
         self.position - mark.map_or(0, |(_, position)| *position)
     }
 
-    /// An entry from which to the end there are no more than so many bytes.
+    /// A log index that is at most `bytes` bytes from the end.
     pub(crate) fn last(&self, bytes: u64) -> u64 {
         let begin = self.position.saturating_sub(bytes);
         let before = self.marks.partition_point(|(_, position)| *position < begin);
@@ -70,7 +67,7 @@ impl Extent {
     /// `position u64 | marks u32 | (index u64 | position u64)...`
     pub(crate) fn put(&self, out: &mut BytesMut) {
         out.put_u64_le(self.position);
-        out.put_u32_le(u32::try_from(self.marks.len()).expect("marks are far from each other"));
+        out.put_u32_le(u32::try_from(self.marks.len()).expect("marks are sparse"));
         for (index, position) in &self.marks {
             out.put_u64_le(*index);
             out.put_u64_le(*position);
@@ -82,9 +79,9 @@ impl Extent {
 mod tests {
     use super::*;
 
-    /// It may say a little more than there is, never less: the log must not be thought shorter.
+    /// The estimate may be slightly high, but must never be low.
     #[test]
-    fn distance_to_the_end_is_right_but_for_a_mark() {
+    fn distance_to_end_is_accurate_to_one_mark() {
         let mut extent = Extent::default();
         let bytes = 1_000;
         for index in 0..2_000 {
@@ -100,6 +97,6 @@ mod tests {
         assert!((1_500..1_800).contains(&last), "{last}");
         assert_eq!(extent.last(0), u64::MAX);
         extent.add(2_000, bytes, None);
-        assert_eq!(extent.marks.len(), 1, "nothing is kept, so nothing is asked for");
+        assert_eq!(extent.marks.len(), 1, "no retained records need a mark");
     }
 }

@@ -1,11 +1,8 @@
-//! Finds the records of a topic that a later record with the same key replaces.
+//! Finds the records that are superseded by a later record with the same key.
 //!
-//! Before a round of compaction, the part of the topic that is new since the last round is read, and the last
-//! offset of every key in it is remembered. A hash of 16 bytes stands for the key, so that a million keys fit
-//! into little memory. It has new random keys in every round; two of a million keys have the same hash in one
-//! of 10^26 rounds. Kafka's log cleaner works like this.
+//! Before a compaction round, the part of the topic appended since the last round is scanned to record the latest offset of each key. Keys are represented by 16-byte hashes, so that a million of them need little memory. The hash is seeded randomly for every round; with a million keys, a collision occurs in one of 10^26 rounds. Kafka's log cleaner works the same way.
 //!
-//! Pure: the hash, and with it the randomness, comes from outside.
+//! Pure: the caller supplies the hashers, and with them the randomness.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -15,13 +12,12 @@ use bytes::{Bytes, BytesMut};
 use crate::log::batch::Batch;
 use crate::log::record::{self, HEADERS_LEVEL, InvalidRecord, Record};
 
-/// The most keys that are remembered: 1 million, about 64 MiB. If there are more, the round ends earlier, and
-/// the next one continues.
+/// Maximum keys tracked per round: 1 million, or about 64 MiB. With more keys the round ends early, and the next one continues from there.
 pub(crate) const KEYS_MAX: usize = 1 << 20;
 
-/// The last offset of each key.
+/// The latest offset of each key.
 pub(crate) struct Latest<S> {
-    /// Two of them make 128 bits.
+    /// Two 64-bit hashes combine into 128 bits.
     hashes: [S; 2],
     keys: HashMap<u128, u64>,
     keys_max: usize,
@@ -32,9 +28,8 @@ impl<S: BuildHasher> Latest<S> {
         Self { hashes, keys: HashMap::new(), keys_max }
     }
 
-    /// Remembers the keys of the next batch; returns whether there was room. If not, none of the batch's keys
-    /// may have been remembered.
-    pub(crate) fn see(&mut self, batch: &Batch) -> Result<bool, InvalidRecord> {
+    /// Records the keys of the next batch. Returns false, and records none of them, if they do not fit.
+    pub(crate) fn record_keys(&mut self, batch: &Batch) -> Result<bool, InvalidRecord> {
         let mut offset = batch.base;
         let mut keys = Vec::new();
         record::walk(&batch.records, batch.count, HEADERS_LEVEL, |found| {
@@ -55,14 +50,14 @@ impl<S: BuildHasher> Latest<S> {
         high << 64 | low
     }
 
-    /// Adds the records of a batch that stay. Tombstones below an offset are dropped as well.
-    pub(crate) fn put_left(
+    /// Writes the surviving records of a batch to `out`. Also drops tombstones below the offset `tombstones`.
+    pub(crate) fn put_survivors(
         &self,
         batch: &Batch,
         tombstones: u64,
         out: &mut BytesMut,
     ) -> Result<(), InvalidRecord> {
-        let mut left = Left { of: batch, from: None, at: 0, offset: batch.base };
+        let mut left = Survivors { of: batch, from: None, at: 0, offset: batch.base };
         record::walk(&batch.records, batch.count, HEADERS_LEVEL, |found| {
             let stays = self.stays(&found.record, left.offset, tombstones);
             left.step(stays, found.encoded_bytes(), out);
@@ -72,23 +67,23 @@ impl<S: BuildHasher> Latest<S> {
     }
 
     fn stays(&self, record: &Record, offset: u64, tombstones: u64) -> bool {
-        // Those without a key are from before the topic was compacted.
+        // Records without a key predate enabling compaction.
         let Some(key) = &record.key else { return true };
         let is_last = self.keys.get(&self.hash(key)).is_none_or(|last| *last <= offset);
         is_last && !(record.value.is_empty() && offset < tombstones)
     }
 }
 
-/// Cuts the records that stay out of a batch; adjacent ones form one batch.
-struct Left<'a> {
+/// Extracts the surviving records of a batch. Each run of adjacent survivors forms one batch.
+struct Survivors<'a> {
     of: &'a Batch,
-    /// Where those that stay begin, as bytes and as an offset.
+    /// The byte position and offset at which the current run starts.
     from: Option<(usize, u64)>,
     at: usize,
     offset: u64,
 }
 
-impl Left<'_> {
+impl Survivors<'_> {
     fn step(&mut self, stays: bool, bytes: usize, out: &mut BytesMut) {
         if stays {
             self.from.get_or_insert((self.at, self.offset));
@@ -100,7 +95,7 @@ impl Left<'_> {
 
     fn end(&mut self, out: &mut BytesMut) {
         let Some((begin, base)) = self.from.take() else { return };
-        let count = u32::try_from(self.offset - base).expect("a batch is limited");
+        let count = u32::try_from(self.offset - base).expect("batch size is bounded");
         let (timestamp, records) = (self.of.timestamp, self.of.records.slice(begin..self.at));
         Batch { base, timestamp, count, records }.put(out);
     }
@@ -129,7 +124,7 @@ mod tests {
 
     fn left(latest: &Latest<Hash>, batch: &Batch, tombstones: u64) -> Vec<(u64, Record)> {
         let mut out = BytesMut::new();
-        latest.put_left(batch, tombstones, &mut out).unwrap();
+        latest.put_survivors(batch, tombstones, &mut out).unwrap();
         let batches = Batch::take_all(&mut out.freeze()).unwrap();
         batches.iter().flat_map(|of| (of.base..).zip(of.decode().unwrap())).collect()
     }
@@ -142,17 +137,16 @@ mod tests {
     }
 
     proptest! {
-        /// Of each key the last record is left, with its offset; nothing else goes but tombstones,
-        /// and those only from where they may.
+        /// The latest record of each key survives at its offset, except for tombstones below the given offset.
         #[test]
-        fn last_record_of_each_key_is_left(
+        fn last_record_of_each_key_survives(
             batches in prop::collection::vec(prop::collection::vec(some_record(), 1..9), 1..6),
             tombstones in 0_u64..40,
         ) {
             let (mut base, mut all, mut latest) = (0, Vec::new(), latest(100));
             for records in &batches {
                 let batch = batch(base, records);
-                prop_assert!(latest.see(&batch).unwrap());
+                prop_assert!(latest.record_keys(&batch).unwrap());
                 base += records.len() as u64;
                 all.push(batch);
             }
@@ -169,13 +163,16 @@ mod tests {
         }
     }
 
-    /// A topic with more keys than memory is compacted all the same, in more rounds.
+    /// A topic whose keys do not fit in memory is compacted over several rounds.
     #[test]
     fn keys_are_limited() {
         let mut latest = latest(3);
         let keys = |names: [&'static str; 2]| names.map(|name| Record::with_key(name, "v"));
-        assert!(latest.see(&batch(0, &keys(["a", "b"]))).unwrap());
-        assert!(!latest.see(&batch(2, &keys(["a", "c"]))).unwrap(), "it does not count twice");
+        assert!(latest.record_keys(&batch(0, &keys(["a", "b"]))).unwrap());
+        assert!(
+            !latest.record_keys(&batch(2, &keys(["a", "c"]))).unwrap(),
+            "the batch exceeds the key limit"
+        );
         let gone = left(&latest, &batch(0, &keys(["a", "b"])), 0);
         assert_eq!(gone.iter().map(|(offset, _)| *offset).collect::<BTreeSet<_>>(), [0, 1].into());
     }

@@ -1,67 +1,59 @@
-//! The sparse index of a topic: where in the replicated log its records lie.
+//! The sparse index of a topic, which maps offsets to Raft log entries.
 //!
-//! A point stands for a few records that lie near each other. To find a record takes a binary search and a
-//! short sequential read. The idea is that of Kafka's index files, over a log that the topic shares with
-//! others.
+//! Each index point covers a few records that are close together in the log. Finding a record takes a binary search and a short sequential read. This follows Kafka's index files, but over a log shared by several topics.
 //!
-//! Pure. Copies share what they have in common, so a snapshot of a long index is cheap, and a change
-//! afterwards copies one piece of it.
+//! Pure. Clones share storage, so snapshotting a large index is cheap, and a later change copies only one chunk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::log::batch::Batch;
 
-/// Bytes of records in one interval of the index, unless one batch has more.
+/// Maximum record bytes per index point, unless a single batch is larger.
 pub(crate) const POINT_BYTES: u32 = 4 * 1024;
 
-/// Points that are copied together when a shared index changes.
-const PIECE: usize = 256;
+/// Points per chunk, the unit of copy-on-write.
+const CHUNK: usize = 256;
 
-/// A few records of a topic that lie near each other in the log.
+/// An index point: a few records of a topic that are close together in the Raft log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Point {
     /// Offset of the first record.
     pub(crate) offset: u64,
-    /// Index of the entry that has it.
+    /// Log index of the entry that holds the first record.
     pub(crate) index: u64,
-    /// The latest timestamp of a record up to the first batch, this one included.
+    /// The highest record timestamp up to and including the first batch.
     pub(crate) timestamp: u64,
-    /// Reading of the machine's clock, in seconds, by which the first batch was certainly there.
+    /// An upper bound on when the first batch was appended, in seconds of the replicated clock.
     pub(crate) stamp: u32,
     /// Bytes of the records.
     pub(crate) bytes: u32,
-    /// Entries from the first that belongs to the point to the last.
+    /// The distance in log entries from the point's first entry to its last.
     pub(crate) span: u32,
-    /// Of its batches, see [`checksum`].
+    /// The [`checksum`] of the point's batches.
     pub(crate) checksum: u32,
 }
 
-/// Points in the order of their offsets, some of which may have been swept: put to the end of the
-/// log, one after the other from the front, as they were or with fewer records.
+/// Index points in offset order. A prefix of them may have been swept, that is, rewritten in order at the end of the log, either unchanged or compacted.
 ///
-/// The points that were swept lie in the order of the log, and so do the others. When all have
-/// been, the sweep is over and none counts as swept. So there are points that were not swept, as
-/// long as there are points.
+/// The swept points are in log order, and so are the unswept ones. Once all points are swept, the sweep ends and they all count as unswept again. A non-empty index therefore always has an unswept point.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Points {
     swept: Queue,
     rest: Queue,
 }
 
-/// Points one behind the other.
+/// A chunked queue of points.
 #[derive(Clone, Debug, Default)]
 struct Queue {
-    /// All have [`PIECE`] points but the last.
-    pieces: VecDeque<Arc<Vec<Point>>>,
-    /// Points of the first piece that were dropped.
-    gone: usize,
+    /// Every chunk but the last holds [`CHUNK`] points.
+    chunks: VecDeque<Arc<Vec<Point>>>,
+    /// The number of points popped from the first chunk.
+    popped: usize,
     len: usize,
 }
 
-/// The checksum of batches, with one more behind them: CRC32C of the offset of the first record, the
-/// timestamp, the number of records, that of their bytes, and the records of each. So a copy has the
-/// same batches at the same offsets.
+/// Extends the checksum `before` with one batch: the CRC32C of its base offset, timestamp, record count, byte length and records. A copy with the same checksum thus has the same batches at the same offsets.
 pub(crate) fn checksum(before: u32, batch: &Batch) -> u32 {
     let Batch { base, timestamp, count, records } = batch;
     let mut sum = crc32c::crc32c_append(before, &base.to_le_bytes());
@@ -72,29 +64,29 @@ pub(crate) fn checksum(before: u32, batch: &Batch) -> u32 {
 }
 
 impl Point {
-    /// Index of the last entry that belongs to it.
+    /// Log index of the point's last entry.
     pub(crate) fn last(&self) -> u64 {
         self.index + u64::from(self.span)
     }
 }
 
 impl Points {
-    /// Adds one at the end.
+    /// Appends an unswept point.
     pub(crate) fn push(&mut self, point: Point) {
         self.rest.push(point);
     }
 
-    /// Adds a point after those that were swept. The sweep continues, or is [over](Self::settle).
+    /// Appends a swept point. Call [`settle`](Self::settle) afterwards to end a completed sweep.
     pub(crate) fn push_swept(&mut self, point: Point) {
         self.swept.push(point);
     }
 
-    /// Takes the next point of the sweep out.
+    /// Removes and returns the next point to sweep.
     pub(crate) fn sweep(&mut self) -> Option<Point> {
         self.rest.pop_front()
     }
 
-    /// Ends the sweep if it is over; returns whether it is.
+    /// Ends the sweep if it is complete, and returns whether it was.
     pub(crate) fn settle(&mut self) -> bool {
         let is_over = self.rest.len == 0;
         if is_over {
@@ -115,7 +107,7 @@ impl Points {
         self.swept.len + self.rest.len
     }
 
-    /// How many were swept: the position of the next one in the sweep.
+    /// The number of swept points, which is also the position of the next point to sweep.
     pub(crate) fn swept(&self) -> usize {
         self.swept.len
     }
@@ -128,7 +120,7 @@ impl Points {
         self.rest.last()
     }
 
-    /// A point by its position, from 0.
+    /// The point at a zero-based position.
     pub(crate) fn at(&self, position: usize) -> Option<&Point> {
         match position.checked_sub(self.swept.len) {
             Some(position) => self.rest.at(position),
@@ -140,7 +132,7 @@ impl Points {
         self.swept.iter().chain(self.rest.iter())
     }
 
-    /// How many points come before the first for which `is_before` does not hold.
+    /// The number of leading points for which `is_before` holds.
     pub(crate) fn partition(&self, is_before: impl Fn(&Point) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -153,7 +145,7 @@ impl Points {
         low
     }
 
-    /// The lowest entry that has one of them.
+    /// The low-water mark: the lowest log index that any point refers to.
     pub(crate) fn floor(&self) -> Option<u64> {
         let lowest = [self.swept.at(0), self.rest.at(0)];
         lowest.into_iter().flatten().map(|point| point.index).min()
@@ -162,45 +154,45 @@ impl Points {
 
 impl Queue {
     fn push(&mut self, point: Point) {
-        match self.pieces.back_mut() {
-            Some(piece) if piece.len() < PIECE => Arc::make_mut(piece).push(point),
-            Some(_) | None => self.pieces.push_back(Arc::new(vec![point])),
+        match self.chunks.back_mut() {
+            Some(chunk) if chunk.len() < CHUNK => Arc::make_mut(chunk).push(point),
+            Some(_) | None => self.chunks.push_back(Arc::new(vec![point])),
         }
         self.len += 1;
     }
 
     fn pop_front(&mut self) -> Option<Point> {
         let front = *self.at(0)?;
-        (self.gone, self.len) = (self.gone + 1, self.len - 1);
+        (self.popped, self.len) = (self.popped + 1, self.len - 1);
         if self.len == 0 {
             *self = Self::default();
-        } else if self.gone == PIECE {
-            self.pieces.pop_front();
-            self.gone = 0;
+        } else if self.popped == CHUNK {
+            self.chunks.pop_front();
+            self.popped = 0;
         }
         Some(front)
     }
 
     fn last_mut(&mut self) -> Option<&mut Point> {
-        Arc::make_mut(self.pieces.back_mut()?).last_mut()
+        Arc::make_mut(self.chunks.back_mut()?).last_mut()
     }
 
     fn last(&self) -> Option<&Point> {
-        self.pieces.back()?.last()
+        self.chunks.back()?.last()
     }
 
     fn at(&self, position: usize) -> Option<&Point> {
-        let position = position + self.gone;
-        self.pieces.get(position / PIECE)?.get(position % PIECE)
+        let position = position + self.popped;
+        self.chunks.get(position / CHUNK)?.get(position % CHUNK)
     }
 
     fn iter(&self) -> impl Iterator<Item = &Point> {
-        self.pieces.iter().flat_map(|piece| piece.iter()).skip(self.gone)
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.popped)
     }
 }
 
 impl PartialEq for Queue {
-    /// How they are cut into pieces does not matter.
+    /// Ignores chunk boundaries.
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
@@ -218,7 +210,7 @@ mod tests {
     }
 
     proptest! {
-        /// It is a queue, however it is cut into pieces, and copies are not changed with it.
+        /// The index behaves as a queue across chunk boundaries, and changes do not affect clones.
         #[test]
         fn points_are_a_queue(steps in prop::collection::vec((0_usize..700, 0_usize..700), 1..6)) {
             let (mut points, mut model) = (Points::default(), VecDeque::new());
@@ -244,7 +236,7 @@ mod tests {
                     let position = points.swept();
                     prop_assert_eq!(Some(&swept), model.get(position));
                     if swept.offset % 3 == 0 {
-                        // Nothing is left of it.
+                        // Compaction removed all of its records.
                         model.remove(position);
                     } else {
                         model[position].span = 5;
@@ -253,7 +245,7 @@ mod tests {
                     points.settle();
                 }
                 prop_assert!(points.iter().eq(model.iter()));
-                prop_assert!(copy.iter().eq(before.iter()), "a copy was changed");
+                prop_assert!(copy.iter().eq(before.iter()), "a clone was modified");
                 prop_assert_eq!(points.len(), model.len());
                 prop_assert_eq!(points.front(), model.front());
                 prop_assert_eq!(points.last(), model.back());

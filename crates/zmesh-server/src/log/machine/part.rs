@@ -1,11 +1,10 @@
-//! A part of a command that writes records again at the end of the log: the records of one point of a
-//! topic's index.
+//! One part of a relocation command: the records of one index point.
 //!
 //! ```text
 //! part      topic | id u64 | index u64 | bytes u32 | batch...
 //! ```
 //!
-//! `index` is the entry in which the point lay before. Pure; decoding never panics and copies nothing.
+//! `index` is the entry that previously held the point. Pure; decoding never panics and copies nothing.
 
 use bytes::{Buf, Bytes};
 
@@ -14,24 +13,24 @@ use crate::log::batch::Batch;
 use crate::log::index::points::{self, Point};
 use crate::log::name::take_name;
 
-/// One point of a topic.
+/// The records of one index point.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Part {
     pub(crate) topic: Bytes,
     /// The topic's id.
     pub(crate) id: u64,
-    /// Where the point lay.
+    /// The point's previous log index.
     pub(crate) index: u64,
     pub(crate) batches: Bytes,
 }
 
 impl Part {
-    /// The parts of a carry, up to the first invalid one.
+    /// Decodes the parts of a relocation, up to the first invalid one.
     pub(crate) fn all(mut input: Bytes) -> impl Iterator<Item = Self> {
         std::iter::from_fn(move || Self::take(&mut input))
     }
 
-    /// Reads the next part of a carry; none if there is no valid one.
+    /// Decodes the next part, or returns `None` if there is no valid one.
     pub(crate) fn take(input: &mut Bytes) -> Option<Self> {
         let topic = take_name(input)?;
         let (id, index) = (input.try_get_u64_le().ok()?, input.try_get_u64_le().ok()?);
@@ -40,14 +39,13 @@ impl Part {
         is_there.then(|| Self { topic, id, index, batches: input.split_to(bytes) })
     }
 
-    /// Its batches, if they are the records of this point, which ends before `end`. They may not be, for
-    /// instance if the part is forged, so this is checked both when they are carried and when they are read.
+    /// Returns the batches if they match `point`, which ends before `end`. A part may be forged, so this is checked both on relocation and on read.
     pub(crate) fn batches_of(&self, point: &Point, end: u64) -> Option<Vec<Batch>> {
         let batches = Batch::take_all(&mut self.batches.clone()).ok()?;
-        are_of(&batches, point, end).then_some(batches)
+        match_point(&batches, point, end).then_some(batches)
     }
 
-    /// Whether these are the records of the point that is next in the sweep of the topic.
+    /// Whether this part matches the next point in the topic's sweep.
     pub(crate) fn is_next_of(&self, topic: &Topic) -> bool {
         let next = topic.points.swept();
         topic.points.at(next).is_some_and(|point| {
@@ -58,8 +56,8 @@ impl Part {
     }
 }
 
-/// Whether batches that follow each other are the records of a point, which ends before `end`.
-pub(crate) fn are_of(batches: &[Batch], point: &Point, end: u64) -> bool {
+/// Whether ordered batches match `point`, which ends before `end`.
+pub(crate) fn match_point(batches: &[Batch], point: &Point, end: u64) -> bool {
     let bytes: usize = batches.iter().map(|batch| batch.records.len()).sum();
     let ends_before = |batch: &Batch| batch.end().is_some_and(|last| last <= end);
     batches.first().is_some_and(|batch| batch.base >= point.offset)
@@ -74,7 +72,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whatever a client sends is parts or is not.
+        /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let (offset, index, timestamp, stamp) = (0, 2, 0, 0);

@@ -1,17 +1,13 @@
-//! Carries records forward: writes them again at the end of the replicated log, so that the log can be cut.
+//! Relocation: rewrites old records at the end of the Raft log so that its prefix can be truncated.
 //!
-//! The log of a group has the only copy of its records, and is cut at the oldest one that is kept. So a topic
-//! without appends would hold up the space of everything that other topics have dropped since. When the log
-//! is much larger than what is kept, the records at its beginning are written again at its end: the same
-//! batches with the same offsets, checked against the checksums in the topic's index. Readers do not notice.
+//! The Raft log holds the only copy of the records and can be truncated only up to the oldest retained one. An idle topic would therefore pin the space of everything that other topics have dropped since. When the log is much larger than the retained data, the oldest records are rewritten at its end: the same batches at the same offsets, verified against the checksums in the topic's index. This is invisible to readers.
 //!
 //! ```text
-//! carry     part...                                     behind the number of the command
+//! carry     part...                                     follows the command number
 //! part      topic | id u64 | index u64 | bytes u32 | batch...
 //! ```
 //!
-//! A part has the records of one point of one topic, which lay in the entry `index` before. Numbers are
-//! little endian; batches are those of answers. Pure; decoding never panics and copies nothing.
+//! Each part holds the records of one index point, previously stored in entry `index`. Numbers are little endian; batches are encoded as in responses. Pure; decoding never panics and copies nothing.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -21,32 +17,31 @@ use crate::log::command::refusal::Refusal;
 use crate::log::name::put_name;
 use crate::replica::AppliedLog;
 
-/// Bytes of records that one command carries, or one point if that has more.
-const CARRY_BYTES: usize = 512 * 1024;
-/// Points that one command carries.
+/// Maximum record bytes per command, unless a single point is larger.
+const RELOCATION_BYTES: usize = 512 * 1024;
+/// Maximum points per command.
 const PARTS_MAX: usize = 512;
 
-/// Collects parts.
-pub(crate) struct Carry<'a> {
+/// Builds the body of a relocation command.
+pub(crate) struct Relocation<'a> {
     out: BytesMut,
     parts: usize,
     scan: Scan<'a>,
-    /// Nothing more is to be read for one command.
+    /// The command has reached its size or read limit.
     is_full: bool,
 }
 
-impl<'a> Carry<'a> {
+impl<'a> Relocation<'a> {
     pub(crate) fn new(past: &'a dyn AppliedLog) -> Self {
         Self { out: BytesMut::new(), parts: 0, scan: Scan::new(&[], past), is_full: false }
     }
 
-    /// Adds the points of a topic that are next in its sweep, as long as there is room. Topics are
-    /// best given in the order in which they lie in the log, which is then read once.
+    /// Adds the next points of a topic's sweep until the command is full. Add topics in log order, so that the log is read only once.
     pub(crate) fn add(&mut self, name: &'a Bytes, topic: &Topic) -> Result<(), Refusal> {
         self.add_until(name, topic, u64::MAX)
     }
 
-    /// As [`add`](Self::add), but for points that end beyond an offset.
+    /// Like [`add`](Self::add), but excludes points that end after the offset `until`.
     pub(crate) fn add_until(
         &mut self,
         name: &'a Bytes,
@@ -62,7 +57,7 @@ impl<'a> Carry<'a> {
             let more = self.out.len() + point.bytes as usize;
             let mut batches = BytesMut::new();
             self.is_full = self.parts == PARTS_MAX
-                || (self.parts > 0 && more > CARRY_BYTES)
+                || (self.parts > 0 && more > RELOCATION_BYTES)
                 || !self.scan.whole_point(topic, position, |batch| batch.put(&mut batches))?;
             if self.is_full {
                 break;
@@ -81,7 +76,7 @@ impl<'a> Carry<'a> {
         self.is_full
     }
 
-    /// What is carried; nothing if it is empty.
+    /// Returns the command body, which is empty if there is nothing to relocate.
     pub(crate) fn finish(self) -> Bytes {
         self.out.freeze()
     }

@@ -1,4 +1,4 @@
-//! The machine's side of rounds of compaction.
+//! The state machine's handling of compaction rounds.
 //!
 //! Pure.
 
@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::rewrite::Carry;
+use super::rewrite::Relocation;
 use super::{Changed, LogMachine};
 use crate::log::command::answer::{Answer, Dirty};
 use crate::log::command::refusal::Refusal;
@@ -14,7 +14,7 @@ use crate::log::compaction::Compact;
 use crate::replica::AppliedLog;
 
 impl LogMachine {
-    /// Begins a round of compaction, or takes a step of one.
+    /// Starts a compaction round or applies one of its steps.
     pub(super) fn compact(&mut self, index: u64, step: Bytes, level: u32) -> Changed {
         let step = Compact::take(step).ok_or(Refusal::Invalid)?;
         self.topics.get(&step.topic).filter(|it| it.id == step.id).ok_or(Refusal::TopicUnknown)?;
@@ -25,14 +25,14 @@ impl LogMachine {
         done.ok_or(Refusal::RoundOver)
     }
 
-    /// The first topic behind a name that is worth a round of compaction.
+    /// The first topic after the name `after` that is due for compaction.
     pub(super) fn dirty(&self, after: &Bytes) -> Option<Dirty> {
         let behind = (Bound::Excluded(after), Bound::Unbounded);
         let mut topics = self.topics.range::<Bytes, _>(behind);
         topics.find_map(|(name, topic)| topic.dirty(name, self.clock))
     }
 
-    /// The next points of the sweep of a topic.
+    /// Reads the next points of a topic's sweep.
     pub(super) fn sweep(
         &self,
         name: &Bytes,
@@ -41,7 +41,7 @@ impl LogMachine {
         past: &dyn AppliedLog,
     ) -> Changed {
         let topic = self.topics.get(name).filter(|topic| topic.id == id);
-        let (topic, mut carry) = (topic.ok_or(Refusal::TopicUnknown)?, Carry::new(past));
+        let (topic, mut carry) = (topic.ok_or(Refusal::TopicUnknown)?, Relocation::new(past));
         match until {
             0 if topic.points.swept() == 0 => {}
             0 => carry.add(name, topic)?,

@@ -1,13 +1,12 @@
-//! Reads the records of a topic from the replicated log.
+//! Reads a topic's records from the Raft log.
 //!
-//! Pure, but for the [`AppliedLog`], which may read a disk. Points that are next to each other in the log are
-//! read together.
+//! Pure, except that the [`AppliedLog`] may read from disk. Points that are adjacent in the log are read together.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::part::{Part, are_of};
+use super::part::{Part, match_point};
 use super::topic::Topic;
 use crate::log::batch::Batch;
 use crate::log::command::Append;
@@ -19,41 +18,39 @@ use crate::log::index::points::Point;
 use crate::log::record::HEADERS_LEVEL;
 use crate::replica::{AppliedLog, AppliedLogError};
 
-/// Bytes that are read from the log at once.
+/// Bytes per log read.
 const FETCH_BYTES: u64 = 64 * 1024;
-/// Reads of the log that one query may cost: the replica does nothing else meanwhile. A point never
-/// needs so many.
+/// Maximum log reads per query, because the replica is blocked meanwhile. A single point always needs fewer.
 const FETCHES_MAX: u32 = 64;
-/// Bytes of one page, whatever its reader wants.
+/// Maximum bytes per page, regardless of the requested limit.
 pub(crate) const PAGE_BYTES_MAX: u32 = 4 * 1024 * 1024;
 
-/// A part of the log that is being read.
+/// A buffered reader over the Raft log.
 pub(crate) struct Scan<'a> {
     /// The name of the topic.
     name: &'a [u8],
     past: &'a dyn AppliedLog,
     commands: VecDeque<(u64, Bytes)>,
-    /// The last command with moved records that was read, its index, and the rest of it, which may contain
-    /// further points in order.
+    /// The log index and unread remainder of the last command with moved records. The remainder may contain further points, in order.
     moved: Option<(u64, Moved)>,
-    /// Everything from here to `next` is in `commands`.
+    /// `commands` holds every command from this index up to `next`.
     begin: u64,
     next: u64,
     fetches: u32,
 }
 
-/// Why a scan ends before its end.
+/// Why a scan stopped early.
 enum End {
-    /// It has done enough for one query.
-    Enough,
+    /// The read limit for one query is reached.
+    ReadLimit,
     Refused(Refusal),
 }
 
-/// Reads the records from an offset on; returns none if there are none yet.
+/// Reads a page of records from the requested offset. The page is empty if there are none yet.
 ///
 /// # Errors
 ///
-/// [`Refusal`]: they are not kept any more, or cannot be read here.
+/// [`Refusal`]: the records are no longer retained, or this replica cannot read them.
 pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<Page, Refusal> {
     if read.from < topic.first {
         return Err(Refusal::OffsetTooOld { first: topic.first });
@@ -85,20 +82,20 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
         match ended {
             Ok(()) if is_full => break,
             Ok(()) => {}
-            // What was read of this point may lack a batch in its middle no more than at its end.
-            Err(End::Enough) if !page.batches.is_empty() => break,
-            Err(End::Enough) => return Err(Refusal::Damaged),
+            // A partially read point lacks only trailing batches, so the page has no hole.
+            Err(End::ReadLimit) if !page.batches.is_empty() => break,
+            Err(End::ReadLimit) => return Err(Refusal::Damaged),
             Err(End::Refused(refusal)) => return Err(refusal),
         }
     }
     Ok(page)
 }
 
-/// The offset of the first record that, or one before it, has at least this timestamp.
+/// The offset of the first record whose timestamp, or that of an earlier record, is at least `timestamp`.
 ///
 /// # Errors
 ///
-/// [`Refusal`]: the log cannot be read here.
+/// [`Refusal`]: this replica cannot read the log.
 pub(crate) fn find(
     name: &[u8],
     topic: &Topic,
@@ -119,13 +116,12 @@ pub(crate) fn find(
     });
     match ended {
         Ok(()) => Ok(found.unwrap_or_else(|| topic.end_of(point)).max(topic.first)),
-        Err(End::Enough) => Err(Refusal::Damaged),
+        Err(End::ReadLimit) => Err(Refusal::Damaged),
         Err(End::Refused(refusal)) => Err(refusal),
     }
 }
 
-/// The batches of a point, if they are next in a step of a round of compaction, but for those of
-/// points before it.
+/// Takes a point's batches from the remainder of a compaction step, skipping those of earlier points.
 fn compacted((point, end): (&Point, u64), left: &mut Bytes) -> Option<Vec<Batch>> {
     let mut batches = Vec::new();
     while let Some((batch, rest)) = Batch::peek(left).filter(|(batch, _)| batch.base < end) {
@@ -134,14 +130,14 @@ fn compacted((point, end): (&Point, u64), left: &mut Bytes) -> Option<Vec<Batch>
             batches.push(batch);
         }
     }
-    are_of(&batches, point, end).then_some(batches)
+    match_point(&batches, point, end).then_some(batches)
 }
 
 impl<'a> Scan<'a> {
-    /// Goes on with another topic, and with what has been read.
+    /// Switches to another topic, keeping the buffered commands.
     pub(crate) fn follow(&mut self, name: &'a [u8]) {
         self.name = name;
-        // Its points may come before those of the other topic in the same entry.
+        // In a shared entry, the new topic's points may precede those of the previous topic.
         self.moved = None;
     }
 
@@ -149,12 +145,12 @@ impl<'a> Scan<'a> {
         Self { name, past, commands: VecDeque::new(), moved: None, begin: 0, next: 0, fetches: 0 }
     }
 
-    /// Shows the batches of a point in their order.
+    /// Passes each batch of a point to `visit`, in order.
     fn point(
         &mut self,
         topic: &Topic,
         point: usize,
-        mut see: impl FnMut(Batch),
+        mut visit: impl FnMut(Batch),
     ) -> Result<(), End> {
         let damaged = End::Refused(Refusal::Damaged);
         let Some(place) = topic.points.at(point) else { return Err(damaged) };
@@ -162,7 +158,7 @@ impl<'a> Scan<'a> {
         let end = topic.end_of(point);
         let mut moved = self.moved.take().filter(|(at, _)| *at == place.index);
         if let Some((_, moved)) = &mut moved {
-            base = self.show_moved(topic, (place, end), moved, &mut see);
+            base = self.visit_moved(topic, (place, end), moved, &mut visit);
         } else {
             self.seek(place.index);
         }
@@ -174,15 +170,15 @@ impl<'a> Scan<'a> {
                 self.begin = index + 1;
                 if let Some(mut append) = Append::peek(&command).filter(|of| of.topic == self.name)
                 {
-                    // It was applied, so whoever applied it understood its records.
+                    // The append was applied, so its records were valid at the feature level of that time.
                     append.take_id(HEADERS_LEVEL);
                     let Append { timestamp, count, records, .. } = append;
-                    see(Batch { base, timestamp, count, records });
+                    visit(Batch { base, timestamp, count, records });
                     base = base.saturating_add(u64::from(count));
                 } else if index == place.index
                     && let Some(mut found) = Moved::peek(&command)
                 {
-                    base = self.show_moved(topic, (place, end), &mut found, &mut see);
+                    base = self.visit_moved(topic, (place, end), &mut found, &mut visit);
                     moved = Some((index, found));
                 }
             }
@@ -192,19 +188,17 @@ impl<'a> Scan<'a> {
             self.fetch()?;
         }
         self.moved = moved;
-        // The log has something else than what was applied: no record must get a wrong offset.
+        // If the log differs from what was applied, fail rather than assign wrong offsets.
         if base == end { Ok(()) } else { Err(damaged) }
     }
 
-    /// Passes on the records of the point that ends before `end`, if `moved` contains it, and drops this and
-    /// earlier parts. Returns up to where records were passed on. Parts that were not accepted when they were
-    /// moved are skipped here as well.
-    fn show_moved(
+    /// Passes the records of the point that ends before `end` to `visit`, if `moved` contains it, and consumes that part and all earlier ones. Returns the offset reached. Parts that were rejected when applied are skipped here too.
+    fn visit_moved(
         &self,
         topic: &Topic,
         (point, end): (&Point, u64),
         moved: &mut Moved,
-        see: &mut impl FnMut(Batch),
+        visit: &mut impl FnMut(Batch),
     ) -> u64 {
         let batches = match moved {
             Moved::Carried(parts) => self.carried(topic, (point, end), parts),
@@ -213,16 +207,16 @@ impl<'a> Scan<'a> {
             }
             Moved::Copied(copy) if copy.id == topic.id && copy.topic == self.name => {
                 let batches = std::mem::take(&mut copy.batches);
-                are_of(&batches, point, end).then_some(batches)
+                match_point(&batches, point, end).then_some(batches)
             }
             Moved::Compacted(_) | Moved::Copied(_) => None,
         };
         let Some(batches) = batches else { return point.offset };
-        batches.into_iter().for_each(see);
+        batches.into_iter().for_each(visit);
         end
     }
 
-    /// The batches of a point, if it is one of the parts of a carry.
+    /// Finds a point's batches among the parts of a relocation.
     fn carried(
         &self,
         topic: &Topic,
@@ -234,21 +228,21 @@ impl<'a> Scan<'a> {
             .find_map(|part| if is_of(&part) { part.batches_of(point, end) } else { None })
     }
 
-    /// As [`Self::point`]; returns whether the whole point was read, or enough for one query.
+    /// Like [`Self::point`], but returns false if the read limit was reached before the end of the point.
     pub(crate) fn whole_point(
         &mut self,
         topic: &Topic,
         point: usize,
-        see: impl FnMut(Batch),
+        visit: impl FnMut(Batch),
     ) -> Result<bool, Refusal> {
-        match self.point(topic, point, see) {
+        match self.point(topic, point, visit) {
             Ok(()) => Ok(true),
-            Err(End::Enough) => Ok(false),
+            Err(End::ReadLimit) => Ok(false),
             Err(End::Refused(refusal)) => Err(refusal),
         }
     }
 
-    /// Continues at an index, which may be in the part that was already read.
+    /// Seeks to a log index, reusing buffered commands where possible.
     fn seek(&mut self, index: u64) {
         if index < self.begin || index >= self.next {
             self.commands.clear();
@@ -262,7 +256,7 @@ impl<'a> Scan<'a> {
 
     fn fetch(&mut self) -> Result<(), End> {
         if self.fetches == FETCHES_MAX {
-            return Err(End::Enough);
+            return Err(End::ReadLimit);
         }
         self.fetches += 1;
         let part = self.past.commands(self.next, FETCH_BYTES).map_err(|error| {
@@ -272,7 +266,7 @@ impl<'a> Scan<'a> {
             })
         })?;
         if part.next <= self.next {
-            // It was applied, but is not there.
+            // An applied entry is missing from the log.
             return Err(End::Refused(Refusal::Damaged));
         }
         self.next = part.next;

@@ -1,4 +1,4 @@
-//! The state of a group of topics as bytes.
+//! The snapshot format of the log state machine.
 //!
 //! ```text
 //! snapshot  version u8 | clock s u32 | position u64 | marks u32 | mark... | topics u32 | topic...
@@ -12,9 +12,7 @@
 //!           | checksum u32
 //! ```
 //!
-//! Numbers are little endian; consumer groups have their own format; topics, cursors and points are sorted;
-//! `began` is 0 if `open` is, and `until` if `round` is. Pure. Equal states write equal bytes; reading checks
-//! everything that the machine relies on, and takes no more memory than there are bytes.
+//! Numbers are little endian. Consumer groups have their own format. Topics, cursors and points are sorted. `began` is 0 if `open` is 0, and `until` is 0 if `round` is 0. Pure. Equal states produce equal bytes. Reading validates every invariant that the state machine relies on, and its allocations are bounded by the input size.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Read, Write};
@@ -34,7 +32,7 @@ use crate::replica::InvalidSnapshot;
 
 /// The version of the format.
 const VERSION: u8 = 2;
-/// Bytes that options have.
+/// The encoded size of topic options.
 const OPTIONS_BYTES: usize = 45;
 
 pub(crate) fn write(
@@ -48,7 +46,7 @@ pub(crate) fn write(
     bytes.put_u8(VERSION);
     bytes.put_u32_le(clock);
     extent.put(&mut bytes);
-    bytes.put_u32_le(u32::try_from(topics.len()).expect("topics are limited"));
+    bytes.put_u32_le(u32::try_from(topics.len()).expect("topic count is bounded"));
     out.write_all(&bytes)?;
     for (name, topic) in topics {
         bytes.clear();
@@ -68,7 +66,7 @@ pub(crate) fn write(
     out.flush()
 }
 
-/// Everything but the points.
+/// Encodes a topic, excluding its points.
 fn put_topic(out: &mut BytesMut, name: &[u8], topic: &Topic) {
     put_name(out, name);
     out.put_u64_le(topic.id);
@@ -79,7 +77,7 @@ fn put_topic(out: &mut BytesMut, name: &[u8], topic: &Topic) {
     out.put_u32_le(topic.stamp);
     out.put_u8(u8::from(topic.open.is_some()));
     out.put_u64_le(topic.open.unwrap_or(0));
-    out.put_u32_le(u32::try_from(topic.cursors.len()).expect("cursors are limited"));
+    out.put_u32_le(u32::try_from(topic.cursors.len()).expect("cursor count is bounded"));
     for (cursor, offset) in &topic.cursors {
         put_name(out, cursor);
         out.put_u64_le(*offset);
@@ -100,8 +98,8 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> 
     let version = input.u8()?;
     if version != VERSION {
         return Err(InvalidSnapshot::new(format!(
-            "it has format {version}, and this version of zmesh reads {VERSION}: dump it with the one \
-             that wrote it"
+            "the snapshot has format {version}, but this version of zmesh reads {VERSION}: \
+             dump it with the version that wrote it"
         )));
     }
     let clock = input.u32()?;
@@ -141,19 +139,19 @@ fn read_topic(input: &mut Input<'_>, clock: u32, position: u64) -> Result<Topic,
     (topic.first, topic.next) = (input.u64()?, input.u64()?);
     (topic.timestamp, topic.stamp) = (input.u64()?, input.u32()?);
     let (is_open, began) = (input.u8()?, input.u64()?);
-    require(is_open <= 1 && (is_open == 1 || began == 0), "a topic is neither open nor closed")?;
-    require(began <= position, "a point begins in the future")?;
+    require(is_open <= 1 && (is_open == 1 || began == 0), "invalid open-point state")?;
+    require(began <= position, "an open point starts beyond the end of the log")?;
     topic.open = (is_open == 1).then_some(began);
     read_cursors(input, &mut topic)?;
     let bytes = input.u64()?;
     if bytes > 0 {
         topic.groups = Groups::decode(&input.bytes(bytes)?)?;
-        require(!topic.groups.is_empty(), "no groups where some are said to be")?;
+        require(!topic.groups.is_empty(), "the consumer group section is empty")?;
     }
     topic.cleaned = input.u64()?;
     topic.round = read_round(input)?;
     let (swept, points) = (input.u64()?, input.u64()?);
-    require(swept < points || (swept, points) == (0, 0), "more was swept than there is")?;
+    require(swept < points || (swept, points) == (0, 0), "the swept count is out of range")?;
     let mut last = None;
     for position in 0..points {
         let point = read_point(input, &mut topic, last.filter(|_| position != swept), last)?;
@@ -165,15 +163,21 @@ fn read_topic(input: &mut Input<'_>, clock: u32, position: u64) -> Result<Topic,
     }
     require(topic.first <= topic.next, "a topic ends before it begins")?;
     let has_records = topic.first < topic.next;
-    require(has_records == (topic.points.len() > 0), "records without a place")?;
-    require(topic.open.is_none() || has_records, "nothing is open")?;
+    require(has_records == (topic.points.len() > 0), "records and index points disagree")?;
+    require(topic.open.is_none() || has_records, "an empty topic has an open point")?;
     if let (Some(front), Some(last)) = (topic.points.front(), topic.points.last()) {
         let covers = topic.first < topic.end_of(0) && front.offset < topic.next;
         require(covers && last.offset < topic.next, "points do not cover the records")?;
-        require(last.stamp <= topic.stamp, "the newest record is not the newest")?;
-        require(last.timestamp <= topic.timestamp, "the latest record is not the latest")?;
+        require(last.stamp <= topic.stamp, "a point's stamp is newer than its topic's")?;
+        require(
+            last.timestamp <= topic.timestamp,
+            "a point's timestamp is newer than its topic's",
+        )?;
     }
-    require(topic.stamp <= clock.saturating_add(STEP_MAX), "a record is from the future")?;
+    require(
+        topic.stamp <= clock.saturating_add(STEP_MAX),
+        "a topic's stamp is ahead of the clock",
+    )?;
     Ok(topic)
 }
 
@@ -191,12 +195,11 @@ fn read_cursors(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidS
 
 fn read_round(input: &mut Input<'_>) -> Result<Option<Round>, InvalidSnapshot> {
     let (id, until) = (input.u64()?, input.u64()?);
-    require(id > 0 || until == 0, "there is a round and there is none")?;
+    require(id > 0 || until == 0, "a compaction round has an end but no id")?;
     Ok((id > 0).then_some(Round { id, until }))
 }
 
-/// A point behind `last`, and in the log behind `before`: those that were swept do not lie before the
-/// others.
+/// Reads a point that must follow `last` in offset order and `before` in log order. The two differ at the sweep boundary, because swept points are later in the log than unswept ones.
 fn read_point(
     input: &mut Input<'_>,
     topic: &mut Topic,
@@ -208,12 +211,12 @@ fn read_point(
     let checksum = input.u32()?;
     require(u64::from(span) <= SPAN_ENTRIES && bytes > 0, "a point is too long")?;
     require(index >= topic.id && index.checked_add(u64::from(span)).is_some(), "no such entry")?;
-    // Points that were carried forward together lie in the same entry.
-    let lies_behind = before.is_none_or(|before| before.last() <= index);
+    // Points that were relocated together share an entry.
+    let is_in_log_order = before.is_none_or(|before| before.last() <= index);
     let follows = last.is_none_or(|last| {
         last.offset < offset && last.timestamp <= timestamp && last.stamp <= stamp
     });
-    require(lies_behind && follows, "points are not in order")?;
+    require(is_in_log_order && follows, "points are not in order")?;
     let sum = topic.bytes.checked_add(u64::from(bytes));
     topic.bytes = sum.ok_or_else(|| InvalidSnapshot::new("too many bytes"))?;
     Ok(Point { offset, index, timestamp, stamp, bytes, span, checksum })
@@ -245,12 +248,12 @@ impl Input<'_> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// So many bytes, for which no memory is taken before they are there.
+    /// Reads `count` bytes, allocating only as data arrives.
     fn bytes(&mut self, count: u64) -> Result<Vec<u8>, InvalidSnapshot> {
         let mut bytes = Vec::new();
         let mut limited = Read::take(&mut *self.0, count);
         let found = limited.read_to_end(&mut bytes)?;
-        require(found as u64 == count, "cut short")?;
+        require(found as u64 == count, "truncated")?;
         Ok(bytes)
     }
 
@@ -258,13 +261,13 @@ impl Input<'_> {
         let mut name = [0; NAME_BYTES_MAX];
         let name = &mut name[..usize::from(self.u8()?)];
         self.0.read_exact(name)?;
-        require(is_name(name), "a name is none")?;
+        require(is_name(name), "invalid name")?;
         Ok(Bytes::copy_from_slice(name))
     }
 
-    /// There is nothing more.
+    /// Checks that the input is exhausted.
     fn end(&mut self) -> Result<(), InvalidSnapshot> {
         let mut rest = [0];
-        require(self.0.read(&mut rest)? == 0, "bytes after the last topic")
+        require(self.0.read(&mut rest)? == 0, "trailing bytes after the last topic")
     }
 }

@@ -1,4 +1,4 @@
-//! The machine beside a simple model of it, and what it promises by itself.
+//! Unit tests and reference-model tests of the log state machine.
 
 use std::cell::Cell;
 
@@ -8,14 +8,14 @@ use crate::log::{Batch, Page, Record};
 use crate::protocol::headers::Headers;
 use crate::replica::{AppliedCommands, AppliedLogError, image_bytes};
 
-/// The replicated log, as far as it is kept.
+/// The retained part of the Raft log.
 #[derive(Default)]
 struct Log {
     entries: BTreeMap<u64, Bytes>,
     first: u64,
     next: u64,
-    /// Entries that one read gives at most.
-    most: usize,
+    /// Maximum entries per read.
+    entries_per_read: usize,
     reads: Cell<usize>,
 }
 
@@ -28,7 +28,7 @@ impl AppliedLog for Log {
         let (mut past, mut bytes) = (AppliedCommands { commands: Vec::new(), next: from }, 0);
         for (index, command) in self.entries.range(from..) {
             bytes += command.len() as u64;
-            let is_full = past.commands.len() >= self.most || bytes > bytes_max;
+            let is_full = past.commands.len() >= self.entries_per_read || bytes > bytes_max;
             if is_full && !past.commands.is_empty() {
                 return Ok(past);
             }
@@ -40,7 +40,7 @@ impl AppliedLog for Log {
     }
 }
 
-/// A machine with its log.
+/// A state machine and its Raft log.
 struct World {
     machine: LogMachine,
     log: Log,
@@ -48,7 +48,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let log = Log { next: 2, most: usize::MAX, ..Log::default() };
+        let log = Log { next: 2, entries_per_read: usize::MAX, ..Log::default() };
         Self { machine: LogMachine::new(), log }
     }
 
@@ -72,14 +72,14 @@ impl World {
         self.apply_with(command, &mut Effects::default())
     }
 
-    /// The same command arrives again, in its session.
+    /// Logs a command as a duplicate within its session, which is skipped.
     fn repeat(&mut self, command: &Command) {
         let bytes = command.encode().unwrap();
         let index = self.put(bytes.clone());
         self.machine.skip(index, &bytes);
     }
 
-    /// The log forgets what the machine does not need.
+    /// Truncates the entries that the state machine no longer needs.
     fn compact(&mut self) {
         self.log.first = self.machine.log_floor().unwrap_or(self.log.next);
         self.log.entries = self.log.entries.split_off(&self.log.first);
@@ -90,7 +90,7 @@ impl World {
         Answer::decode(&self.machine.query(&bytes, &self.log)).unwrap()
     }
 
-    /// What the machine wants to have carried, if anything.
+    /// The relocation command that the state machine requests, if any.
     fn spare(&self, slack: u64) -> Option<Command> {
         let answer = self.ask(&Query::Spare { slack });
         let Answer::Spare(parts) = answer else { panic!("{answer:?}") };
@@ -122,7 +122,7 @@ fn name(topic: &str) -> Bytes {
     Bytes::from(topic.to_owned())
 }
 
-/// The records of a page from an offset on, with their offsets.
+/// The offsets and values of a page's records, starting at `from`.
 fn records(page: &Page, from: u64) -> Vec<(u64, Bytes)> {
     let of = |batch: &Batch| {
         let records = batch.decode().unwrap().into_iter().map(|record| record.value);
@@ -135,7 +135,7 @@ fn alarm(effects: &mut Effects) -> Option<Alarm> {
     effects.take_alarms().pop().and_then(|(_, alarm)| alarm)
 }
 
-/// The records lie in the log and nowhere else, and come out as they went in.
+/// Records are stored only in the Raft log and are returned unchanged.
 #[test]
 fn records_are_read_out_of_the_log_with_their_offsets() {
     let mut world = World::new();
@@ -151,7 +151,7 @@ fn records_are_read_out_of_the_log_with_their_offsets() {
     assert_eq!(world.page("a", 3, 1_000, 1_000).batches, [], "there is nothing yet");
 }
 
-/// A writer that acts on what it has read must not act on what has changed since.
+/// A conditional append must fail if the topic changed after the producer read it.
 #[test]
 fn expected_offset_is_met_or_nothing_is_appended() {
     let mut world = World::new();
@@ -166,15 +166,15 @@ fn expected_offset_is_met_or_nothing_is_appended() {
     assert_eq!(records(&world.page("a", 0, 99, 99), 0), [(0, name("x")), (1, name("x"))]);
 }
 
-/// A topic comes into being by its first append, unless the writer does not want that.
+/// The first append creates the topic unless `must_exist` is set.
 #[test]
-fn append_creates_its_topic_or_asks_for_one() {
+fn append_creates_its_topic_unless_it_must_exist() {
     let mut world = World::new();
-    let careful = Command::Append(Append { must_exist: true, ..append("a", 1, &["x"]) });
-    assert_eq!(world.apply(&careful), Answer::Refused(Refusal::TopicUnknown));
+    let strict = Command::Append(Append { must_exist: true, ..append("a", 1, &["x"]) });
+    assert_eq!(world.apply(&strict), Answer::Refused(Refusal::TopicUnknown));
     world.apply(&Command::Append(append("a", 1, &["x"])));
     assert_eq!(world.view("a").options, TopicOptions::default());
-    assert!(matches!(world.apply(&careful), Answer::Appended { first: 1, .. }));
+    assert!(matches!(world.apply(&strict), Answer::Appended { first: 1, .. }));
     let options = TopicOptions { record_bytes_max: 3, ..TopicOptions::default() };
     let create = |options| Command::Create { topic: name("a"), options };
     assert_eq!(world.apply(&create(options)), Answer::Refused(Refusal::TopicExists));
@@ -185,9 +185,9 @@ fn append_creates_its_topic_or_asks_for_one() {
     assert_eq!(large, Answer::Refused(Refusal::TooLarge { limit: 3 }));
 }
 
-/// Offsets begin anew in a topic that was deleted; whoever was reading must not go on in it.
+/// Offsets restart in a recreated topic, so readers of the old one must not continue in it.
 #[test]
-fn topic_that_was_deleted_is_another_one() {
+fn recreated_topic_has_a_new_id() {
     let mut world = World::new();
     world.apply(&Command::Append(append("a", 1, &["x", "y"])));
     let old = world.view("a").id;
@@ -198,17 +198,15 @@ fn topic_that_was_deleted_is_another_one() {
     assert_eq!(world.ask(&Query::Read(read(old))), Answer::Refused(Refusal::TopicUnknown));
     let Answer::Records(page) = world.ask(&Query::Read(read(world.view("a").id))) else { panic!() };
     assert_eq!(records(&page, 0), [(0, name("z"))]);
-    // A replica that lags waits for the topic that is meant; one that is ahead says that it is
-    // gone.
+    // A lagging replica waits for the requested incarnation; one that is ahead reports it as deleted.
     let poll = |id| world.machine.poll_query(&Query::Read(read(id)).encode().unwrap(), &world.log);
     assert!(poll(world.view("a").id + 1).is_none());
     assert!(poll(old).is_some());
 }
 
-/// Members of the released builds refuse records with headers, and so must all others as long as one of them votes.
-/// Readers of those builds get the records without them.
+/// Older releases reject records with headers, so all members must while one of those is a voter. Readers on older releases receive the records without headers.
 #[test]
-fn records_have_headers_where_all_members_understand_them() {
+fn headers_require_support_from_all_members() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
     let plain = Record::with_key("k", "v");
     let records = [plain.clone().into(), plain.clone().with_headers(headers)];
@@ -233,9 +231,9 @@ fn records_have_headers_where_all_members_understand_them() {
     }
 }
 
-/// What does not make sense is in the log all the same, and must not be taken for records.
+/// Rejected and duplicate appends remain in the log and must not be read as records.
 #[test]
-fn refused_and_repeated_appends_are_passed_over() {
+fn rejected_and_duplicate_appends_are_skipped() {
     let mut world = World::new();
     let first = Command::Append(append("a", 1, &["x"]));
     world.apply(&first);
@@ -252,9 +250,9 @@ fn refused_and_repeated_appends_are_passed_over() {
     assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(Refusal::Name)));
 }
 
-/// A page is as large as its reader wants; a batch that is larger than that comes alone.
+/// A page respects the reader's limits, except that an oversized batch is returned on its own.
 #[test]
-fn page_has_at_least_one_batch_and_no_more_than_was_asked_for() {
+fn page_has_at_least_one_batch_and_respects_limits() {
     let mut world = World::new();
     for value in ["aaaa", "bbbb", "cccc"] {
         world.apply(&Command::Append(append("a", 1, &[value])));
@@ -268,7 +266,7 @@ fn page_has_at_least_one_batch_and_no_more_than_was_asked_for() {
     assert_eq!(found(u32::MAX, u32::MAX), 3);
 }
 
-/// The newest records stay, exactly as many as was said.
+/// Retention by count keeps exactly the configured number of newest records.
 #[test]
 fn retention_by_count_is_exact_and_by_bytes_keeps_enough() {
     let mut world = World::new();
@@ -291,14 +289,13 @@ fn retention_by_count_is_exact_and_by_bytes_keeps_enough() {
     assert_eq!(records(&world.page("a", 497, 999, 9), 497).len(), 3);
     let view = world.view("b");
     assert!((10_000..10_000 + 5_000).contains(&view.bytes), "{view:?}");
-    assert!(world.log.entries.len() < 300, "the log keeps what nobody needs");
+    assert!(world.log.entries.len() < 300, "the log retains unneeded entries");
     assert!(!records(&world.page("b", view.first, 9_999, 999), view.first).is_empty());
 }
 
-/// A record is kept for its age, however the steps of the clock fall, and goes soon after. A word
-/// about a step that was done already does nothing.
+/// A record is retained for its full age regardless of clock step alignment, and removed soon after. A duplicate clock command has no effect.
 #[test]
-fn record_lives_for_its_age_and_not_much_longer() {
+fn record_expires_soon_after_its_age() {
     for age in [1_u64, 5, 80, 1_000] {
         let mut world = World::new();
         let mut effects = Effects::default();
@@ -308,13 +305,13 @@ fn record_lives_for_its_age_and_not_much_longer() {
         let mut next = alarm(&mut effects).unwrap();
         assert_eq!(world.machine.alarms(), [next.clone()]);
         world.apply(&Command::Append(append("a", 1, &["x"])));
-        // The alarm was set before the append: as if it was about to go off at once.
+        // The timer predates the append, so assume that it fires immediately.
         let mut passed = Duration::ZERO;
         let mut is_first = true;
         while world.view("a").first == 0 {
             passed += if is_first { Duration::ZERO } else { next.after };
             is_first = false;
-            assert!(passed < age * 2 + Duration::from_secs(3), "never");
+            assert!(passed < age * 2 + Duration::from_secs(3), "never expired");
             let command = Command::decode(&next.command).unwrap();
             let before = world.machine.clock;
             world.apply_with(&command, &mut effects);
@@ -327,18 +324,18 @@ fn record_lives_for_its_age_and_not_much_longer() {
         assert!(passed >= age, "gone after {passed:?} of {age:?}");
         assert_eq!(world.machine.log_floor(), None);
         world.apply_with(&Command::Delete { topic: name("a") }, &mut effects);
-        assert_eq!(alarm(&mut effects), None, "nobody needs a clock");
+        assert_eq!(alarm(&mut effects), None, "no topic needs the clock");
         assert_eq!(world.machine.alarms(), []);
     }
 }
 
-/// Writers' clocks are not to be relied on; the search relies on none of them.
+/// The search must not assume that producer clocks are monotonic.
 #[test]
-fn offset_by_time_is_the_first_that_is_not_before_it() {
+fn offset_by_time_finds_first_record_at_or_after_it() {
     let mut world = World::new();
     for (timestamp, value) in [(10, "a"), (30, "b"), (20, "c"), (40, "d")] {
         world.apply(&Command::Append(append("a", timestamp, &[value])));
-        // Breaks the points, so that some times lie between them.
+        // Starts a new point, so that some timestamps fall between points.
         world.repeat(&Command::Append(append("a", timestamp, &[value])));
     }
     let find = |timestamp| world.ask(&Query::Find { topic: name("a"), timestamp });
@@ -352,7 +349,7 @@ fn offset_by_time_is_the_first_that_is_not_before_it() {
     assert_eq!(find(0), Answer::Offset(2));
 }
 
-/// Cursors are what their owners put there, and stay when the records go.
+/// Cursors keep their stored values, even when the records are trimmed.
 #[test]
 fn cursors_are_set_compared_listed_and_cleared() {
     let mut world = World::new();
@@ -389,7 +386,7 @@ fn cursors_are_set_compared_listed_and_cleared() {
     assert_eq!(world.machine.cursors, 0);
 }
 
-/// A client that makes up cursors must not fill the memory of the replicas.
+/// A client that creates many cursors must not exhaust the replicas' memory.
 #[test]
 fn cursors_are_limited() {
     let mut world = World::new();
@@ -406,10 +403,14 @@ fn cursors_are_limited() {
     let limit = TOPIC_CURSORS_MAX as u64;
     let full = Answer::Refused(Refusal::CursorsFull { limit });
     assert_eq!(world.apply(&set(TOPIC_CURSORS_MAX)), full);
-    assert_eq!(world.apply(&set(0)), Answer::Done, "one that is there needs no room");
+    assert_eq!(
+        world.apply(&set(0)),
+        Answer::Done,
+        "an existing cursor does not count against the limit"
+    );
 }
 
-/// Topics come in pages, by their beginnings.
+/// Topics are listed in pages and filtered by prefix.
 #[test]
 fn topics_are_listed_in_pages() {
     let mut world = World::new();
@@ -429,25 +430,25 @@ fn topics_are_listed_in_pages() {
     assert_eq!(list("", "b.3", 0), (vec!["c".to_owned()], false), "a page is never empty");
 }
 
-/// A replica that came from a snapshot may lack records that the topic has: it says so.
+/// A replica restored from a snapshot may lack records, and must report that.
 #[test]
-fn replica_that_lacks_the_log_says_that_it_is_behind() {
+fn replica_without_the_entries_reports_behind() {
     let mut world = World::new();
     world.apply(&Command::Append(append("a", 1, &["x"])));
     (world.log.entries, world.log.first) = (BTreeMap::new(), 7);
     let read = Read { topic: name("a"), id: 0, from: 0, bytes_max: 9, records_max: 9 };
     let behind = Answer::Refused(Refusal::Behind { first: 7 });
     assert_eq!(world.ask(&Query::Read(read.clone())), behind);
-    // A log that has something else than what was applied must not give anybody a wrong offset.
+    // A log that differs from what was applied must not yield wrong offsets.
     world.log.first = 0;
     assert_eq!(world.ask(&Query::Read(read)), Answer::Refused(Refusal::Damaged));
 }
 
-/// What many topics cost while nobody reads them, and how much a reader of one of them reads.
+/// Reading one topic among many interleaved ones takes a bounded number of log reads.
 #[test]
 fn reads_of_one_topic_among_many_stay_short() {
     let mut world = World::new();
-    world.log.most = 4_096;
+    world.log.entries_per_read = 4_096;
     let value = "v".repeat(120);
     for _ in 0..20 {
         for topic in 0..500 {
@@ -459,7 +460,7 @@ fn reads_of_one_topic_among_many_stay_short() {
     assert!(world.log.reads.get() <= 20, "{} reads", world.log.reads.get());
 }
 
-/// A snapshot that was cut or changed must not become another log.
+/// A truncated or modified snapshot must not be misread.
 #[test]
 fn damaged_snapshot_is_refused_and_the_state_stays() {
     let mut world = World::new();
@@ -484,7 +485,7 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
     for at in 0..snapshot.len() {
         let mut changed = snapshot.clone();
         changed[at] ^= 0x81;
-        // Either it is refused, or it is a state that writes just these bytes; never a panic.
+        // The snapshot is either rejected or re-encodes to the same bytes. It never panics.
         let mut machine = LogMachine::new();
         if machine.restore(&mut &changed[..]).is_ok() {
             assert_eq!(image_bytes(machine.snapshot()), changed, "changed at {at}");
@@ -492,9 +493,9 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
     }
 }
 
-mod carried;
 mod compacted;
 mod consumers;
 mod copied;
 mod model;
-mod remade;
+mod recreated;
+mod relocated;

@@ -1,9 +1,6 @@
-//! One topic: which records it has, where they lie in the log, and which of them it keeps.
+//! The state of one topic: its offset range, its index into the Raft log, and its retention.
 //!
-//! Pure and deterministic. Invariants: the records from `first` to `next` lie in the entries of the points,
-//! and every append to the topic between the first and the last entry of a point was applied; so reading
-//! these entries in order gives the offset of every record. The last point is never compacted, so there is a
-//! record at or behind every offset before `next`.
+//! Pure and deterministic. Invariants: the records from `first` to `next` are in the entries that the index points cover, and every append to the topic between a point's first and last entry was applied. Reading those entries in order therefore yields the offset of every record. The last point is never compacted, so a record exists at or after every offset below `next`.
 
 mod retention;
 
@@ -19,10 +16,9 @@ use crate::log::copy;
 use crate::log::index::points::{POINT_BYTES, Point, Points, checksum};
 use crate::log::options::{Compaction, TopicOptions, seconds};
 
-/// Entries of the log after which a new point begins: a read may have to pass so many that belong
-/// to other topics.
+/// Maximum log entries that one point spans. This bounds the entries of other topics that a read must skip.
 pub(crate) const SPAN_ENTRIES: u64 = 64;
-/// Bytes of the log after which a new point begins, likewise.
+/// Maximum log bytes that one point spans, for the same reason.
 const SPAN_BYTES: u64 = 64 * 1024;
 
 /// The state of a topic.
@@ -31,35 +27,35 @@ pub(crate) struct Topic {
     /// Index of the entry that created it.
     pub(crate) id: u64,
     pub(crate) options: TopicOptions,
-    /// The oldest offset that is kept.
+    /// The oldest retained offset.
     pub(crate) first: u64,
     /// The offset of the next record.
     pub(crate) next: u64,
-    /// Bytes of the points.
+    /// Total record bytes of all points.
     pub(crate) bytes: u64,
-    /// The latest timestamp so far.
+    /// The highest record timestamp so far.
     pub(crate) timestamp: u64,
-    /// Reading of the clock by which the newest record was there.
+    /// An upper bound on when the newest record was appended, on the replicated clock.
     pub(crate) stamp: u32,
-    /// Where the last point begins, in bytes of the log; none if it is closed.
+    /// The byte position in the log where the last point starts, or `None` if that point is closed.
     pub(crate) open: Option<u64>,
     pub(crate) points: Points,
-    /// Before here no record is followed by another of its key that is before here as well.
+    /// The records below this offset contain no duplicate keys.
     pub(crate) cleaned: u64,
-    /// The round of compaction that the present sweep is.
+    /// The compaction round that drives the current sweep, if any.
     pub(crate) round: Option<Round>,
     pub(crate) cursors: BTreeMap<Bytes, u64>,
     pub(crate) groups: Groups,
 }
 
-/// Where a batch lies, and when it came.
+/// The log location and append time of a batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
-    /// Index of its entry.
+pub(crate) struct Location {
+    /// The log index of its entry.
     pub(crate) index: u64,
-    /// Bytes of all commands before it.
+    /// The total size of all preceding commands.
     pub(crate) position: u64,
-    /// Reading of the clock by which it is certainly there.
+    /// An upper bound on its append time, on the replicated clock.
     pub(crate) stamp: u32,
 }
 
@@ -82,19 +78,20 @@ impl Topic {
         }
     }
 
-    /// Takes a batch, whose offset is the next one.
-    pub(crate) fn append(&mut self, place: Place, batch: &Batch) {
-        let bytes = u32::try_from(batch.records.len()).expect("a batch is limited");
+    /// Indexes a batch that starts at the next offset.
+    pub(crate) fn append(&mut self, place: Location, batch: &Batch) {
+        let bytes = u32::try_from(batch.records.len()).expect("batch size is bounded");
         self.timestamp = self.timestamp.max(batch.timestamp);
-        // A step of the clock may get shorter, and the next reading with it.
+        // The clock step may shrink, so a later stamp can be lower.
         self.stamp = self.stamp.max(place.stamp);
         let open = self.open;
         match self.points.last() {
             Some(last) if open.is_some_and(|began| fits(last, began, place, bytes)) => {
-                let last = self.points.last_mut().expect("it was there a moment ago");
+                let last = self.points.last_mut().expect("the last point was just matched");
                 last.bytes += bytes;
                 last.checksum = checksum(last.checksum, batch);
-                last.span = u32::try_from(place.index - last.index).expect("a span is short");
+                last.span =
+                    u32::try_from(place.index - last.index).expect("a span is below SPAN_ENTRIES");
             }
             Some(_) | None => {
                 self.points.push(Point {
@@ -114,23 +111,23 @@ impl Topic {
         self.trim_to_size();
     }
 
-    /// Takes batches from another cluster. They are a point of their own: appends say nothing of gaps.
-    pub(crate) fn copy(&mut self, place: Place, batches: &[Batch]) {
+    /// Indexes batches from another cluster. They get a separate point, because appends cannot express gaps.
+    pub(crate) fn copy(&mut self, place: Location, batches: &[Batch]) {
         let (Some(first), Some(end)) = (batches.first(), batches.last().and_then(Batch::end))
         else {
             return;
         };
         if self.points.len() == 0 {
-            // Nothing was dropped here: the topic begins where the other one does.
+            // An empty mirror starts at the source's first offset.
             (self.first, self.next) = (first.base, first.base);
         }
         let count: u64 = batches.iter().map(|batch| u64::from(batch.count)).sum();
         if end - self.next > count {
-            // Readers have to expect gaps. One record alone needs no compaction.
+            // A nonzero value makes readers expect gaps. 1 is safe, because a single record has no duplicate keys.
             self.cleaned = self.cleaned.max(1);
         }
         let bytes = batches.iter().map(|batch| batch.records.len()).sum::<usize>();
-        let bytes = u32::try_from(bytes).expect("a command is limited");
+        let bytes = u32::try_from(bytes).expect("command size is bounded");
         self.stamp = self.stamp.max(place.stamp);
         self.points.push(Point {
             offset: self.next,
@@ -148,41 +145,41 @@ impl Topic {
         self.trim_to_size();
     }
 
-    /// Whether it has the records of another cluster, and takes no others.
+    /// Whether the topic mirrors another cluster and so rejects ordinary appends.
     pub(crate) fn is_mirror(&self) -> bool {
         self.cursors.contains_key(copy::MARK)
     }
 
-    /// The log contains an append that was not applied: no point may extend across it.
+    /// Closes the last point, because no point may span an append that was not applied.
     pub(crate) fn close(&mut self) {
         self.open = None;
     }
 
-    /// The offset behind the records of a point.
+    /// The offset after the last record of a point.
     pub(crate) fn end_of(&self, point: usize) -> u64 {
         self.points.at(point + 1).map_or(self.next, |next| next.offset)
     }
 
-    /// The lowest entry that has records of it.
+    /// The low-water mark: the lowest log index that holds records of this topic.
     pub(crate) fn floor(&self) -> Option<u64> {
         self.points.floor()
     }
 
-    /// The next point of the sweep lies in this entry from now on.
+    /// Relocates the next point of the sweep to entry `index`.
     pub(crate) fn carry(&mut self, index: u64) {
         let Some(point) = self.points.sweep() else { return };
         self.points.push_swept(Point { index, span: 0, ..point });
-        // What the point has was not asked of any round.
+        // The point was swept without being compacted, which aborts the round.
         self.round = None;
         if self.points.settle() {
-            // Appends to the last point would be in other entries.
+            // The last point has moved, so later appends cannot extend it.
             self.open = None;
         }
     }
 
-    // ---- compaction by key -----------------------------------------------------------------
+    // ---- key compaction --------------------------------------------------------------------
 
-    /// What a round would have to do, if it is worth one by this reading of the clock.
+    /// The ranges for a compaction round, if one is due at time `clock`.
     pub(crate) fn dirty(&self, name: &Bytes, clock: u32) -> Option<Dirty> {
         let Compaction { after, tombstones_for, dirty_percent } = self.options.compaction?;
         let from = self.cleaned.max(self.first);
@@ -190,24 +187,23 @@ impl Topic {
         let is_dirty = |point: &&Point| (from..until).contains(&point.offset);
         let points = self.points.iter().filter(is_dirty);
         let bytes: u64 = points.map(|point| u64::from(point.bytes)).sum();
-        let is_worth_it =
-            u128::from(bytes) * 100 >= u128::from(self.bytes) * u128::from(dirty_percent);
-        (bytes > 0 && is_worth_it).then(|| Dirty {
+        let is_due = u128::from(bytes) * 100 >= u128::from(self.bytes) * u128::from(dirty_percent);
+        (bytes > 0 && is_due).then(|| Dirty {
             topic: name.clone(),
             id: self.id,
             from,
             until,
-            // A round begins at the front, so older values of these keys are dropped before their tombstones.
+            // A round starts at the oldest record, so older values are dropped before their tombstones.
             tombstones: self.older_than(tombstones_for, clock),
         })
     }
 
-    /// All points before this offset are that old, and none of them is the last.
+    /// The offset below which all points are at least `age` old. The last point is always excluded.
     fn older_than(&self, age: std::time::Duration, clock: u32) -> u64 {
         let last = self.points.len().saturating_sub(1);
         let old = match seconds(age) {
             0 => last,
-            // The newest record of a point is no newer than the first of the next.
+            // A point's newest record is no newer than the next point's first.
             age => {
                 let begun = |point: &Point| point.stamp.saturating_add(age) <= clock;
                 self.points.partition(begun).saturating_sub(1)
@@ -216,8 +212,7 @@ impl Topic {
         self.points.at(old.min(last)).map_or(self.first, |point| point.offset)
     }
 
-    /// Begins a round at this index, which ends at the last point that begins at or before `until`. Returns
-    /// where it ends; none if no round is possible.
+    /// Starts a round with id `index` that ends at the last point starting at or before `until`. Returns the end offset, or `None` if no round can start.
     pub(crate) fn begin_round(&mut self, index: u64, until: u64) -> Option<u64> {
         let begun = self.points.partition(|point| point.offset <= until);
         let until = self.points.at(begun.checked_sub(1)?)?.offset;
@@ -228,7 +223,7 @@ impl Topic {
         Some(until)
     }
 
-    /// Replaces points by what is left of them; returns whether the step belonged to the round.
+    /// Replaces points with their surviving records. Returns false if the step does not match the round.
     pub(crate) fn compact(&mut self, index: u64, step: &Compact, level: u32) -> bool {
         let is_of_round = self.round.is_some_and(|round| round.id == step.round);
         let sources = if is_of_round { self.sources(step) } else { None };
@@ -242,7 +237,7 @@ impl Topic {
             self.bytes += u64::from(point.bytes);
             self.points.push_swept(point);
         }
-        // The remaining records of a point may all be below the first offset that is kept.
+        // All survivors of a point may be below the oldest retained offset.
         self.trim(self.first);
         self.settle_round();
         true
@@ -256,10 +251,10 @@ impl Topic {
         }
         let source = |(position, (index, checksum)): (usize, &(u64, u32))| {
             let (point, next) = (self.points.at(position)?, self.points.at(position + 1)?);
-            let is_it =
+            let matches =
                 (point.index, point.checksum) == (*index, *checksum) && next.offset <= until;
             let newest = (next.timestamp, next.stamp);
-            is_it.then_some(Source { point: *point, end: next.offset, newest })
+            matches.then_some(Source { point: *point, end: next.offset, newest })
         };
         (self.points.swept()..).zip(&step.sources).map(source).collect()
     }
@@ -273,7 +268,7 @@ impl Topic {
         }
     }
 
-    /// The records that its groups may hand out.
+    /// The offset range available to the topic's consumer groups.
     pub(crate) fn bounds(&self) -> Bounds {
         Bounds { first: self.first, next: self.next }
     }
@@ -291,8 +286,8 @@ impl Topic {
     }
 }
 
-/// Whether a batch may belong to the last point, which begins at `began`.
-fn fits(last: &Point, began: u64, place: Place, bytes: u32) -> bool {
+/// Whether a batch can extend the last point, which starts at byte position `began`.
+fn fits(last: &Point, began: u64, place: Location, bytes: u32) -> bool {
     place.index.checked_sub(last.index).is_some_and(|span| span < SPAN_ENTRIES)
         && place.position - began < SPAN_BYTES
         && last.bytes.saturating_add(bytes) <= POINT_BYTES

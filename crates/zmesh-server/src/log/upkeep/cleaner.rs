@@ -1,11 +1,8 @@
-//! A round of compaction, as the leader runs it.
+//! The leader's side of a compaction round.
 //!
-//! It reads what is new since the last round, begins the round, replaces the points of the topic one command
-//! after the other, and carries the rest of the topic unchanged, so that the sweep ends. If the replica loses
-//! the leadership, nobody resumes the round: what it has done stays, the rest of its sweep is carried
-//! unchanged, and the next round begins anew.
+//! The cleaner scans the records appended since the last round, starts the round, replaces the topic's points one command at a time, and relocates the remaining points unchanged to finish the sweep. A round is not resumed after a leader change: completed steps persist, the rest of the sweep is relocated unchanged, and a new round starts from the beginning.
 //!
-//! Pure: it says what to ask or propose next, and is told the result.
+//! Pure: it returns the next query or proposal, and the caller passes back the result.
 
 use std::hash::BuildHasher;
 
@@ -21,28 +18,28 @@ use crate::log::index::key_offsets::Latest;
 use crate::log::index::points;
 use crate::log::machine::part::Part;
 
-/// Bytes that are read at once. Others wait meanwhile.
+/// Bytes per read. A read blocks other work on the replica.
 const READ_BYTES: u32 = 256 * 1024;
 
-/// What a cleaner wants next.
+/// The cleaner's next action.
 #[derive(Debug)]
 pub(crate) enum Step {
-    Ask(Query),
+    Query(Query),
     Propose(Command),
-    /// Nothing more.
+    /// The round is finished.
     Over,
 }
 
-/// Why a round is given up.
+/// Why a round was aborted.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum RoundError {
-    #[error("what the machine says is no answer to what it was asked")]
-    Odd,
+    #[error("unexpected response from the state machine")]
+    UnexpectedAnswer,
     #[error(transparent)]
     Refused(#[from] Refusal),
 }
 
-/// See the module.
+/// Drives one compaction round of one topic.
 pub(crate) struct Cleaner<S> {
     dirty: Dirty,
     latest: Latest<S>,
@@ -51,30 +48,30 @@ pub(crate) struct Cleaner<S> {
     pub(crate) bytes: (u64, u64),
 }
 
-/// What comes next.
+/// The phase of the round.
 enum State {
-    /// Query the rest of a sweep. Before the round, that may be the sweep of an earlier leader.
+    /// Query the remainder of a sweep. Before the round, this may be a previous leader's sweep.
     Rest {
         is_before: bool,
     },
-    /// To carry that.
+    /// Relocate that remainder.
     Carry {
         is_before: bool,
         parts: Bytes,
     },
-    /// To read from here on.
-    Look {
+    /// Scan keys, starting at this offset.
+    Scan {
         from: u64,
     },
     Begin {
         until: u64,
     },
-    /// To ask for the next points of the round.
+    /// Query the next points of the round.
     Sweep {
         round: u64,
         until: u64,
     },
-    /// Replace points by what is left of them.
+    /// Replace points with their surviving records.
     Replace {
         round: u64,
         until: u64,
@@ -84,18 +81,18 @@ enum State {
 }
 
 impl<S: BuildHasher> Cleaner<S> {
-    /// The round that the machine thinks worth it.
+    /// Prepares the round that the state machine reported as due.
     pub(crate) fn new(dirty: Dirty, latest: Latest<S>) -> Self {
         Self { dirty, latest, state: State::Rest { is_before: true }, bytes: (0, 0) }
     }
 
     pub(crate) fn step(&self) -> Step {
         let Dirty { topic, id, .. } = &self.dirty;
-        let sweep = |until| Step::Ask(Query::Sweep { topic: topic.clone(), id: *id, until });
+        let sweep = |until| Step::Query(Query::Sweep { topic: topic.clone(), id: *id, until });
         match &self.state {
             State::Rest { .. } => sweep(0),
             State::Carry { parts, .. } => Step::Propose(Command::Carry(parts.clone())),
-            State::Look { from } => Step::Ask(Query::Read(self.read(*from))),
+            State::Scan { from } => Step::Query(Query::Read(self.read(*from))),
             State::Begin { until } => Step::Propose(self.compact(0, *until, vec![], Bytes::new())),
             State::Sweep { until, .. } => sweep(*until),
             State::Replace { command, .. } => Step::Propose(command.clone()),
@@ -103,7 +100,7 @@ impl<S: BuildHasher> Cleaner<S> {
         }
     }
 
-    /// Takes the result of the step: the answer, and the log index if it was a command.
+    /// Consumes the result of a step: the response, and the log index if the step was a command.
     pub(crate) fn take(&mut self, index: u64, answer: Answer) -> Result<(), RoundError> {
         if let Answer::Refused(refusal) = answer {
             return Err(refusal.into());
@@ -113,24 +110,24 @@ impl<S: BuildHasher> Cleaner<S> {
             (State::Rest { is_before }, Answer::Spare(parts)) => {
                 match (parts.is_empty(), is_before) {
                     (false, is_before) => State::Carry { is_before, parts },
-                    (true, true) => State::Look { from: self.dirty.from },
+                    (true, true) => State::Scan { from: self.dirty.from },
                     (true, false) => State::Over,
                 }
             }
             (State::Carry { is_before, .. }, Answer::Done) => State::Rest { is_before },
-            (State::Look { from }, Answer::Records(page)) => self.look(from, &page)?,
+            (State::Scan { from }, Answer::Records(page)) => self.scan(from, &page)?,
             (State::Begin { .. }, Answer::Offset(until)) => State::Sweep { round: index, until },
             (State::Sweep { .. }, Answer::Spare(parts)) if parts.is_empty() => {
                 State::Rest { is_before: false }
             }
             (State::Sweep { round, until }, Answer::Spare(parts)) => {
-                let (sources, left) = self.left_of(&parts)?;
+                let (sources, left) = self.survivors_of(&parts)?;
                 self.bytes.0 += parts.len() as u64;
                 self.bytes.1 += left.len() as u64;
                 State::Replace { round, until, command: self.compact(round, until, sources, left) }
             }
             (State::Replace { round, until, .. }, Answer::Done) => State::Sweep { round, until },
-            _ => return Err(RoundError::Odd),
+            _ => return Err(RoundError::UnexpectedAnswer),
         };
         Ok(())
     }
@@ -141,31 +138,31 @@ impl<S: BuildHasher> Cleaner<S> {
         Read { topic: topic.clone(), id: *id, from, bytes_max: READ_BYTES, records_max }
     }
 
-    /// Remembers the keys of a page. If there is no room for all of them, the round ends there.
-    fn look(&mut self, mut from: u64, page: &Page) -> Result<State, RoundError> {
+    /// Records the keys of a page. If the key limit is reached, the round ends at that batch.
+    fn scan(&mut self, mut from: u64, page: &Page) -> Result<State, RoundError> {
         if page.batches.is_empty() {
-            return Err(RoundError::Odd);
+            return Err(RoundError::UnexpectedAnswer);
         }
         for batch in &page.batches {
-            if !self.latest.see(batch).map_err(|_| RoundError::Odd)? {
+            if !self.latest.record_keys(batch).map_err(|_| RoundError::UnexpectedAnswer)? {
                 return Ok(State::Begin { until: batch.base });
             }
             from = batch.end().unwrap_or(u64::MAX);
         }
         let until = self.dirty.until;
-        Ok(if from < until { State::Look { from } } else { State::Begin { until } })
+        Ok(if from < until { State::Scan { from } } else { State::Begin { until } })
     }
 
-    /// Index and checksum of points, and what is left of their records.
-    fn left_of(&self, parts: &Bytes) -> Result<(Vec<(u64, u32)>, Bytes), RoundError> {
+    /// Returns the index and checksum of each point, and their surviving records.
+    fn survivors_of(&self, parts: &Bytes) -> Result<(Vec<(u64, u32)>, Bytes), RoundError> {
         let (mut sources, mut left) = (Vec::new(), BytesMut::new());
         for part in Part::all(parts.clone()) {
             let batches = Batch::take_all(&mut part.batches.clone());
-            let batches = batches.map_err(|_| RoundError::Odd)?;
+            let batches = batches.map_err(|_| RoundError::UnexpectedAnswer)?;
             sources.push((part.index, batches.iter().fold(0, points::checksum)));
             for batch in &batches {
-                let put = self.latest.put_left(batch, self.dirty.tombstones, &mut left);
-                put.map_err(|_| RoundError::Odd)?;
+                let put = self.latest.put_survivors(batch, self.dirty.tombstones, &mut left);
+                put.map_err(|_| RoundError::UnexpectedAnswer)?;
             }
         }
         Ok((sources, left.freeze()))

@@ -1,9 +1,8 @@
-//! Shell: The records that a member is working on, and what becomes of them.
+//! Shell: Records delivered to a consumer, and their settlement.
 //!
-//! All acknowledgements of a member go through one task, which sends several at once when they come faster
-//! than they are replicated.
+//! One task sends all of a consumer's acknowledgements, and batches them when they arrive faster than they can be replicated.
 //!
-//! Invariant: every delivery is settled once, by its holder or by being dropped.
+//! Invariant: every delivery is settled exactly once, either explicitly or on drop.
 
 use std::time::Duration;
 
@@ -18,19 +17,18 @@ use crate::log::{Record, Stored};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 
-/// A record that this member has to work on.
+/// A record delivered to this consumer for processing.
 ///
-/// Dropping it means that the work failed: the record is delivered again at once, to the next member that
-/// asks, unless it was tried too often.
+/// Dropping it counts as a failure: the record is immediately available for redelivery to the next consumer that fetches, unless it has used up its attempts.
 #[derive(Debug)]
 pub struct Delivery {
     /// The record.
     pub record: Record,
-    /// Its offset in the topic.
+    /// The offset of the record.
     pub offset: u64,
-    /// When its writer appended it, by the writer's clock, in milliseconds since 1970.
+    /// The producer's timestamp, in milliseconds since the Unix epoch.
     pub timestamp: u64,
-    /// The number of this try, from 1.
+    /// The delivery attempt, starting at 1.
     pub tries: u32,
     headers: Headers,
     ticket: Ticket,
@@ -40,23 +38,22 @@ pub struct Delivery {
 #[derive(Debug)]
 pub(crate) struct Ticket {
     settlement: Settlement,
-    /// None once the delivery is settled.
+    /// `None` once the delivery is settled.
     settler: Option<Settler>,
-    /// The verdict if it is dropped.
-    unused: Verdict,
-    /// The id of the member that got it, which changes when it joins again.
+    /// The verdict sent if the ticket is dropped.
+    on_drop: Verdict,
+    /// The id of the receiving consumer. A consumer gets a new id when it rejoins.
     member: u64,
-    /// Until when the record certainly belongs to the member.
-    ends: Time,
+    /// The record is guaranteed to be assigned to the consumer until this time.
+    expires: Time,
 }
 
-/// The queue of settlements. It needs no limit: there is one settlement for each delivery at a time, and
-/// deliveries are limited.
-pub(crate) type Settler = mpsc::UnboundedSender<Statement>;
+/// The settlement queue. It can be unbounded because deliveries are bounded and each has one settlement at a time.
+pub(crate) type Settler = mpsc::UnboundedSender<SettleRequest>;
 
-/// A verdict about a delivery.
+/// A queued verdict for one delivery.
 #[derive(Debug)]
-pub(crate) struct Statement {
+pub(crate) struct SettleRequest {
     settlement: Settlement,
     member: u64,
     verdict: Verdict,
@@ -74,27 +71,24 @@ impl Delivery {
         &self.headers
     }
 
-    /// The work is done. Returns once a quorum has this on disk, so that the record is never delivered again.
+    /// Acknowledges the record. Returns once this is durable on a quorum; the record is then never redelivered.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`GroupError::Stale`] if this member was too slow, and the record was given to another
-    /// one meanwhile. With [`Effect::Unknown`](crate::error::Effect::Unknown) it may count or not; if not, the
-    /// record is delivered again when its time is up.
+    /// [`GroupError`]; [`GroupError::Stale`] if this consumer was too slow and the record was reassigned. With [`Effect::Unknown`](crate::error::Effect::Unknown) the acknowledgement may or may not have been applied; if not, the record is redelivered after the ack timeout.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future after it was polled does not cancel this.
+    /// Once the future has been polled, dropping it does not cancel the acknowledgement.
     pub async fn ack(self) -> Result<(), GroupError> {
         self.ticket.settle(Verdict::Ack).await
     }
 
-    /// The work failed and is to be tried again, at once or after `after`. If it was tried as often as the
-    /// group allows, the record becomes a dead letter.
+    /// Reports a failure and requests redelivery after the delay `after`, which may be zero. If the record has used up the attempts that the consumer group allows, it becomes a dead letter.
     ///
     /// # Errors
     ///
-    /// As [`ack`](Self::ack); a delay of more than a day is refused.
+    /// As [`ack`](Self::ack). A delay of more than one day is rejected.
     ///
     /// # Cancel safety
     ///
@@ -103,7 +97,7 @@ impl Delivery {
         self.ticket.settle(Verdict::Again { after }).await
     }
 
-    /// Trying again is useless: the record becomes a dead letter.
+    /// Reports a permanent failure: the record becomes a dead letter without further attempts.
     ///
     /// # Errors
     ///
@@ -116,7 +110,7 @@ impl Delivery {
         self.ticket.settle(Verdict::Bury).await
     }
 
-    /// The work takes longer: the time for it begins anew.
+    /// Restarts the ack timeout, for processing that takes longer.
     ///
     /// # Errors
     ///
@@ -129,50 +123,55 @@ impl Delivery {
         self.ticket.extend().await
     }
 
-    /// The id of the member that got it.
+    /// The id of the receiving consumer.
     pub(crate) fn member(&self) -> u64 {
         self.ticket.member
     }
 
-    /// Until when the record certainly belongs to the member, unless that is [extended](Self::extend).
-    pub(crate) fn ends(&self) -> Time {
-        self.ticket.ends
+    /// The time until which the record is guaranteed to be assigned to the consumer, unless [extended](Self::extend).
+    pub(crate) fn expires(&self) -> Time {
+        self.ticket.expires
     }
 
-    /// The application has received it: from here on, dropping it counts as a failure.
+    /// Marks the delivery as received by the application, so that dropping it counts as a failure.
     pub(crate) fn seen(mut self) -> Self {
-        self.ticket.unused = Verdict::Again { after: Duration::ZERO };
+        self.ticket.on_drop = Verdict::Again { after: Duration::ZERO };
         self
     }
 }
 
 impl Ticket {
-    /// For a record that the application has not received yet: dropping it does not count as a try.
-    pub(crate) fn new(settlement: Settlement, member: u64, ends: Time, settler: Settler) -> Self {
-        Self { settlement, settler: Some(settler), unused: Verdict::Release, member, ends }
+    /// Creates a ticket for a record that the application has not yet received. Dropping it does not count as an attempt.
+    pub(crate) fn new(
+        settlement: Settlement,
+        member: u64,
+        expires: Time,
+        settler: Settler,
+    ) -> Self {
+        Self { settlement, settler: Some(settler), on_drop: Verdict::Release, member, expires }
     }
 
-    /// The topic does not have the record any more, so there is nothing left to do.
+    /// Acknowledges a record that the topic no longer contains.
     pub(crate) fn gone(mut self) {
-        self.unused = Verdict::Ack;
+        self.on_drop = Verdict::Ack;
     }
 
-    /// The verdict is sent when this is first polled; the rest waits for the answer.
+    /// Queues the verdict on the first poll, then waits for the response.
     async fn settle(mut self, verdict: Verdict) -> Result<(), GroupError> {
         let settler = self.settler.take().ok_or(GroupError::Left)?;
-        self.say(&settler, verdict).await
+        self.submit(&settler, verdict).await
     }
 
     async fn extend(&self) -> Result<(), GroupError> {
         let settler = self.settler.as_ref().ok_or(GroupError::Left)?;
-        self.say(settler, Verdict::Extend).await
+        self.submit(settler, Verdict::Extend).await
     }
 
-    async fn say(&self, settler: &Settler, verdict: Verdict) -> Result<(), GroupError> {
+    async fn submit(&self, settler: &Settler, verdict: Verdict) -> Result<(), GroupError> {
         let (reply, answer) = oneshot::channel();
         let (settlement, member) = (self.settlement, self.member);
-        let statement = Statement { settlement, member, verdict, reply: Some(reply) };
-        settler.send(statement).map_err(|_| GroupError::Left)?;
+        let request = SettleRequest { settlement, member, verdict, reply: Some(reply) };
+        settler.send(request).map_err(|_| GroupError::Left)?;
         answer.await.unwrap_or(Err(GroupError::Left))
     }
 }
@@ -180,21 +179,24 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if let Some(settler) = self.settler.take() {
-            let (settlement, member, verdict) = (self.settlement, self.member, self.unused);
-            // If the queue is closed, the member leaves or its time is up.
-            let _ignored = settler.send(Statement { settlement, member, verdict, reply: None });
+            let (settlement, member, verdict) = (self.settlement, self.member, self.on_drop);
+            // If the queue is closed, the record is freed when the consumer leaves or times out.
+            let _ignored = settler.send(SettleRequest { settlement, member, verdict, reply: None });
         }
     }
 }
 
-/// Sends settlements to the group, until there are no deliveries left, and no member to get more.
-pub(crate) async fn pass_on(group: Group, mut said: mpsc::UnboundedReceiver<Statement>) {
+/// Sends settlements to the consumer group until the consumer and all its deliveries are gone.
+pub(crate) async fn send_settlements(
+    group: Group,
+    mut requests: mpsc::UnboundedReceiver<SettleRequest>,
+) {
     let mut waiting = Vec::new();
-    while said.recv_many(&mut waiting, BATCH_MAX).await > 0 {
-        // The settlements of one delivery stay in order, so that the last one wins.
+    while requests.recv_many(&mut waiting, BATCH_MAX).await > 0 {
+        // Keep the settlements of a delivery in order, so that the last one wins.
         while let Some(first) = waiting.first() {
             let (verdict, member) = (first.verdict, first.member);
-            let same = |other: &Statement| other.verdict == verdict && other.member == member;
+            let same = |other: &SettleRequest| other.verdict == verdict && other.member == member;
             let end = waiting.iter().position(|other| !same(other)).unwrap_or(waiting.len());
             let batch: Vec<_> = waiting.drain(..end).collect();
             settle(&group, member, verdict, batch).await;
@@ -202,13 +204,14 @@ pub(crate) async fn pass_on(group: Group, mut said: mpsc::UnboundedReceiver<Stat
     }
 }
 
-async fn settle(group: &Group, member: u64, verdict: Verdict, batch: Vec<Statement>) {
-    let deliveries: Vec<_> = batch.iter().map(|statement| statement.settlement).collect();
+async fn settle(group: &Group, member: u64, verdict: Verdict, batch: Vec<SettleRequest>) {
+    let deliveries: Vec<_> = batch.iter().map(|request| request.settlement).collect();
     let name = group.name().to_owned();
     let command = GroupCommand::Settle { group: name, member, verdict, deliveries };
     let outcomes = group.settled(&command).await;
-    for (number, statement) in batch.into_iter().enumerate() {
-        let Statement { settlement: Settlement { offset, .. }, reply: Some(reply), .. } = statement
+    for (number, request) in batch.into_iter().enumerate() {
+        let SettleRequest { settlement: Settlement { offset, .. }, reply: Some(reply), .. } =
+            request
         else {
             continue;
         };

@@ -5,34 +5,33 @@ use crate::log::Error;
 use crate::log::consumers::Refusal;
 use crate::node::HandlerError;
 
-/// Why an operation on a group failed. [`Self::effect`] says whether it may have taken effect.
+/// Why a consumer group operation failed. [`Self::effect`] reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// The member has left. Nothing was done.
-    #[error("the member has left its group")]
+    /// The consumer has left. The operation had no effect.
+    #[error("the consumer has left its consumer group")]
     Left,
-    /// The log was not reached, refused, or its answer was lost.
+    /// The log was unreachable or rejected the request, or the response was lost.
     #[error(transparent)]
     Log(#[from] Error),
-    /// The group refused. Nothing was changed.
+    /// The consumer group rejected the request. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Another member has joined under the same name, and replaced this one.
-    #[error("another member has joined as {name}")]
+    /// Another consumer joined under the same name and replaced this one.
+    #[error("another consumer has joined as {name}")]
     Replaced {
-        /// The name.
+        /// The consumer name.
         name: String,
     },
-    /// The record was given to another member, is done, or is not kept any more: the verdict does not count.
-    #[error("the delivery of record {offset} does not count any more")]
+    /// The record was reassigned, is already settled, or is no longer retained. The verdict was ignored.
+    #[error("the delivery of record {offset} is no longer valid")]
     Stale {
-        /// Its offset.
+        /// The offset of the record.
         offset: u64,
     },
-    /// The topic was deleted, and the group with it. There is a new topic of this name, whose groups the member
-    /// can join.
-    #[error("the topic {topic} was deleted and made again, and its groups are gone: join again")]
+    /// The topic was deleted, together with its consumer groups, and recreated. The consumer can join a consumer group of the new topic.
+    #[error("topic {topic} was deleted and recreated without its consumer groups: join again")]
     TopicRemade {
         /// The name of the topic.
         topic: String,
@@ -51,7 +50,7 @@ impl GroupError {
         }
     }
 
-    /// Whether the operation may have taken effect, or may yet.
+    /// Whether the operation may have taken effect, or still may.
     pub const fn effect(&self) -> Effect {
         match self {
             Self::Log(error) => error.effect(),
@@ -63,7 +62,7 @@ impl GroupError {
         }
     }
 
-    /// Whether the same operation may succeed later. Look at [`effect`](Self::effect) first.
+    /// Whether a retry may succeed. Check [`effect`](Self::effect) first.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Log(error) => error.is_retryable(),
@@ -76,7 +75,7 @@ impl GroupError {
     }
 }
 
-/// Handlers may use `?` on it.
+/// Allows `?` in handlers.
 impl From<GroupError> for HandlerError {
     fn from(error: GroupError) -> Self {
         Self::caused(&error)

@@ -10,11 +10,11 @@ use crate::log::consumers::{GroupCommand, GroupQuery};
 use crate::log::{Answer, Command, Error, Query, Topic};
 use crate::replica::{Applied, ClientError};
 
-/// The most rows in one answer.
+/// Maximum rows per response.
 #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
 const PAGE: u32 = BATCH_MAX as u32;
 
-/// A handle to a group of a topic; made by [`Topic::group`]. Clones are cheap.
+/// A handle to a consumer group, created by [`Topic::group`]. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Group {
     topic: Topic,
@@ -22,21 +22,20 @@ pub struct Group {
 }
 
 impl Topic {
-    /// The handle to a group of consumers that share the work on the topic, whether it exists or not. With an
-    /// invalid name, every operation is refused.
+    /// Returns a handle to a consumer group of this topic, which need not exist. If the name is invalid, every operation fails.
     pub fn group(&self, name: impl Into<String>) -> Group {
         Group::new(self.clone(), name.into())
     }
 
-    /// The status of all groups of consumers, sorted by name.
+    /// Returns the status of all consumer groups, sorted by name.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; it changes nothing.
+    /// [`GroupError`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn groups(&self) -> Result<Vec<GroupStatus>, GroupError> {
         Group::all(self).await
     }
@@ -47,15 +46,15 @@ impl Group {
         Self { topic, name }
     }
 
-    /// The topic whose records the group delivers.
+    /// The topic that the consumer group reads.
     pub fn topic(&self) -> &Topic {
         &self.topic
     }
 
-    /// All groups of a topic.
+    /// Lists all consumer groups of a topic.
     async fn all(topic: &Topic) -> Result<Vec<GroupStatus>, GroupError> {
         let any = Self::new(topic.clone(), String::new());
-        // All groups of a topic fit into one page.
+        // All consumer groups of a topic fit in one page.
         const _: () = assert!(GROUPS_MAX <= BATCH_MAX);
         match any.query(&GroupQuery::Groups { after: String::new(), max: PAGE }).await? {
             (_, GroupResponse::Groups(groups)) => Ok(groups),
@@ -63,28 +62,26 @@ impl Group {
         }
     }
 
-    /// The name of the group.
+    /// The name of the consumer group.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Creates the group, and the topic, if there is none. It is not an error if the group exists with the
-    /// same options; it keeps its position then.
+    /// Creates the consumer group, and the topic if it does not exist. If the consumer group already exists with the same options, this succeeds and leaves its position unchanged.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`Refusal::Differs`](crate::log::consumers::Refusal::Differs) if it exists with other
-    /// options.
+    /// [`GroupError`]; [`Refusal::Differs`](crate::log::consumers::Refusal::Differs) if it exists with different options.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn create(&self, start: Start, options: GroupOptions) -> Result<(), GroupError> {
         let group = self.name.clone();
         self.done(&GroupCommand::Create { group, start, options }).await
     }
 
-    /// Removes the group and its state; the records stay. It is not an error if there is none.
+    /// Deletes the consumer group and its state, but not the records. Succeeds if it does not exist.
     ///
     /// # Errors
     ///
@@ -92,20 +89,20 @@ impl Group {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete(&self) -> Result<(), GroupError> {
         self.done(&GroupCommand::Delete { group: self.name.clone() }).await
     }
 
-    /// The status of the group.
+    /// Returns the status of the consumer group.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; a question changes nothing.
+    /// [`GroupError`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn status(&self) -> Result<GroupStatus, GroupError> {
         match self.query(&GroupQuery::Status { group: self.name.clone() }).await? {
             (_, GroupResponse::Status(status)) => Ok(*status),
@@ -113,15 +110,15 @@ impl Group {
         }
     }
 
-    /// The members of the group, in the order in which they joined.
+    /// Lists the consumers, in join order.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; a question changes nothing.
+    /// [`GroupError`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn members(&self) -> Result<Vec<MemberStatus>, GroupError> {
         let mut members: Vec<MemberStatus> = Vec::new();
         loop {
@@ -135,15 +132,15 @@ impl Group {
         }
     }
 
-    /// The dead letters from an offset on, at most [`BATCH_MAX`]. The records themselves stay in the topic.
+    /// Lists up to [`BATCH_MAX`] dead letters, starting at offset `from`. The records themselves remain in the topic.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; a question changes nothing.
+    /// [`GroupError`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn dead_letters(&self, from: u64) -> Result<Vec<DeadLetter>, GroupError> {
         let group = self.name.clone();
         match self.query(&GroupQuery::Dead { group, from, max: PAGE }).await? {
@@ -152,8 +149,7 @@ impl Group {
         }
     }
 
-    /// Has dead letters delivered again, with as many tries as a new record; at most [`BATCH_MAX`] at once.
-    /// Returns for each whether it was done.
+    /// Requeues up to [`BATCH_MAX`] dead letters for delivery and resets their attempt counts. Returns one outcome per offset.
     ///
     /// # Errors
     ///
@@ -161,14 +157,13 @@ impl Group {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn requeue(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
         let (group, offsets) = (self.name.clone(), offsets.to_vec());
         self.settled(&GroupCommand::Requeue { group, offsets }).await
     }
 
-    /// Gives up dead letters, at most [`BATCH_MAX`] at once; the records stay in the topic. Returns for each
-    /// whether it was done.
+    /// Discards up to [`BATCH_MAX`] dead letters; the records remain in the topic. Returns one outcome per offset.
     ///
     /// # Errors
     ///
@@ -176,13 +171,13 @@ impl Group {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn drop_dead(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
         let (group, offsets) = (self.name.clone(), offsets.to_vec());
         self.settled(&GroupCommand::Drop { group, offsets }).await
     }
 
-    /// A handle that stays with the present cluster.
+    /// Returns a handle pinned to the current cluster.
     pub(crate) async fn pinned(&self) -> Result<Self, GroupError> {
         Ok(Self { topic: self.topic.pinned().await?, name: self.name.clone() })
     }
@@ -193,7 +188,7 @@ impl Group {
     ) -> Result<(NodeId, GroupResponse), GroupError> {
         let command = Command::Group { topic: self.topic.name_bytes(), command: command.encode() };
         let bytes = command.encode().map_err(Error::from)?;
-        answered(self.topic.client().await?.command(bytes).await)
+        decode_answer(self.topic.client().await?.command(bytes).await)
     }
 
     pub(crate) async fn done(&self, command: &GroupCommand) -> Result<(), GroupError> {
@@ -210,17 +205,17 @@ impl Group {
         }
     }
 
-    /// Waits until there is a record for a member, or nearly all of the timeout has passed.
+    /// Waits until a record is available for the consumer, or until shortly before the timeout.
     pub(crate) async fn ready(&self, member: u64) -> Result<bool, GroupError> {
         let query = self.wrap(&GroupQuery::Ready { group: self.name.clone(), member })?;
-        match answered(self.topic.client().await?.wait(query).await)? {
+        match decode_answer(self.topic.client().await?.wait(query).await)? {
             (_, GroupResponse::Ready(is_ready)) => Ok(is_ready),
             (node, _) => Err(invalid(node)),
         }
     }
 
     async fn query(&self, query: &GroupQuery) -> Result<(NodeId, GroupResponse), GroupError> {
-        answered(self.topic.client().await?.query(self.wrap(query)?).await)
+        decode_answer(self.topic.client().await?.query(self.wrap(query)?).await)
     }
 
     fn wrap(&self, query: &GroupQuery) -> Result<Bytes, GroupError> {
@@ -229,8 +224,8 @@ impl Group {
     }
 }
 
-/// The response of the group, unless it is a refusal.
-fn answered(
+/// Decodes the consumer group's response, turning a refusal into an error.
+fn decode_answer(
     answer: Result<(NodeId, Applied), ClientError>,
 ) -> Result<(NodeId, GroupResponse), GroupError> {
     let (node, applied) = answer.map_err(Error::from)?;

@@ -1,9 +1,8 @@
-//! Shell: A member of a group: fetches records, sends signs of life, and leaves in good order.
+//! Shell: A consumer: fetches records, sends heartbeats and leaves its consumer group gracefully.
 //!
-//! One task fetches, so that dropping a call loses no record; another sends the signs of life. Both end with
-//! the member.
+//! Fetching runs in a background task, so that cancelling a call loses no record. A second task sends the heartbeats. Both stop with the consumer.
 //!
-//! Invariant: a record that was fetched is returned by a call, or given back to the group.
+//! Invariant: every fetched record is either returned to the caller or released to the consumer group.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -17,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinHandle};
 
-use super::delivery::{Delivery, Settler, Ticket, pass_on};
+use super::delivery::{Delivery, Settler, Ticket, send_settlements};
 use super::error::GroupError;
 use super::group::{Group, invalid};
 use crate::id::NodeId;
@@ -28,26 +27,26 @@ use crate::log::consumers::{Delivered, GroupResponse, Settlement};
 use crate::log::{self, Error, ReadLimits};
 use crate::time::Clock;
 
-/// Wait before the next fetch after one that returned nothing or failed. It doubles up to one second.
+/// Initial backoff after an empty or failed fetch. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Signs of life within the session timeout of a member.
-const SIGNS_OF_LIFE: u32 = 4;
-/// Records between two wanted ones that are read with them rather than with a separate request.
+/// Heartbeats per session timeout.
+const HEARTBEATS_PER_TIMEOUT: u32 = 4;
+/// The largest offset gap that one read spans. A larger gap starts a separate request.
 const GAP_MAX: u64 = 16;
 
-/// The options with which a member joins; made by [`Group::member`].
+/// Options for joining a consumer group, created by [`Group::member`].
 #[derive(Clone, Debug)]
-#[must_use = "nobody has joined until `join` is called"]
+#[must_use = "the consumer does not join until `join` is called"]
 pub struct MemberBuilder {
     group: Group,
     name: String,
     prefetch: u32,
 }
 
-/// A member of a group. It sends signs of life as long as it exists.
+/// A consumer in a consumer group. It sends heartbeats until it is dropped.
 ///
-/// Dropping it leaves the group in the background, as [`leave`](Self::leave) does.
+/// Dropping it leaves the consumer group in the background, like [`leave`](Self::leave).
 ///
 /// # Examples
 ///
@@ -65,33 +64,32 @@ pub struct MemberBuilder {
 #[derive(Debug)]
 pub struct Member {
     records: mpsc::Receiver<Result<Delivery, GroupError>>,
-    wanted: Arc<Wanted>,
-    /// Dropping this makes the task leave the group.
+    demand: Arc<Demand>,
+    /// Dropping this makes the task leave the consumer group.
     stop: oneshot::Sender<()>,
     left: JoinHandle<Result<(), GroupError>>,
     /// Set while the stream waits for a record.
-    waits: Option<Waits>,
-    /// The stream has returned its last error.
+    waits: Option<DemandGuard>,
+    /// The stream has yielded a terminal error.
     #[cfg(feature = "stream")]
     has_ended: bool,
 }
 
-/// What the application wants from the member's tasks, and the member's present id.
+/// State shared between the handle and its tasks: the demand for records and the current consumer id.
 #[derive(Debug)]
-struct Wanted {
-    /// The number of records that the application waits for.
+struct Demand {
+    /// The number of records that the application is waiting for.
     records: AtomicU32,
     changed: Notify,
-    /// Notified when the group does not know the member any more.
+    /// Notified when the consumer group no longer knows this consumer.
     lost: Notify,
-    /// The id of the member, which changes when it has to join again.
+    /// The consumer id, which changes on every rejoin.
     member: AtomicU64,
     clock: Clock,
 }
 
 impl Group {
-    /// Joins the group under a name of letters, digits, `.`, `_` and `-`. A group that does not exist is
-    /// created with default options. A member with the same name is replaced.
+    /// Prepares to join under `name`, which consists of letters, digits, `.`, `_` and `-`. Joining creates a missing consumer group with default options, and replaces any consumer of the same name.
     pub fn member(&self, name: impl Into<String>) -> MemberBuilder {
         MemberBuilder::new(self.clone(), name.into())
     }
@@ -102,46 +100,42 @@ impl MemberBuilder {
         Self { group, name, prefetch: 0 }
     }
 
-    /// Records that are fetched ahead [default: 0; at most 1,024]. More is faster for many small records. But
-    /// they wait for this member while others may be idle, and their [time](GroupOptions::ack_timeout) is
-    /// running; when it is up they are given back.
+    /// Sets the number of records to prefetch [default: 0; at most 1,024]. Prefetching improves throughput for small records. However, prefetched records are reserved for this consumer while others may be idle, and their [ack timeout](GroupOptions::ack_timeout) is already running; they are released when it expires.
     pub fn prefetch(mut self, records: u32) -> Self {
         self.prefetch = records.min(u32::try_from(BATCH_MAX).unwrap_or(u32::MAX));
         self
     }
 
-    /// Joins the group. Needs a tokio runtime, on which the member's tasks run.
+    /// Joins the consumer group. Requires a tokio runtime for the consumer's background tasks.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) an unused member may be left in the
-    /// group until its session times out.
+    /// [`GroupError`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) an orphaned consumer may remain in the consumer group until its session times out.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: an unused member may be left in the group until its session
-    /// times out.
+    /// Dropping the future does not cancel the join: an orphaned consumer may remain in the consumer group until its session times out.
     pub async fn join(self) -> Result<Member, GroupError> {
         let Self { group, name, prefetch } = self;
-        // Ids of members are valid in one cluster only; in another one the member has to join anew.
+        // Consumer ids are valid in one cluster only; another cluster requires a new join.
         let group = group.pinned().await?;
         let (member, options) = join(&group, &name).await?;
-        let wanted = Wanted {
+        let demand = Demand {
             records: AtomicU32::new(0),
             changed: Notify::new(),
             lost: Notify::new(),
             member: AtomicU64::new(member),
             clock: group.topic().clock(),
         };
-        let wanted = Arc::new(wanted);
-        let (settler, said) = mpsc::unbounded_channel();
+        let demand = Arc::new(demand);
+        let (settler, requests) = mpsc::unbounded_channel();
         let (out, records) = mpsc::channel(BATCH_MAX);
         let (stop, stopped) = oneshot::channel();
-        let alive = tokio::spawn(keep_alive(group.clone(), Arc::clone(&wanted), options));
+        let alive = tokio::spawn(keep_alive(group.clone(), Arc::clone(&demand), options));
         let task = Task {
-            settled: tokio::spawn(pass_on(group.clone(), said)),
+            settled: tokio::spawn(send_settlements(group.clone(), requests)),
             alive: alive.abort_handle(),
-            wanted: Arc::clone(&wanted),
+            demand: Arc::clone(&demand),
             group,
             name,
             options,
@@ -151,7 +145,7 @@ impl MemberBuilder {
         };
         Ok(Member {
             records,
-            wanted,
+            demand,
             stop,
             left: tokio::spawn(task.run(stopped)),
             waits: None,
@@ -162,27 +156,23 @@ impl MemberBuilder {
 }
 
 impl Member {
-    /// The next record; waits until there is one.
+    /// DemandGuard for the next record.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; after a [retryable](GroupError::is_retryable) one, call it again. After any other the
-    /// member has left, such as after [`Refusal::NoGroup`] when the group was deleted, after
-    /// [`GroupError::TopicRemade`] when its topic was deleted and made again, and after [`OtherCluster`](crate::replica::ClientError::OtherCluster) when there is another cluster. To continue
-    /// there, join again.
+    /// [`GroupError`]. After a [retryable](GroupError::is_retryable) error, call this again. After any other error the consumer has left and must join again to continue. Examples are [`Refusal::NoGroup`] (the consumer group was deleted), [`GroupError::TopicRemade`] (the topic was deleted and recreated) and [`OtherCluster`](crate::replica::ClientError::OtherCluster) (the cluster was replaced).
     ///
     /// # Cancel safety
     ///
     /// Dropping the future loses nothing: the next call returns the record.
     pub async fn next(&mut self) -> Result<Delivery, GroupError> {
         self.waits = None;
-        let Self { records, wanted, .. } = self;
-        let _waits = wanted.want(1);
-        poll_fn(|cx| poll_receive(records, wanted, cx)).await
+        let Self { records, demand, .. } = self;
+        let _waits = demand.want(1);
+        poll_fn(|cx| poll_receive(records, demand, cx)).await
     }
 
-    /// Returns at least one record and at most `max` (up to 1,024): as many as there are without waiting for
-    /// more.
+    /// DemandGuard for one record, then returns as many as are available, up to `max` (at most 1,024).
     ///
     /// # Errors
     ///
@@ -193,31 +183,29 @@ impl Member {
     /// As [`next`](Self::next).
     pub async fn fetch(&mut self, max: usize) -> Result<Vec<Delivery>, GroupError> {
         self.waits = None;
-        let Self { records, wanted, .. } = self;
+        let Self { records, demand, .. } = self;
         let max = max.clamp(1, BATCH_MAX);
-        let _waits = wanted.want(u32::try_from(max).unwrap_or(1));
-        let mut fetched = vec![poll_fn(|cx| poll_receive(records, wanted, cx)).await?];
+        let _waits = demand.want(u32::try_from(max).unwrap_or(1));
+        let mut fetched = vec![poll_fn(|cx| poll_receive(records, demand, cx)).await?];
         while fetched.len() < max {
             match records.try_recv() {
-                Ok(Ok(delivery)) if wanted.is_current(&delivery) => fetched.push(delivery.seen()),
-                Ok(Ok(_of_an_earlier_life)) => {}
+                Ok(Ok(delivery)) if demand.is_current(&delivery) => fetched.push(delivery.seen()),
+                Ok(Ok(_stale)) => {}
                 Ok(Err(_)) | Err(_) => break,
             }
         }
         Ok(fetched)
     }
 
-    /// Leaves the group in good order: stops fetching, gives back the records that the application has not
-    /// received, which does not count as a try, and waits until the others are settled or dropped, at most
-    /// for the [time](GroupOptions::ack_timeout) that a record may be with a member.
+    /// Leaves the consumer group gracefully. Stops fetching and releases the records that the application has not received, without counting an attempt. Then waits up to the [ack timeout](GroupOptions::ack_timeout) for the remaining deliveries to be settled or dropped.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]: the group was not told, and will notice it by the session timeout.
+    /// [`GroupError`]: the consumer group was not notified, and removes the consumer after the session timeout.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not stop the member from leaving.
+    /// Dropping the future does not stop the consumer from leaving.
     pub async fn leave(self) -> Result<(), GroupError> {
         let Self { records, stop, left, .. } = self;
         drop((records, stop));
@@ -225,18 +213,17 @@ impl Member {
     }
 }
 
-impl Wanted {
-    /// Asks for records as long as the returned value exists.
-    fn want(self: &Arc<Self>, records: u32) -> Waits {
+impl Demand {
+    /// Requests `records` records until the returned guard is dropped.
+    fn want(self: &Arc<Self>, records: u32) -> DemandGuard {
         self.records.store(records, Ordering::Relaxed);
         self.changed.notify_one();
-        Waits(Arc::clone(self))
+        DemandGuard(Arc::clone(self))
     }
 
-    /// Whether a delivery was made to the present id of the member, and its time is not up. Otherwise another
-    /// member may have the record by now, or have finished it.
+    /// Whether a delivery belongs to the current consumer id and has not expired. Otherwise another consumer may already hold the record or have processed it.
     fn is_current(&self, delivery: &Delivery) -> bool {
-        delivery.member() == self.member() && self.clock.now() < delivery.ends()
+        delivery.member() == self.member() && self.clock.now() < delivery.expires()
     }
 
     fn member(&self) -> u64 {
@@ -244,27 +231,27 @@ impl Wanted {
     }
 }
 
-/// Exists while a caller waits for records.
+/// Held while a caller waits for records.
 #[derive(Debug)]
-struct Waits(Arc<Wanted>);
+struct DemandGuard(Arc<Demand>);
 
-impl Drop for Waits {
+impl Drop for DemandGuard {
     fn drop(&mut self) {
         self.0.records.store(0, Ordering::Relaxed);
     }
 }
 
-/// The next record that belongs to this member. Records that have waited here for too long are given back.
+/// Polls for the next valid delivery. Deliveries that expired in the buffer are released.
 fn poll_receive(
     records: &mut mpsc::Receiver<Result<Delivery, GroupError>>,
-    wanted: &Wanted,
+    demand: &Demand,
     cx: &mut Context<'_>,
 ) -> Poll<Result<Delivery, GroupError>> {
     loop {
         let delivery = ready!(records.poll_recv(cx)).unwrap_or(Err(GroupError::Left))?;
-        // There is room for another.
-        wanted.changed.notify_one();
-        if wanted.is_current(&delivery) {
+        // A buffer slot is free.
+        demand.changed.notify_one();
+        if demand.is_current(&delivery) {
             return Poll::Ready(Ok(delivery.seen()));
         }
     }
@@ -278,9 +265,9 @@ impl futures_core::Stream for Member {
         if self.has_ended {
             return Poll::Ready(None);
         }
-        let Self { records, wanted, waits, .. } = &mut *self;
-        waits.get_or_insert_with(|| wanted.want(1));
-        let next = ready!(poll_receive(records, wanted, cx));
+        let Self { records, demand, waits, .. } = &mut *self;
+        waits.get_or_insert_with(|| demand.want(1));
+        let next = ready!(poll_receive(records, demand, cx));
         self.waits = None;
         self.has_ended = next.as_ref().is_err_and(|error| !error.is_retryable());
         Poll::Ready(Some(next))
@@ -295,29 +282,28 @@ pub(super) async fn join(group: &Group, name: &str) -> Result<(u64, GroupOptions
     }
 }
 
-/// Sends signs of life, and tells the member's task if the group does not know the member any more. Failed
-/// ones are repeated.
-async fn keep_alive(group: Group, wanted: Arc<Wanted>, options: GroupOptions) {
+/// Sends heartbeats, and notifies the fetch task if the consumer group no longer knows the consumer. Continues after a failed heartbeat.
+async fn keep_alive(group: Group, demand: Arc<Demand>, options: GroupOptions) {
     loop {
-        tokio::time::sleep(options.session_timeout / SIGNS_OF_LIFE).await;
-        let (group_name, member) = (group.name().to_owned(), wanted.member());
+        tokio::time::sleep(options.session_timeout / HEARTBEATS_PER_TIMEOUT).await;
+        let (group_name, member) = (group.name().to_owned(), demand.member());
         let alive = GroupCommand::KeepAlive { group: group_name, member };
         if let Err(error) = group.done(&alive).await {
-            tracing::debug!(group = group.name(), member, %error, "no sign of life");
+            tracing::debug!(group = group.name(), member, %error, "heartbeat failed");
             if is_unknown(&error) {
-                wanted.lost.notify_one();
+                demand.lost.notify_one();
             }
         }
     }
 }
 
-/// The task that fetches records until it is stopped, and then leaves the group.
+/// The task that fetches records until it is stopped, and then leaves the consumer group.
 struct Task {
     group: Group,
     name: String,
     options: GroupOptions,
     prefetch: u32,
-    wanted: Arc<Wanted>,
+    demand: Arc<Demand>,
     settler: Settler,
     settled: JoinHandle<()>,
     alive: AbortHandle,
@@ -334,13 +320,13 @@ impl Task {
                 _ = &mut stop => break Ok(()),
                 waited = self.wait(is_likely) => waited,
             };
-            let fetched = match (waited, self.room()) {
+            let fetched = match (waited, self.unmet_demand()) {
                 (Ok(true), 1..) => self.fetch().await,
-                // There was nothing for long, or no record is wanted any more.
+                // The long poll timed out, or the demand is gone.
                 (Ok(_), _) => continue,
                 (Err(error), _) => Err(error),
             };
-            match self.judge(fetched).await {
+            match self.handle_fetch_result(fetched).await {
                 Ok(has_some) => is_likely = has_some,
                 Err(error) => break Err(error),
             }
@@ -358,12 +344,11 @@ impl Task {
         self.leave(ended).await
     }
 
-    /// Waits until records are wanted and there are some, which is likely right after a fetch that returned
-    /// some; returns false if there were none for long.
+    /// DemandGuard until there is demand and records are available, which is assumed right after a non-empty fetch. Returns false if the long poll times out.
     async fn wait(&self, is_likely: bool) -> Result<bool, GroupError> {
         loop {
-            let changed = self.wanted.changed.notified();
-            if self.room() > 0 {
+            let changed = self.demand.changed.notified();
+            if self.unmet_demand() > 0 {
                 break;
             }
             changed.await;
@@ -373,24 +358,24 @@ impl Task {
         }
         tokio::select! {
             biased;
-            () = self.wanted.lost.notified() => Err(Refusal::NotMember.into()),
-            ready = self.group.ready(self.wanted.member()) => ready,
+            () = self.demand.lost.notified() => Err(Refusal::NotMember.into()),
+            ready = self.group.ready(self.demand.member()) => ready,
         }
     }
 
-    /// The number of wanted records that are not there yet.
-    fn room(&self) -> u32 {
-        let wanted = self.wanted.records.load(Ordering::Relaxed).max(self.prefetch);
+    /// The number of records requested but not yet buffered.
+    fn unmet_demand(&self) -> u32 {
+        let demand = self.demand.records.load(Ordering::Relaxed).max(self.prefetch);
         let here = self.out.max_capacity() - self.out.capacity();
-        wanted.saturating_sub(u32::try_from(here).unwrap_or(u32::MAX))
+        demand.saturating_sub(u32::try_from(here).unwrap_or(u32::MAX))
     }
 
-    /// Fetches records and passes them on; returns whether there were any.
+    /// Fetches and buffers records. Returns whether there were any.
     async fn fetch(&self) -> Result<bool, GroupError> {
-        let (group, member) = (self.group.name().to_owned(), self.wanted.member());
-        // The group counts from when it assigns them, which is later.
-        let ends = self.wanted.clock.now() + self.options.ack_timeout;
-        let max = self.room();
+        let (group, member) = (self.group.name().to_owned(), self.demand.member());
+        // Conservative: the consumer group starts the timeout later, when it assigns the records.
+        let expires = self.demand.clock.now() + self.options.ack_timeout;
+        let max = self.unmet_demand();
         let fetched = self.group.command(&GroupCommand::Fetch { group, member, max }).await?;
         let (node, GroupResponse::Fetched(fetched)) = fetched else {
             return Err(invalid(fetched.0));
@@ -398,16 +383,16 @@ impl Task {
         let has_some = !fetched.is_empty();
         let ticket = |delivered: &Delivered| {
             let Delivered { offset, delivery, .. } = *delivered;
-            Ticket::new(Settlement { offset, delivery }, member, ends, self.settler.clone())
+            Ticket::new(Settlement { offset, delivery }, member, expires, self.settler.clone())
         };
-        // If anything fails from here on, dropped tickets give the records back.
+        // On any later failure, dropping the tickets releases the records.
         let mut fetched: Vec<_> = fetched.iter().map(|of| (*of, ticket(of))).collect();
         fetched.sort_by_key(|(delivered, _)| delivered.offset);
         self.read(node, member, VecDeque::from(fetched)).await?;
         Ok(has_some)
     }
 
-    /// Reads the records that were fetched and passes them on.
+    /// Reads the assigned records from the topic and buffers them.
     async fn read(
         &self,
         node: NodeId,
@@ -415,15 +400,15 @@ impl Task {
         mut fetched: VecDeque<(Delivered, Ticket)>,
     ) -> Result<(), GroupError> {
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
-            let records = run(fetched.iter().map(|(delivered, _)| delivered.offset));
+            let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset));
             let limits = ReadLimits { records, ..ReadLimits::default() };
             let (records, headers, gaps) =
                 match self.group.topic().read_of(None, from, limits).await {
-                    // The topic was created again since the member joined, so the group is a new one too.
+                    // The topic, and so the consumer group, was recreated after this consumer joined.
                     Ok((origin, ..)) if origin.id > member => return Err(Refusal::NotMember.into()),
                     Ok((_, found, headers)) => (found.records, headers, found.gaps),
                     Err(Error::Refused(log::Refusal::OffsetTooOld { first })) if first > from => {
-                        // The topic has dropped these records, and the group will do so too.
+                        // Retention removed these records; the consumer group will drop them too.
                         fetched.retain(|(delivered, _)| delivered.offset >= first);
                         continue;
                     }
@@ -433,7 +418,7 @@ impl Task {
                 return Err(invalid(node));
             }
             for (stored, headers) in records.into_iter().zip(headers) {
-                // Missing records were replaced by later ones with the same key.
+                // Missing records were compacted away.
                 let is_gone = |(delivered, _): &(Delivered, _)| delivered.offset < stored.offset;
                 while fetched.front().is_some_and(is_gone) {
                     fetched.pop_front().into_iter().for_each(|(_, ticket)| ticket.gone());
@@ -443,7 +428,7 @@ impl Task {
                     && let Some((delivered, ticket)) = fetched.pop_front()
                 {
                     let delivery = Delivery::new(stored, headers, delivered.tries, ticket);
-                    // If the member was dropped, the record is given back.
+                    // If the consumer was dropped, this releases the record.
                     let _ignored = self.out.send(Ok(delivery)).await;
                 }
             }
@@ -451,8 +436,11 @@ impl Task {
         Ok(())
     }
 
-    /// Decides what an error means: a temporary one does not end the member.
-    async fn judge(&self, fetched: Result<bool, GroupError>) -> Result<bool, GroupError> {
+    /// Handles the result of a fetch. Retryable errors do not stop the consumer.
+    async fn handle_fetch_result(
+        &self,
+        fetched: Result<bool, GroupError>,
+    ) -> Result<bool, GroupError> {
         let error = match fetched {
             Ok(has_some) => return Ok(has_some),
             Err(error) if is_unknown(&error) => match self.rejoin().await {
@@ -464,17 +452,16 @@ impl Task {
         if !error.is_retryable() {
             return Err(error);
         }
-        tracing::debug!(group = self.group.name(), member = self.name, %error, "cannot fetch");
-        if self.wanted.records.load(Ordering::Relaxed) > 0 {
+        tracing::debug!(group = self.group.name(), member = self.name, %error, "fetch failed");
+        if self.demand.records.load(Ordering::Relaxed) > 0 {
             let _ignored = self.out.send(Err(error)).await;
         }
         Ok(false)
     }
 
-    /// The replica does not know the member: it may lag, the member may have been silent for too long, or
-    /// another one may have replaced it.
+    /// Recovers when a replica does not know the consumer: the replica may be lagging, or the consumer may have timed out or been replaced.
     async fn rejoin(&self) -> Result<(), GroupError> {
-        let (group, member) = (self.group.name().to_owned(), self.wanted.member());
+        let (group, member) = (self.group.name().to_owned(), self.demand.member());
         match self.group.done(&GroupCommand::KeepAlive { group, member }).await {
             Err(GroupError::Refused(Refusal::NotMember)) => {}
             Err(GroupError::Refused(Refusal::NoGroup)) => return Err(self.why_gone(member).await),
@@ -485,16 +472,16 @@ impl Task {
             return Err(GroupError::Replaced { name: self.name.clone() });
         }
         let (member, _) = join(&self.group, &self.name).await?;
-        tracing::info!(group = self.group.name(), member = self.name, "joined again");
-        self.wanted.member.store(member, Ordering::Relaxed);
+        tracing::info!(group = self.group.name(), member = self.name, "rejoined consumer group");
+        self.demand.member.store(member, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Why there is no group any more. It goes with its topic, and another one may have the name since.
+    /// Determines why the consumer group is missing: it may have been deleted with its topic, which may since have been recreated.
     async fn why_gone(&self, member: u64) -> GroupError {
         let topic = self.group.topic();
-        match topic.look(topic.clock().now()).await {
-            // A topic and a member have the numbers of the commands that made them.
+        match topic.lookup(topic.clock().now()).await {
+            // Topic and consumer ids are the log indexes of the commands that created them.
             Ok((origin, _)) if origin.id > member => {
                 GroupError::TopicRemade { topic: topic.name().to_owned() }
             }
@@ -503,24 +490,24 @@ impl Task {
         }
     }
 
-    /// Waits for the deliveries that are not settled yet, and leaves the group.
+    /// DemandGuard for outstanding deliveries to be settled, then leaves the consumer group.
     async fn leave(self, ended: Result<(), GroupError>) -> Result<(), GroupError> {
-        let Self { group, wanted, settler, settled, alive, out, options, .. } = self;
+        let Self { group, demand, settler, settled, alive, out, options, .. } = self;
         if let Err(error) = &ended {
-            tracing::debug!(group = group.name(), %error, "leaves");
-            // The next call returns it.
+            tracing::debug!(group = group.name(), %error, "leaving consumer group");
+            // The next call returns the error.
             let _ignored = out.try_send(Err(error.clone()));
         }
         drop((settler, out));
         let _late = tokio::time::timeout(options.ack_timeout, settled).await;
         alive.abort();
-        let (group_name, member) = (group.name().to_owned(), wanted.member());
+        let (group_name, member) = (group.name().to_owned(), demand.member());
         let goodbye = group.done(&GroupCommand::Leave { group: group_name, member }).await;
         ended.and(goodbye)
     }
 }
 
-/// Whether an error means that the replica does not know the member.
+/// Whether the error means that the replica does not know the consumer.
 fn is_unknown(error: &GroupError) -> bool {
     matches!(
         error,
@@ -529,8 +516,8 @@ fn is_unknown(error: &GroupError) -> bool {
     )
 }
 
-/// How many records a read from the first of these offsets covers without a large gap.
-fn run(mut offsets: impl Iterator<Item = u64>) -> u32 {
+/// The number of records that one read should cover, from the first offset up to the first large gap.
+fn read_span(mut offsets: impl Iterator<Item = u64>) -> u32 {
     let Some(first) = offsets.next() else { return 0 };
     let mut last = first;
     for offset in offsets {
@@ -546,10 +533,10 @@ fn run(mut offsets: impl Iterator<Item = u64>) -> u32 {
 mod tests {
     use super::*;
 
-    /// Reading what lies between costs less than asking again, unless it is much.
+    /// Reading across a small gap is cheaper than a second request.
     #[test]
-    fn read_goes_over_small_gaps_only() {
-        let run = |offsets: &[u64]| run(offsets.iter().copied());
+    fn read_spans_small_gaps_only() {
+        let run = |offsets: &[u64]| read_span(offsets.iter().copied());
         assert_eq!(run(&[]), 0);
         assert_eq!(run(&[7]), 1);
         assert_eq!(run(&[7, 8, 9]), 3);

@@ -1,6 +1,6 @@
-//! Shell: Members that have no task of their own: each call stands by itself, and may be made on another node.
+//! Shell: Stateless consumers: there is no background task, and each call may run on a different node.
 //!
-//! A member is known by its name, and a delivery by its [`Receipt`].
+//! A consumer is identified by its name, and a delivery by its [`Receipt`].
 
 use std::fmt;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
 use crate::protocol::headers::Headers;
 use crate::time::Clock;
 
-/// Bytes of records after which the others of a fetch are given back.
+/// Byte limit of one fetch. Records beyond it are released.
 const FETCHED_BYTES_MAX: usize = 1 << 20;
-/// Time between two fetches, if a replica that lags promised records in vain.
+/// Delay between fetches, in case a lagging replica wrongly reported records as available.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Names one delivery of one record. As text it is `MEMBER.DELIVERY.BOOKMARK`.
+/// Identifies one delivery of one record. The text form is `MEMBER.DELIVERY.BOOKMARK`.
 #[derive(Clone, Copy, Debug)]
 #[doc(hidden)]
 pub struct Receipt {
@@ -31,7 +31,7 @@ pub struct Receipt {
     record: Bookmark,
 }
 
-/// A record that a member was given.
+/// A record delivered to a consumer.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Fetched {
@@ -46,7 +46,7 @@ pub struct Fetched {
 }
 
 impl Group {
-    /// Gives up to `max` records to the member of this name, which joins if need be. If there are none, it waits.
+    /// Fetches up to `max` records as the consumer `name`, joining if necessary. Waits up to `wait` if none are available.
     #[doc(hidden)]
     pub async fn fetch_as(
         &self,
@@ -61,7 +61,7 @@ impl Group {
             let fetched = match group.command(&fetch).await {
                 Ok((_, GroupResponse::Fetched(given))) => group.read(member, &given).await?,
                 Ok((node, _)) => return Err(invalid(node)),
-                // Its time ran out just now.
+                // The consumer's session has just expired.
                 Err(GroupError::Refused(Refusal::NotMember)) => Vec::new(),
                 Err(error) => return Err(error),
             };
@@ -70,14 +70,14 @@ impl Group {
                 return Ok(fetched);
             }
             tokio::time::sleep(PAUSE).await;
-            // Whatever the answer is, the next fetch finds out.
+            // The result is irrelevant: the next fetch reveals the state.
             if timeout(left, group.ready(member)).await.is_err() {
                 return Ok(fetched);
             }
         }
     }
 
-    /// Says what became of a record.
+    /// Settles a delivery with the given verdict.
     #[doc(hidden)]
     pub async fn settle(
         &self,
@@ -105,7 +105,7 @@ impl Group {
         self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
     }
 
-    /// To join again would take its records from a member.
+    /// Looks up the consumer's id and joins only if it is absent, because rejoining releases its records.
     async fn member_named(&self, name: &str) -> Result<u64, GroupError> {
         let members = match self.members().await {
             Err(GroupError::Refused(Refusal::NoGroup)) => Vec::new(),
@@ -127,11 +127,11 @@ impl Group {
             }
             let limits = ReadLimits { records: 1, ..ReadLimits::default() };
             let (origin, page, headers) = match self.topic().read_of(None, offset, limits).await {
-                // The topic has dropped it, and the group will do so too.
+                // Retention removed the record; the consumer group will drop it too.
                 Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => continue,
                 read => read?,
             };
-            // A topic and a member have the numbers of the commands that made them.
+            // Topic and consumer ids are the log indexes of the commands that created them.
             if origin.id > member {
                 return Err(GroupError::TopicRemade { topic: self.topic().name().to_owned() });
             }
@@ -141,7 +141,7 @@ impl Group {
                     let receipt = Receipt { member, delivery, record: Bookmark { origin, offset } };
                     fetched.push(Fetched { record, headers, tries, receipt });
                 }
-                // A later record with the same key has replaced it.
+                // The record was compacted away.
                 Some(_) if page.gaps => gone.push(Settlement { offset, delivery }),
                 Some(_) | None => unread.push(Settlement { offset, delivery }),
             }

@@ -1,4 +1,4 @@
-//! The bytes of groups: what is written is read again, and nothing else is.
+//! Encoding tests: valid values round-trip, and invalid input is rejected.
 
 use proptest::prelude::*;
 
@@ -67,9 +67,9 @@ fn responses() -> Vec<GroupResponse> {
     responses
 }
 
-/// What was proposed once is in the log for ever and has to be read for ever.
+/// Proposed commands persist in the Raft log and must remain decodable.
 #[test]
-fn everything_survives_the_round_trip_and_every_cut_is_refused() {
+fn values_round_trip_and_truncations_are_rejected() {
     for command in commands() {
         let bytes = command.encode();
         assert_eq!(GroupCommand::decode(&bytes), Ok(command.clone()));
@@ -93,7 +93,7 @@ fn everything_survives_the_round_trip_and_every_cut_is_refused() {
     }
 }
 
-/// What is outside its limits is refused where it comes in, with the reason.
+/// Out-of-range values are rejected on decoding, with the specific reason.
 #[test]
 fn commands_outside_their_limits_are_refused() {
     let refused = |command: GroupCommand| GroupCommand::decode(&command.encode()).unwrap_err();
@@ -111,7 +111,7 @@ fn commands_outside_their_limits_are_refused() {
     assert_eq!(refused(settle), Refusal::InvalidOptions);
 }
 
-/// A busy group, with something in each of its lists.
+/// A consumer group with an entry in each of its maps.
 fn busy() -> Groups {
     let mut topic = Topic::new(9, options());
     let (a, _) = (topic.join("a"), topic.join("b"));
@@ -123,22 +123,22 @@ fn busy() -> Groups {
     topic.groups
 }
 
-/// A snapshot that is cut short, or has a record in two places, is none.
+/// A snapshot that is truncated or inconsistent, such as with a record in two maps, is rejected.
 #[test]
-fn snapshot_that_cannot_be_is_refused() {
+fn inconsistent_snapshot_is_rejected() {
     let groups = busy();
     let bytes = groups.encode();
     assert_eq!(Groups::decode(&bytes), Ok(groups.clone()));
     for cut in 0..bytes.len() {
         assert!(Groups::decode(&bytes[..cut]).is_err(), "cut at {cut}");
     }
-    let spoilt = |spoil: fn(&mut State)| {
+    let corrupted = |corrupt: fn(&mut State)| {
         let mut groups = groups.clone();
-        spoil(Arc::make_mut(groups.groups.get_mut("g").unwrap()));
+        corrupt(Arc::make_mut(groups.groups.get_mut("g").unwrap()));
         Groups::decode(&groups.encode())
     };
-    assert!(spoilt(|_| {}).is_ok());
-    for (number, spoil) in [
+    assert!(corrupted(|_| {}).is_ok());
+    for (number, corrupt) in [
         (|group| group.available.extend([(1, group.available[&2])])) as fn(&mut State),
         |group| group.next = 1,
         |group| group.members.clear(),
@@ -152,13 +152,12 @@ fn snapshot_that_cannot_be_is_refused() {
     .into_iter()
     .enumerate()
     {
-        assert!(spoilt(spoil).is_err(), "number {number} was taken");
+        assert!(corrupted(corrupt).is_err(), "corruption {number} was accepted");
     }
 }
 
 proptest! {
-    /// The bytes come from a peer: whatever they are, the answer is a value, and there is one way
-    /// to write it.
+    /// Arbitrary peer input never panics, and every accepted encoding is canonical.
     #[test]
     fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..96)) {
         if let Ok(command) = GroupCommand::decode(&bytes) {
@@ -173,7 +172,7 @@ proptest! {
         let _ = Groups::decode(&bytes);
     }
 
-    /// A byte of a snapshot that has changed makes it another possible state, or none.
+    /// Changing one byte of a snapshot yields either another valid state or an error.
     #[test]
     fn damaged_snapshots_never_panic(at in 0_usize..4096, to in any::<u8>()) {
         let mut bytes = busy().encode().to_vec();
@@ -181,7 +180,7 @@ proptest! {
         bytes[at] = to;
         if let Ok(groups) = Groups::decode(&bytes) {
             prop_assert_eq!(&groups.encode()[..], &bytes[..]);
-            // Whatever it is, it can be used.
+            // An accepted state must be usable.
             let mut groups = groups;
             for alarm in groups.alarms().collect::<Vec<_>>() {
                 groups.apply(1, Bounds { first: 0, next: 99 }, &alarm.command, &mut Vec::new());

@@ -1,4 +1,4 @@
-//! Random lives of a group against a list of what must be true of each record.
+//! Checks random operation sequences against a per-record reference model.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +9,21 @@ use super::*;
 #[derive(Clone, Debug)]
 enum Step {
     Append(u64),
-    /// Names are few, so that members come again.
+    /// Uses few names, so that consumers rejoin.
     Join(u8),
     Leave(usize),
     Fetch(usize, u32),
-    /// Any delivery there ever was, so mostly stale ones.
+    /// Settles any past delivery, so most are stale.
     Settle(usize, Verdict),
     Requeue(u64),
     Drop(u64),
     Trim(u64),
-    /// Milliseconds; members that speak meanwhile are told by the bits.
+    /// Waits this many milliseconds. The bit mask selects the consumers that send a heartbeat.
     Wait(u64, u8),
     NewLeader,
 }
 
-/// What the list says of a record.
+/// The state of a record in the model.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
     Fresh,
@@ -39,7 +39,7 @@ struct World {
     now: u64,
     alarms: BTreeMap<u64, (u64, GroupCommand)>,
     records: Vec<State>,
-    /// By id: when it was heard last.
+    /// The time of last activity, by consumer id.
     members: BTreeMap<u64, u64>,
     delivered: Vec<(u64, Delivered)>,
 }
@@ -188,7 +188,7 @@ impl World {
         if self.delivered.is_empty() {
             return;
         }
-        // Of the last ones, since most of the others are stale.
+        // Pick a recent delivery, because most older ones are stale.
         let back = which % self.delivered.len().min(12);
         let (member, record) = self.delivered[self.delivered.len() - 1 - back];
         let Delivered { offset, delivery, .. } = record;
@@ -258,7 +258,7 @@ impl World {
         let mut groups = std::mem::take(&mut self.topic.groups);
         groups.trim(first, &mut self.topic.changes);
         self.topic.groups = groups;
-        // A command without effect, for its changes of alarms.
+        // A no-op command, to process the timer changes.
         self.apply(GroupCommand::Leave { group: g(), member: 0 });
         for state in &mut self.records[..usize::try_from(first).unwrap()] {
             if *state != State::Done {
@@ -267,7 +267,7 @@ impl World {
         }
     }
 
-    /// Time passes, and alarms go off when they are due.
+    /// Advances time and fires the timers that become due.
     fn wait(&mut self, ms: u64, alive: u8) {
         let until = self.now + ms;
         while let Some((&id, &(due, _))) = self.alarms.iter().min_by_key(|(_, (due, _))| *due) {
@@ -280,7 +280,7 @@ impl World {
             self.expire();
             let before = self.topic.groups.clone();
             self.apply(command);
-            assert_eq!(self.topic.groups, before, "an impulse worked twice");
+            assert_eq!(self.topic.groups, before, "a tick was applied twice");
         }
         self.now = until;
         for (number, member) in self.members.keys().copied().collect::<Vec<_>>().iter().enumerate()
@@ -293,7 +293,7 @@ impl World {
         }
     }
 
-    /// An alarm went off: whatever changed must have had its time.
+    /// Checks, after a timer fires, that nothing expired early.
     fn expire(&mut self) {
         let lost = |id: &u64| !self.group().members.contains_key(id);
         let lost: Vec<_> = self.members.keys().copied().filter(lost).collect();
@@ -324,7 +324,7 @@ impl World {
         }
     }
 
-    /// The group and the list say the same of every record.
+    /// Checks that the consumer group and the model agree on every record.
     fn check(&self) {
         let group = self.group();
         let heard: Vec<_> = self.members.keys().collect();
@@ -343,7 +343,7 @@ impl World {
             };
             assert_eq!(found, expected, "record {offset} is {state:?}");
         }
-        assert!(group.pending() <= 6, "more is pending than may be");
+        assert!(group.pending() <= 6, "pending limit exceeded");
         let done = self.records.iter().filter(|state| **state == State::Done).count() as u64;
         assert_eq!(group.counts.acked + group.counts.dropped, done);
         let alarms: Vec<_> = self.topic.groups.alarms().map(|alarm| alarm.id).collect();
@@ -362,16 +362,15 @@ fn failed(tries: u32, delivery: u64, not_before: u64) -> State {
 }
 
 proptest! {
-    /// Each record is fresh, with exactly one member, waiting, dead, or done with: it is never lost
-    /// and never with two, whatever happens; and everything takes at least the time it should.
+    /// Every record is new, assigned to exactly one consumer, waiting, dead or done. None is lost or assigned twice, and no timeout fires early.
     #[test]
-    fn no_record_is_lost_or_given_twice(steps in steps()) {
+    fn no_record_is_lost_or_assigned_twice(steps in steps()) {
         let mut world = World::new();
         for step in steps {
             world.step(step);
             world.check();
         }
-        // Left alone with one member that works, the group comes to its end.
+        // With one working consumer and no further faults, the consumer group drains.
         world.topic.apply(GroupCommand::Join { group: g(), name: "last".to_owned() });
         let member = world.topic.index;
         for _ in 0..400 {

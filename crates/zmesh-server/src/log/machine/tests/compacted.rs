@@ -1,4 +1,4 @@
-//! Records that others with the same key have followed go, and readers miss nothing but them.
+//! Compaction removes superseded records, and nothing else.
 
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
@@ -17,7 +17,7 @@ fn compacted(compaction: Compaction) -> TopicOptions {
     TopicOptions { compaction: Some(compaction), ..TopicOptions::default() }
 }
 
-/// As soon as anything can be compacted, and tombstones at once.
+/// Compacts as early as possible and drops tombstones immediately.
 const EAGER: Compaction =
     Compaction { after: Duration::ZERO, tombstones_for: Duration::ZERO, dirty_percent: 1 };
 
@@ -48,24 +48,24 @@ fn cleaner(world: &World, after: &str, keys_max: usize) -> Option<Cleaner<Hash>>
     dirty.map(|dirty| Cleaner::new(dirty, Latest::new(Default::default(), keys_max)))
 }
 
-/// Takes a step; says whether there was one.
+/// Runs one step. Returns false if the round is over.
 fn step(world: &mut World, cleaner: &mut Cleaner<Hash>) -> Result<bool, RoundError> {
     let (index, answer) = match cleaner.step() {
         Step::Over => return Ok(false),
-        Step::Ask(query) => (0, world.ask(&query)),
+        Step::Query(query) => (0, world.ask(&query)),
         Step::Propose(command) => (world.log.next, world.apply(&command)),
     };
     cleaner.take(index, answer)?;
     Ok(true)
 }
 
-/// Rounds until nothing is worth one; says how many there were.
+/// Runs rounds until no topic is due, and returns their number.
 fn clean(world: &mut World, keys_max: usize) -> usize {
     for times in 0..100 {
         let Some(mut cleaner) = cleaner(world, "", keys_max) else { return times };
         while step(world, &mut cleaner).unwrap() {}
     }
-    panic!("it never ends");
+    panic!("compaction does not terminate");
 }
 
 fn set(world: &mut World, topic: &str, key: u64, value: &str) {
@@ -74,8 +74,7 @@ fn set(world: &mut World, topic: &str, key: u64, value: &str) {
     assert!(matches!(answer, Answer::Appended { .. }), "{answer:?}");
 }
 
-/// What a compacted topic is for: its size is that of its keys, however often they were written, and
-/// the disk gets the rest back.
+/// A compacted topic's size depends on its number of keys, not of writes, and the rest of the disk space is reclaimed.
 #[test]
 fn topic_has_the_size_of_its_keys() {
     let mut world = World::new();
@@ -94,28 +93,27 @@ fn topic_has_the_size_of_its_keys() {
     assert!((100..200).contains(&found.len()), "{} records", found.len());
     assert!(world.view("t").bytes < 60_000, "{:?}", world.view("t"));
     let bytes: usize = world.log.entries.values().map(Bytes::len).sum();
-    assert!(bytes < 150_000, "{bytes} bytes are held");
+    assert!(bytes < 150_000, "{bytes} bytes are retained");
     assert_eq!(world.view("t").next, 30_000);
 }
 
-/// More keys than a round remembers take more rounds, and come to the same.
+/// Exceeding the per-round key limit takes more rounds but gives the same result.
 #[test]
-fn rounds_that_remember_few_keys_come_to_the_same() {
+fn small_key_limit_gives_the_same_result() {
     let mut world = World::new();
     create(&mut world, "t", EAGER);
     let value = "v".repeat(200);
     for number in 0..2_000 {
         set(&mut world, "t", number % 500, &value);
     }
-    assert!(clean(&mut world, 60) > 5, "it was done in a few rounds");
+    assert!(clean(&mut world, 60) > 5, "expected more rounds");
     let found = all(&world, "t", 100_000);
     assert!((500..560).contains(&found.len()), "{} records", found.len());
 }
 
-/// A tombstone is there for readers who lag; when they have had their time, it goes, and what it
-/// stood for does not come back.
+/// A tombstone is retained for lagging readers. After it expires, the deleted value must not reappear.
 #[test]
-fn tombstones_go_after_their_time() {
+fn tombstones_expire() {
     let mut world = World::new();
     let tombstones_for = Duration::from_secs(60);
     create(&mut world, "t", Compaction { tombstones_for, ..EAGER });
@@ -143,9 +141,9 @@ fn tombstones_go_after_their_time() {
     assert_eq!(of_one(&world), []);
 }
 
-/// Readers who lag less than that see every record.
+/// Readers that lag by less than `after` see every record.
 #[test]
-fn records_stay_for_their_time() {
+fn recent_records_are_not_compacted() {
     let mut world = World::new();
     create(&mut world, "t", Compaction { after: Duration::from_secs(60), ..EAGER });
     let value = "v".repeat(3_000);
@@ -162,8 +160,7 @@ fn records_stay_for_their_time() {
     assert!(offsets.ends_with(&[9, 10, 11, 12, 13, 14, 15, 16, 17]), "{offsets:?}");
 }
 
-/// What has no key can never be followed, so it is refused where it would stay for ever; what was
-/// there before stays.
+/// A record without a key could never be superseded, so compacted topics reject it. Earlier keyless records remain.
 #[test]
 fn record_without_a_key_is_refused() {
     let mut world = World::new();
@@ -179,8 +176,7 @@ fn record_without_a_key_is_refused() {
     assert!(offsets.len() < 5, "{offsets:?}");
 }
 
-/// Whoever may send commands must not be able to change what was appended, or to have a step taken
-/// for another round, for another topic, or twice.
+/// A client must not be able to alter appended records, or to apply a step to another round, to another topic, or twice.
 #[test]
 fn forged_steps_are_refused() {
     let mut world = World::new();
@@ -210,7 +206,7 @@ fn forged_steps_are_refused() {
     ] {
         let refused = world.apply(&Command::Compact(forged.encode()));
         assert!(matches!(refused, Answer::Refused(_)), "{forged:?}: {refused:?}");
-        // The bytes of the log count, and nothing else.
+        // Only the log size counter may change.
         let after = image_bytes(world.machine.snapshot());
         assert_eq!(after[13..], before[13..], "{forged:?}");
     }
@@ -220,7 +216,7 @@ fn forged_steps_are_refused() {
     assert!(all(&world, "t", 9_999).iter().all(|(.., found)| *found == value));
 }
 
-/// What happens while a round is under way.
+/// An event that may occur during a round.
 #[derive(Clone, Debug)]
 enum Event {
     Append {
@@ -229,9 +225,9 @@ enum Event {
     },
     /// The next step of the round, or the first one of a new round.
     Clean,
-    /// Somebody else leads, and begins anew.
+    /// A new leader abandons the round.
     Abandon,
-    /// What is spare, and what is left of a sweep, whosever it is.
+    /// Relocates old records and the remainder of any sweep in progress.
     Carry {
         topic: u8,
         is_whole: bool,
@@ -268,10 +264,10 @@ fn some_event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// All records of a topic, whatever became of them: key, value, and whether its tombstone may go.
+/// The key and value of every record ever appended to a topic.
 type Written = Vec<(Bytes, Bytes)>;
 
-fn happen(world: &mut World, written: &mut BTreeMap<String, Written>, event: Event) {
+fn apply_event(world: &mut World, written: &mut BTreeMap<String, Written>, event: Event) {
     match event {
         Event::Append { topic, keys } => {
             let topic = format!("t{topic}");
@@ -322,12 +318,11 @@ fn happen(world: &mut World, written: &mut BTreeMap<String, Written>, event: Eve
         Event::Trim { topic, before } => {
             world.apply(&Command::Trim { topic: name(&format!("t{topic}")), before });
         }
-        Event::Clean | Event::Abandon => unreachable!("these are for the round"),
+        Event::Clean | Event::Abandon => unreachable!("handled by the caller"),
     }
 }
 
-/// Whoever reads from anywhere to the end knows the last value of every key that was written since,
-/// and reads nothing that was not written.
+/// Checks that reading to the end yields the latest value of every key, and only records that were written.
 fn check(
     world: &World,
     topic: &str,
@@ -344,7 +339,7 @@ fn check(
     let clean: Vec<_> =
         found.iter().filter(|(at, ..)| *at < cleaned).map(|(_, key, _)| key).collect();
     let keys: std::collections::BTreeSet<_> = clean.iter().collect();
-    prop_assert_eq!(keys.len(), clean.len(), "before {} a key comes twice: {:?}", cleaned, found);
+    prop_assert_eq!(keys.len(), clean.len(), "duplicate key below {}: {:?}", cleaned, found);
     for (offset, key, value) in &found {
         let (of, is) = &written[usize::try_from(*offset).unwrap()];
         prop_assert_eq!((key, value), (of, is), "at {}", offset);
@@ -354,7 +349,7 @@ fn check(
     for (key, at) in last {
         let is_there = found.iter().any(|(offset, ..)| *offset == at as u64);
         let seen: Vec<_> = found.iter().filter(|(_, of, _)| of == key).collect();
-        // A tombstone may be gone, but then nothing of its key is left.
+        // A tombstone may be dropped, but only with all other records of its key.
         let may_miss = written[at].1.is_empty() && seen.is_empty();
         prop_assert!(is_there || may_miss, "{key:?} is lost at {at}: {seen:?}");
     }
@@ -364,14 +359,14 @@ fn check(
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// See [`check`]; whatever happens between the steps of a round, and whoever goes on with it.
+    /// [`check`] holds regardless of the events between steps and of leader changes.
     #[test]
     fn last_record_of_each_key_stays(
         events in prop::collection::vec(some_event(), 1..250), most in 1_usize..50,
         bytes_max in 1_u32..9_000, keys_max in 1_usize..9,
     ) {
         let mut world = World::new();
-        world.log.most = most;
+        world.log.entries_per_read = most;
         create(&mut world, "t0", EAGER);
         create(&mut world, "t1", Compaction { dirty_percent: 30, ..EAGER });
         let mut written = BTreeMap::<String, Written>::new();
@@ -381,10 +376,10 @@ proptest! {
                 round = None;
             } else if matches!(event, Event::Clean) {
                 round = round.or_else(|| cleaner(&world, "", keys_max));
-                let went_on = round.as_mut().map(|round| step(&mut world, round));
-                round = round.filter(|_| matches!(went_on, Some(Ok(true))));
+                let continued = round.as_mut().map(|round| step(&mut world, round));
+                round = round.filter(|_| matches!(continued, Some(Ok(true))));
             } else {
-                happen(&mut world, &mut written, event);
+                apply_event(&mut world, &mut written, event);
             }
         }
         for (topic, written) in &written {

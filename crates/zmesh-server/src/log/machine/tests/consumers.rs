@@ -1,5 +1,4 @@
-//! Groups of consumers inside the machine: what they do is tested beside them, here is what the
-//! machine makes of it.
+//! Integration of consumer groups with the state machine. Their own logic is tested in `log::consumers`.
 
 use super::*;
 use crate::log::consumers::{
@@ -19,7 +18,7 @@ fn response(answer: &Answer) -> GroupResponse {
     GroupResponse::decode(bytes).unwrap()
 }
 
-/// A worker may be there before the first record, waits for it, and gets it once.
+/// A consumer may join before the first record exists, wait for it, and receive it once.
 #[test]
 fn member_waits_for_records_and_gets_them() {
     let mut world = World::new();
@@ -29,7 +28,7 @@ fn member_waits_for_records_and_gets_them() {
     let query = GroupQuery::Ready { group: "g1".to_owned(), member }.encode();
     let ready = Query::Group { topic: name("a"), query }.encode().unwrap();
     assert_eq!(world.machine.poll_query(&ready, &world.log), None);
-    // A replica that lags has neither the topic nor the member.
+    // A lagging replica has neither the topic nor the consumer.
     assert_eq!(LogMachine::new().poll_query(&ready, &world.log), None);
     world.apply(&Command::Append(append("a", 1, &["x", "y"])));
     assert!(world.machine.poll_query(&ready, &world.log).is_some());
@@ -39,15 +38,15 @@ fn member_waits_for_records_and_gets_them() {
     let GroupResponse::Fetched(records) = response(&fetched) else { panic!("{fetched:?}") };
     assert_eq!(records.iter().map(|record| record.offset).collect::<Vec<_>>(), [0, 1]);
     let set = effects.take_alarms();
-    assert!(!set.is_empty(), "nobody would notice that the member is gone");
+    assert!(!set.is_empty(), "no timer would detect a failed consumer");
     for (id, alarm) in set {
         assert!(world.machine.alarms().contains(&alarm.unwrap()), "{id} is not listed");
     }
 }
 
-/// What a topic takes with it when it is deleted: also the alarms of its groups.
+/// Deleting a topic also cancels the timers of its consumer groups.
 #[test]
-fn deleted_topic_takes_its_groups_along() {
+fn deleting_a_topic_deletes_its_consumer_groups() {
     let mut world = World::new();
     world.apply(&group("a", &join(1)));
     let alarms: Vec<u64> = world.machine.alarms().iter().map(|alarm| alarm.id).collect();
@@ -60,7 +59,7 @@ fn deleted_topic_takes_its_groups_along() {
     assert_eq!((world.machine.alarms(), world.machine.consumer_groups), (vec![], 0));
 }
 
-/// What is refused changes nothing, so it creates no topic.
+/// A rejected command has no effect, so it must not create the topic.
 #[test]
 fn refused_group_creates_no_topic() {
     let mut world = World::new();
@@ -74,7 +73,7 @@ fn refused_group_creates_no_topic() {
     assert!(world.machine.is_empty());
 }
 
-/// Groups come back with a snapshot, and count against the same limit.
+/// Consumer groups are restored from a snapshot and count against the limit.
 #[test]
 fn groups_survive_a_snapshot() {
     let mut world = World::new();
@@ -92,7 +91,7 @@ fn groups_survive_a_snapshot() {
     }
 }
 
-/// One client must not fill the memory of the replicas with groups.
+/// One client must not exhaust the replicas' memory with consumer groups.
 #[test]
 fn groups_of_all_topics_together_are_limited() {
     let mut world = World::new();
@@ -101,10 +100,13 @@ fn groups_of_all_topics_together_are_limited() {
     let full = Answer::Refused(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
     assert_eq!(world.apply(&group("b", &join(1))), full);
     let again = response(&world.apply(&group("a", &join(1))));
-    assert!(matches!(again, GroupResponse::Joined { .. }), "one that is there needs no room");
+    assert!(
+        matches!(again, GroupResponse::Joined { .. }),
+        "an existing consumer group is exempt from the limit"
+    );
 }
 
-/// Appends a record, and has a new member of a new group fetch it.
+/// Appends a record and fetches it as a new consumer of a new consumer group.
 fn fetch_one(world: &mut World) -> (u64, Delivered) {
     world.apply(&Command::Append(append("a", 1, &["x"])));
     let joined = response(&world.apply(&group("a", &join(1))));
@@ -115,17 +117,16 @@ fn fetch_one(world: &mut World) -> (u64, Delivered) {
     (member, records[0])
 }
 
-/// Deliveries are counted anew in each group: what a member of a former one has done must not pass
-/// for the work of another, whose record nobody would work on.
+/// Delivery numbers restart in each consumer group. A consumer of a deleted one must not acknowledge another consumer's delivery, or that record would never be processed.
 #[test]
-fn member_of_a_former_group_settles_nothing() {
-    // The first release took it for the other's.
+fn consumer_of_deleted_group_cannot_settle() {
+    // The first release mistook it for the new consumer's delivery.
     for (level, outcome) in [(1, Outcome::Done), (2, Outcome::Stale)] {
         let mut world = World::new();
         let (member, delivered) = fetch_one(&mut world);
         world.apply(&Command::Delete { topic: name("a") });
         let (other, again) = fetch_one(&mut world);
-        assert_eq!(again, delivered, "the numbers tell them apart");
+        assert_eq!(again, delivered, "the delivery numbers must collide");
         let mut settle = |member| {
             let Delivered { offset, delivery, .. } = delivered;
             let deliveries = vec![Settlement { offset, delivery }];

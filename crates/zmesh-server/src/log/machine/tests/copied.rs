@@ -1,4 +1,4 @@
-//! A mirror has the records of another cluster, with their offsets and their gaps.
+//! A mirror holds another cluster's records, preserving their offsets and gaps.
 
 use super::*;
 use crate::log::copy::{Copy, LEVEL, MARK};
@@ -13,7 +13,7 @@ fn effects() -> Effects {
     Effects::at_level(LEVEL)
 }
 
-/// A topic that is a mirror, without records.
+/// Creates an empty mirror topic.
 fn mirror(world: &mut World) -> u64 {
     world.apply(&Command::Create { topic: name("m"), options: TopicOptions::default() });
     mark(world);
@@ -31,7 +31,7 @@ fn copy(world: &mut World, id: u64, next: u64, batches: Vec<Batch>) -> Answer {
 }
 
 #[test]
-fn only_copies_come_in_until_it_ends() {
+fn mirror_accepts_only_copies_until_unmarked() {
     let mut world = World::new();
     let id = mirror(&mut world);
     let copied = copy(&mut world, id, 0, vec![batch(5, 70, &["a", "b"]), batch(9, 60, &["c"])]);
@@ -40,7 +40,7 @@ fn only_copies_come_in_until_it_ends() {
     assert_eq!(
         (view.first, view.next, view.timestamp),
         (5, 10, 70),
-        "it begins as the source does"
+        "the mirror starts at the source's first offset"
     );
 
     let foreign = Command::Append(append("m", 1, &["x"]));
@@ -54,7 +54,7 @@ fn only_copies_come_in_until_it_ends() {
     }
     let older = Copy { topic: name("m"), id, next: 10, batches: vec![batch(10, 1, &["x"])] };
     let refused = world.apply_bytes(older.encode(), &mut Effects::at_level(LEVEL - 1));
-    assert_eq!(refused, Answer::Refused(Refusal::Invalid), "other members may not know it");
+    assert_eq!(refused, Answer::Refused(Refusal::Invalid), "other members may not support it");
 
     let (topic, cursor) = (name("m"), Bytes::from_static(MARK));
     world.apply(&Command::ClearCursor { topic, cursor });
@@ -64,13 +64,13 @@ fn only_copies_come_in_until_it_ends() {
     let found = records(&world.page("m", 5, 999, 99), 5);
     let expected = [(5, "a"), (6, "b"), (9, "c"), (10, "x")];
     assert_eq!(found, expected.map(|(offset, value)| (offset, name(value))));
-    assert!(world.page("m", 5, 999, 99).gaps, "readers take the gap for damage");
+    assert!(world.page("m", 5, 999, 99).gaps, "readers would treat the gap as corruption");
 }
 
 proptest! {
-    /// Whatever comes in between: every record is found at its offset, also after a restart, and when the log was cut.
+    /// Every record is found at its offset, regardless of interleaved commands, restarts and log truncation.
     #[test]
-    fn records_are_where_they_were(
+    fn copied_records_keep_their_offsets(
         steps in prop::collection::vec((0..8_u8, 0..4_u64, 1..4_usize), 1..60),
     ) {
         let mut world = World::new();
@@ -94,7 +94,7 @@ proptest! {
                     prop_assert_eq!(answer, Answer::Appended { id, first: next, next: end });
                     (next, last) = (end, Some(copy));
                 }
-                // What was lost on its way back comes again, as a duplicate or out of its session.
+                // After a lost response, the copy is resent as a duplicate or outside its session.
                 4 => if let Some(copy) = &last {
                     let index = world.put(copy.encode());
                     world.machine.skip(index, &copy.encode());

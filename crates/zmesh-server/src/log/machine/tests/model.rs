@@ -1,10 +1,10 @@
-//! Whatever happens, the log is a list of records for each topic.
+//! Checks random command sequences against a model with one list of records per topic.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Something that happens to a group of topics.
+/// An operation on the state machine.
 #[derive(Clone, Debug)]
 enum Step {
     Append {
@@ -12,7 +12,7 @@ enum Step {
         values: Vec<u16>,
         timestamp: u64,
     },
-    /// What is to be carried is asked for before, and may not be true any more.
+    /// The relocation is computed before the optional trim, so it may be stale when applied.
     Carry {
         trim: Option<(u8, u64)>,
         twice: bool,
@@ -61,7 +61,7 @@ fn some_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a topic is, without any index.
+/// The reference model of a topic, without an index.
 #[derive(Clone, Debug, Default)]
 struct Model {
     records: Vec<(u64, Bytes)>,
@@ -70,7 +70,7 @@ struct Model {
 }
 
 impl Model {
-    /// What has to be there whatever the machine's intervals are.
+    /// The lowest offset that must be retained, regardless of index intervals.
     fn must_have(&self) -> u64 {
         let next = self.records.len() as u64;
         let by_count = self.options.records.map_or(0, |records| next.saturating_sub(records));
@@ -90,15 +90,13 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Every record that is kept can be read at its offset, by pages of any size, whatever else is
-    /// in the log, whatever the log has forgotten, and after a restart from a snapshot; nothing is
-    /// forgotten that had to be kept.
+    /// Every retained record is readable at its offset with any page size, regardless of other log entries, log truncation and snapshot restores. No record is dropped prematurely.
     #[test]
     fn log_behaves_as_lists_of_records(
         steps in prop::collection::vec(some_step(), 1..120), most in 1_usize..50,
         bytes_max in 1_u32..9_000, records_max in 1_u32..50) {
         let mut world = World::new();
-        world.log.most = most;
+        world.log.entries_per_read = most;
         let mut models = BTreeMap::<String, Model>::new();
         let mut number = 0_u64;
         for step in steps {
@@ -109,7 +107,7 @@ proptest! {
         for (topic, model) in &models {
             let view = world.view(topic);
             prop_assert_eq!(view.next, model.records.len() as u64);
-            prop_assert!(view.first <= model.must_have(), "{} forgot {:?}", topic, view);
+            prop_assert!(view.first <= model.must_have(), "{} dropped too much: {:?}", topic, view);
             let exact = model.options.records.map_or(0, |kept| view.next.saturating_sub(kept));
             prop_assert!(view.first >= exact.max(model.trimmed));
             check_reads(&world, topic, model, bytes_max, records_max)?;
@@ -122,7 +120,7 @@ proptest! {
         prop_assert_eq!(restored, world.machine);
     }
 
-    /// Whatever a client sends is answered, and whatever is in the log is applied.
+    /// Arbitrary commands and queries never panic.
     #[test]
     fn no_bytes_panic(
         commands in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..20)) {
@@ -176,7 +174,7 @@ fn run(
             let options = TopicOptions { bytes, records, ..options };
             world.apply(&Command::Configure { topic: name(&topic), options });
             if let Some(model) = models.get_mut(&topic) {
-                // What went before stays gone.
+                // Records that were already dropped stay dropped.
                 model.trimmed = world.view(&topic).first.min(model.trimmed.max(model.must_have()));
                 model.options = options;
                 model.trimmed = model.trimmed.max(world.view(&topic).first.min(model.must_have()));

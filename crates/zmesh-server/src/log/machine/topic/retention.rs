@@ -1,11 +1,11 @@
-//! Which records a topic keeps: by size, number and age, and from an offset on.
+//! Topic retention by size, count and age, and explicit trimming.
 //!
-//! Pure. Whole points are dropped, so a topic keeps a little more than it has to.
+//! Pure. Only whole points are dropped, so a topic retains slightly more than required.
 
 use super::Topic;
 
 impl Topic {
-    /// Drops records beyond the limits of size and number.
+    /// Drops records beyond the size and count limits.
     pub(crate) fn trim_to_size(&mut self) {
         if let Some(bytes) = self.options.bytes {
             while let Some(front) = self.points.front() {
@@ -20,22 +20,22 @@ impl Topic {
         }
     }
 
-    /// Drops records that are older than the options allow, at this time of the clock.
+    /// Drops records that exceed the age limit at time `clock`.
     pub(crate) fn trim_to_age(&mut self, clock: u32) {
         while self.is_due(clock) {
             self.drop_front();
         }
     }
 
-    /// Whether its oldest records are older than the options want to keep.
+    /// Whether the oldest point exceeds the age limit.
     pub(crate) fn is_due(&self, clock: u32) -> bool {
         let Some(age) = self.options.age_seconds() else { return false };
-        // The newest record of a point is no newer than the first of the next.
+        // A point's newest record is no newer than the next point's first.
         let newest = self.points.at(1).map_or(self.stamp, |next| next.stamp);
         self.points.len() > 0 && clock >= newest.saturating_add(age)
     }
 
-    /// Drops the records below an offset, which may not exist yet.
+    /// Drops the records below `before`, which may be past the end of the topic.
     pub(crate) fn trim(&mut self, before: u64) {
         let before = before.min(self.next);
         while self.points.front().is_some() && self.end_of(0) <= before {

@@ -1,4 +1,4 @@
-//! Shell: Finds a topic: the cluster that it is in, and which one of its name is meant.
+//! Shell: Topic lookup: resolves a name to a cluster and a topic incarnation.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::topic::{ReadLimits, Records, Stored, Topic};
-use super::{answered, odd};
+use super::{decode_answer, unexpected_answer};
 use crate::id::NodeId;
 use crate::log::batch::Batch;
 use crate::log::bookmark::Origin;
@@ -22,8 +22,7 @@ use crate::replica::{Applied, Client, ClientError};
 use crate::time::{Clock, Time};
 
 impl Topic {
-    /// The client of the topic's group. The time that it takes to find out the group is subtracted from the
-    /// timeout.
+    /// Returns the client for the topic's Raft group. Time spent resolving the Raft group is deducted from the timeout.
     #[doc(hidden)]
     pub async fn client(&self) -> Result<Cow<'_, Client>, Error> {
         if let Some(client) = self.client.get() {
@@ -35,8 +34,7 @@ impl Topic {
         Ok(Cow::Owned(client.clone().timeout(self.log.timeout.saturating_sub(waited))))
     }
 
-    /// A client that stays with the cluster of `of`, or else with the present one. It has the time that is
-    /// left of an operation that began at `began`.
+    /// Returns a client pinned to the cluster of `of`, or else to the current cluster. Its timeout is the time remaining for an operation that started at `began`.
     pub(super) async fn client_of(&self, of: Option<Origin>, began: Time) -> Result<Client, Error> {
         let client = self.client().await?;
         let client = match of {
@@ -47,12 +45,12 @@ impl Topic {
         Ok(client.with_timeout(self.log.timeout.saturating_sub(waited)))
     }
 
-    /// A handle that stays with the present cluster.
+    /// Returns a handle pinned to the current cluster.
     pub(in crate::log) async fn pinned(&self) -> Result<Self, Error> {
         self.pinned_to(None).await
     }
 
-    /// A handle that stays with the cluster of `of`, or else with the present one.
+    /// Returns a handle pinned to the cluster of `of`, or else to the current cluster.
     pub(super) async fn pinned_to(&self, of: Option<Origin>) -> Result<Self, Error> {
         let client = self.client_of(of, self.clock().now()).await?.timeout(self.log.timeout);
         let mut pinned = self.clone();
@@ -60,30 +58,29 @@ impl Topic {
         Ok(pinned)
     }
 
-    /// As [`view`](Self::view), but the handle does not remember the topic. It is part of an operation that
-    /// began at `began`.
-    pub(super) async fn look(&self, began: Time) -> Result<(Origin, TopicView), Error> {
-        self.look_by(&self.client_of(None, began).await?).await
+    /// Like [`view`](Self::view), but does not bind the handle to the topic. Shares the timeout of an operation that started at `began`.
+    pub(super) async fn lookup(&self, began: Time) -> Result<(Origin, TopicView), Error> {
+        self.lookup_with(&self.client_of(None, began).await?).await
     }
 
-    async fn look_by(&self, client: &Client) -> Result<(Origin, TopicView), Error> {
+    async fn lookup_with(&self, client: &Client) -> Result<(Origin, TopicView), Error> {
         let query = Query::Topic { topic: self.name_bytes() }.encode()?;
-        match answered(client.query(query).await?)? {
+        match decode_answer(client.query(query).await?)? {
             (_, Answer::Topic(view)) => Ok((origin(client, view.id), view)),
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 
-    /// Fails if the topic is another one, or if there is none.
+    /// Fails if the topic was deleted or recreated.
     pub(super) async fn check(&self, origin: Origin, began: Time) -> Result<(), Error> {
-        let (is, _) = self.look_by(&self.client_of(Some(origin), began).await?).await?;
+        let (is, _) = self.lookup_with(&self.client_of(Some(origin), began).await?).await?;
         match is.id == origin.id {
             true => Ok(()),
             false => Err(Refusal::TopicRemade { was: origin.id, is: is.id }.into()),
         }
     }
 
-    /// Reads records of the given topic, or else of any topic of this name, and returns which topic it was.
+    /// Reads from the incarnation `of`, or else from the current one, and returns which one was read.
     pub(in crate::log) async fn read_of(
         &self,
         of: Option<Origin>,
@@ -115,13 +112,13 @@ impl Topic {
         began: Time,
     ) -> Result<u64, Error> {
         let query = Query::Find { topic: self.name_bytes(), timestamp }.encode()?;
-        match answered(self.client_of(of, began).await?.query(query).await?)? {
+        match decode_answer(self.client_of(of, began).await?.query(query).await?)? {
             (_, Answer::Offset(offset)) => Ok(offset),
-            (node, _) => Err(odd(node)),
+            (node, _) => Err(unexpected_answer(node)),
         }
     }
 
-    /// Has a command applied to the given topic, or else to any topic of this name.
+    /// Submits a command to the incarnation `of`, or else to the current one.
     pub(super) async fn command_of(
         &self,
         of: Option<Origin>,
@@ -135,8 +132,7 @@ impl Topic {
         if client.agreed_level() >= TOPIC_ID_LEVEL {
             return Ok(client.command(command.encode_with_id(origin.id)?).await?);
         }
-        // The best that is possible below feature level 2: the topic may be created again between this check
-        // and the command.
+        // Best effort below feature level 2: the topic may be recreated between this check and the command.
         self.check(origin, began).await?;
         Ok(self.client_of(of, began).await?.command(command.encode()?).await?)
     }
@@ -156,18 +152,17 @@ impl Topic {
             ..HEADERS_LEVEL => query.encode(),
             HEADERS_LEVEL.. => query.encode_with_headers(),
         };
-        // Every replica refuses an invalid name.
+        // An invalid name yields an empty query, which every replica rejects.
         query.unwrap_or_default()
     }
 }
 
-/// The topic with this id, in the cluster that a client stays with.
+/// The incarnation with this id in the cluster that `client` is pinned to.
 pub(super) fn origin(client: &Client, id: u64) -> Origin {
     Origin { cluster: client.cluster().unwrap_or_default(), id }
 }
 
-/// Asks the other replicas, for the case that the leader started from a snapshot and lacks old records. Their
-/// records are the same.
+/// Reads from the other replicas, for when the leader started from a snapshot and lacks old records. Committed records are identical on all replicas.
 async fn read_elsewhere(client: &Client, read: &Bytes) -> Result<Page, Error> {
     let mut last = ClientError::NoReplica.into();
     for replica in client.replicas() {
@@ -179,15 +174,15 @@ async fn read_elsewhere(client: &Client, read: &Bytes) -> Result<Page, Error> {
     Err(last)
 }
 
-/// The page that a replica answered with.
+/// Decodes a replica's response as a page.
 pub(super) fn page(answer: (NodeId, Applied)) -> Result<Page, Error> {
-    match answered(answer)? {
+    match decode_answer(answer)? {
         (_, Answer::Records(page)) => Ok(page),
-        (node, _) => Err(odd(node)),
+        (node, _) => Err(unexpected_answer(node)),
     }
 }
 
-/// The records of a page from an offset on, with their headers.
+/// Decodes the records of a page and their headers, starting at offset `from`.
 pub(super) fn stored(page: &Page, from: u64) -> Result<Vec<(Stored, Headers)>, Error> {
     let mut all = Vec::new();
     for batch in &page.batches {

@@ -1,9 +1,9 @@
-//! Commands for one topic of a name, and for no other.
+//! Commands that are restricted to one incarnation of a topic.
 
 use super::*;
 
 impl World {
-    /// In a cluster that has agreed on a feature level.
+    /// Applies a command for topic id `id` at feature level `level`.
     fn apply_for(&mut self, level: u32, id: u64, command: &Command) -> Answer {
         self.apply_bytes(command.encode_with_id(id).unwrap(), &mut Effects::at_level(level))
     }
@@ -14,9 +14,9 @@ fn set_cursor(offset: u64) -> Command {
     Command::SetCursor { topic, cursor, expected: Expected::Any, offset }
 }
 
-/// A place in a topic that was deleted is none in the next one of its name.
+/// An offset in a deleted topic is meaningless in the recreated one.
 #[test]
-fn what_is_meant_for_a_former_topic_changes_nothing() {
+fn command_for_former_incarnation_has_no_effect() {
     let mut world = World::new();
     world.apply(&Command::Append(append("a", 1, &["x", "y"])));
     let was = world.view("a").id;
@@ -37,9 +37,9 @@ fn what_is_meant_for_a_former_topic_changes_nothing() {
     assert_eq!(world.apply_for(2, is, &clock), Answer::Refused(Refusal::Invalid));
 }
 
-/// Members of the first release must come to the same: to them it is damaged.
+/// Members of the first release treat the command as malformed, and all members must agree.
 #[test]
-fn command_with_an_id_is_damaged_before_its_level() {
+fn command_with_id_is_malformed_below_its_feature_level() {
     let mut world = World::new();
     world.apply(&Command::Append(append("a", 1, &["x"])));
     let id = world.view("a").id;
@@ -47,13 +47,13 @@ fn command_with_an_id_is_damaged_before_its_level() {
     assert!(world.machine.topics[&name("a")].open.is_some());
     let appended = Command::Append(Append { expected: Some(1), ..append("a", 1, &["y"]) });
     assert_eq!(world.apply_for(1, id, &appended), Answer::Refused(Refusal::Records));
-    assert!(world.machine.topics[&name("a")].open.is_none(), "a point reaches across it");
+    assert!(world.machine.topics[&name("a")].open.is_none(), "a point spans the rejected append");
     assert_eq!((world.view("a").next, world.view("a").cursors), (1, 0));
 }
 
-/// The log has all of them, and the id is no part of the records.
+/// The log contains applied and rejected appends alike, and the id is not part of the records.
 #[test]
-fn appends_with_an_id_are_read_if_they_were_done() {
+fn appends_with_id_are_read_only_if_applied() {
     let mut world = World::new();
     let at = |expected, value: &str| {
         Command::Append(Append { expected: Some(expected), ..append("a", 1, &[value]) })
@@ -72,7 +72,7 @@ fn appends_with_an_id_are_read_if_they_were_done() {
     world.apply(&Command::Append(append("a", 1, &["5"])));
     let expected: Vec<_> = (0..6).map(|offset: u64| (offset, name(&offset.to_string()))).collect();
     assert_eq!(records(&world.page("a", 0, 9_999, 99), 0), expected);
-    let carry = world.spare(0).expect("there is more than is kept");
+    let carry = world.spare(0).expect("the log exceeds the retained data");
     world.apply(&carry);
-    assert_eq!(records(&world.page("a", 0, 9_999, 99), 0), expected, "once carried forward");
+    assert_eq!(records(&world.page("a", 0, 9_999, 99), 0), expected, "after relocation");
 }
