@@ -1,4 +1,4 @@
-//! Shell: The client of the key-value store. It works on any node that is linked to a replica.
+//! Shell: The key-value store client. It works on any node that is linked to a replica.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub use revision::{InvalidRevision, Revision};
 pub use watch::{Watch, WatchFrom};
 pub use write::{Add, Clear, Set, Txn};
 
-/// The name of the service that all replicas of the store run.
+/// The service name shared by all replicas of the store.
 pub const SERVICE: &str = "kv";
 
 /// An operation in progress.
@@ -35,15 +35,9 @@ type Task<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 
 /// A handle to the key-value store of the mesh. Clones are cheap.
 ///
-/// The node has to run a replica itself ([`local`](Self::local)) or be linked to at least one. Any replica
-/// forwards operations to the leader. What fails is tried again until the timeout (5 s unless
-/// [`timeout`](Self::with_timeout) is called), so a change of leader is not an error. A write is applied at
-/// most once, however often it was submitted: the handle and its clones share a
-/// [session](crate::replica::session). If the outcome of a write is not known in time, the error says so
-/// ([`Error::effect`]), and [`inquire`](Self::inquire) can find it out later.
+/// The node must run a replica ([`local`](Self::local)) or be linked to at least one. Any replica forwards operations to the leader. Failed operations are retried until the timeout (5 s unless set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. A write is applied at most once despite retries, because the handle and its clones share a [session](crate::replica::session). If a write's outcome is still unknown at the timeout, [`Error::effect`] reports that, and [`inquire`](Self::inquire) can determine the outcome later.
 ///
-/// Operations are built first and start when they are awaited. Dropping the future of a write does not cancel
-/// it.
+/// Operations are builders that start when awaited. Dropping the future of a write does not cancel it.
 ///
 /// # Examples
 ///
@@ -54,7 +48,7 @@ type Task<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 /// let found = kv.get("colour").await?.expect("it was just written");
 /// assert_eq!((found.value.as_ref(), found.revision), (&b"green"[..], written.revision));
 ///
-/// // Only if nobody has changed it since; otherwise `Error::Conflict` says at which revision it is.
+/// // Compare-and-swap. If the key has changed, `Error::Conflict` contains its current revision.
 /// kv.set("colour", "blue").if_revision(found.revision).await?;
 /// # Ok(()) }
 /// ```
@@ -65,31 +59,28 @@ pub struct Kv {
     acks: Acks,
 }
 
-/// A write that was acknowledged.
+/// The result of an acknowledged write.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Written {
-    /// The revision of the last change of the store: this one, if it changed anything. A read with this
-    /// revision or a higher one sees the write. 0 if the level is below that of the quorum: nothing is known
-    /// to have changed then.
+    /// The store's latest revision, which is this write's if it changed anything. A read at this revision or later sees the write. 0 below quorum level, where the write is not known to have been applied.
     pub revision: u64,
-    /// The log index of the command, where it was applied first; for the level `leader`, where it is in the
-    /// leader's log; 0 for the level `none`.
+    /// The log index at which the command was first applied. At level `leader`, its index in the leader's log; at level `none`, 0.
     pub index: u64,
-    /// The term of the leader that answered.
+    /// The term of the responding leader.
     pub term: u64,
-    /// How durable the write is.
+    /// The acknowledgement level reached.
     pub level: AckLevel,
-    /// What the key had before, if requested.
+    /// The key's previous entry, if requested.
     pub previous: Option<Entry>,
 }
 
 impl Kv {
-    /// A handle that reaches the store through `node`. Operations take at most 5 s.
+    /// Creates a handle that accesses the store through `node`, with a 5 s operation timeout.
     pub fn new(node: &Node) -> Self {
         Self::with(Client::new(node, SERVICE))
     }
 
-    /// A handle for a node that runs a replica itself: operations are sent to that one first.
+    /// Creates a handle for a node that runs a replica. Operations try that replica first.
     #[cfg(feature = "replica")]
     pub fn local(node: &Node, replica: &Replica) -> Self {
         Self::with(Client::local(node, SERVICE, replica))
@@ -99,18 +90,18 @@ impl Kv {
         Self { client, timeout: Duration::from_secs(5), acks: Acks::Quorum }
     }
 
-    /// The longest that an operation may take, retries included [default: 5 s].
+    /// Sets the operation timeout, including retries [default: 5 s].
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { client: self.client.with_timeout(timeout), timeout, ..self }
     }
 
-    /// [`with_timeout`](Self::with_timeout), under its former name.
+    /// Former name of [`with_timeout`](Self::with_timeout).
     #[doc(hidden)]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with_timeout(timeout)
     }
 
-    /// The longest that an operation may take.
+    /// The operation timeout.
     #[cfg(feature = "document")]
     pub(crate) fn operation_timeout(&self) -> Duration {
         self.timeout
@@ -121,46 +112,41 @@ impl Kv {
         Self { client: self.client.at_most_once(), ..self }
     }
 
-    /// A handle for one write that is applied once, whichever program makes it and however often: see
-    /// [`Client::once`].
+    /// Returns a handle for one idempotent write: repeating it with the same key, from any process, applies it only once. See [`Client::once`].
     pub fn once(&self, key: IdempotencyKey) -> Self {
         Self { client: self.client.once(key), ..self.clone() }
     }
 
-    /// When writes of this handle return [default: [`Acks::Quorum`]]. Their results say how durable they are.
-    /// A write that depends on the state of the store, such as one with a condition or a lease, always waits
-    /// for a quorum.
+    /// Sets the acknowledgement level for this handle's writes [default: [`Acks::Quorum`]]. Each result reports the level reached. A write that depends on the store's state, such as one with a condition or lease, always waits for a quorum.
     pub fn with_acks(self, acks: Acks) -> Self {
         Self { acks, ..self }
     }
 
-    /// [`with_acks`](Self::with_acks), under its former name.
+    /// Former name of [`with_acks`](Self::with_acks).
     #[doc(hidden)]
     pub fn acks(self, acks: Acks) -> Self {
         self.with_acks(acks)
     }
 
-    /// A handle that only uses the store of this cluster: see [`Client::of_cluster`].
+    /// Returns a handle pinned to the given cluster. See [`Client::of_cluster`].
     pub fn of_cluster(&self, cluster: Uuid) -> Self {
         Self { client: self.client.of_cluster(cluster), ..self.clone() }
     }
 
-    /// A handle that stays with the present cluster, for programs that remember something that only this
-    /// cluster knows: see [`Client::pinned`].
+    /// Returns a handle pinned to the current cluster, for applications that hold cluster-specific state. See [`Client::pinned`].
     ///
     /// # Errors
     ///
-    /// [`Error`]: the present cluster could not be found out. Nothing was changed.
+    /// [`Error`]: the current cluster could not be determined. Nothing was changed.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn pinned(&self) -> Result<Self, Error> {
         Ok(Self { client: self.client.pinned().await?, ..self.clone() })
     }
 
-    /// A handle for what depends on a revision. A bare number is taken for one of the cluster that the handle
-    /// used last; 0 means the same in every cluster.
+    /// Returns a handle pinned to the revision's cluster. A bare number refers to the cluster that the handle last used; 0 is valid in every cluster.
     #[doc(hidden)]
     pub fn of_revision(&self, revision: Revision) -> Self {
         let last = || self.client.cluster().filter(|_| revision.number > 0);
@@ -168,73 +154,68 @@ impl Kv {
         cluster.map_or_else(|| self.clone(), |cluster| self.of_cluster(cluster))
     }
 
-    /// Whether an error only says that there is another cluster now, with which this handle may continue.
-    fn goes_on_after(&self, error: &Error) -> bool {
+    /// Whether the error only reports a cluster change, which this unpinned handle may follow.
+    fn may_follow_cluster_change(&self, error: &Error) -> bool {
         let is_another = matches!(error, Error::Client(ClientError::OtherCluster { .. }));
         is_another && !self.client.is_pinned()
     }
 
-    /// A handle for what depends on a lease or on the token of a lock.
+    /// Returns a handle for the cluster that issued this lease id or fencing token.
     fn of_number(&self, number: u64) -> Self {
         Self { client: self.client.of_number(number), ..self.clone() }
     }
 
-    /// The client of the service, with the session that the writes of this handle use.
+    /// The underlying replica client, whose session this handle's writes use.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Sets the value of `key`, under conditions if some are added. Returns once the write is on the disks of
-    /// a quorum and applied, unless [`acks`](Self::with_acks) says otherwise.
+    /// Sets the value of `key`, optionally under conditions. Returns once the write is durable on a quorum and applied, unless changed with [`with_acks`](Self::with_acks).
     ///
-    /// Keys have 1 to 4,096 bytes, values up to 8 MiB; both may be any bytes. A node with a lower payload
-    /// limit takes less.
+    /// Keys are 1 to 4,096 bytes and values up to 8 MiB; both may contain any bytes. A node with a lower payload limit accepts less.
     pub fn set(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Set {
         Set::new(self, key.into(), value.into())
     }
 
-    /// Removes a key. It is not an error if there is none, unless that is a condition.
+    /// Deletes a key. Succeeds if the key does not exist, unless a condition requires it.
     pub fn clear(&self, key: impl Into<Bytes>) -> Clear {
         Clear::new(self, key.into())
     }
 
-    /// The same as [`set`](Self::set).
+    /// An alias for [`set`](Self::set).
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Set {
         self.set(key, value)
     }
 
-    /// The same as [`clear`](Self::clear).
+    /// An alias for [`clear`](Self::clear).
     pub fn delete(&self, key: impl Into<Bytes>) -> Clear {
         self.clear(key)
     }
 
-    /// Adds to a counter, which is a value that is a decimal number, and returns the new number. A key
-    /// without a value counts as 0.
+    /// Adds `delta` to a counter, stored as a decimal number, and returns the new value. A missing key counts as 0.
     pub fn add(&self, key: impl Into<Bytes>, delta: i64) -> Add {
         Add::new(self, key.into(), delta)
     }
 
-    /// Several operations in one: all or none, and no other write comes between them.
+    /// Builds a transaction: several operations applied atomically, with no other write in between.
     pub fn txn(&self) -> Txn {
         Txn::new(self)
     }
 
-    /// The value of a key; none if it has none. Sees every write that any client got acknowledged before the
-    /// call, unless [`at_least`](Get::at_least) or [`at`](Get::at) is used.
+    /// Reads a key, yielding `None` if it does not exist. Sees every write acknowledged to any client before the call, unless [`at_least`](Get::at_least) or [`at`](Get::at) is used.
     pub fn get(&self, key: impl Into<Bytes>) -> Get {
         Get::new(self, key.into())
     }
 
-    /// What one replica has applied for a key, however old that is, and up to which log index. Works without
-    /// a quorum, and may miss acknowledged writes.
+    /// Reads a key from one replica's applied state, however stale, and returns its applied index. Works without a quorum, but may miss acknowledged writes.
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read changes nothing.
+    /// [`Error`]; a read has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn get_stale(&self, replica: &NodeId, key: impl Into<Bytes>) -> Result<Stale, Error> {
         let query = Query::Entry { key: key.into(), revision: 0 }.encode()?;
         let answer = self.client.query_stale(replica, query).await?;
@@ -242,20 +223,20 @@ impl Kv {
         Ok(Stale { entry: read::entry(&answer)?, index })
     }
 
-    /// Keys with their values, in order and in pages.
+    /// Lists keys and their values in key order, in pages.
     pub fn list(&self, range: KeyRange) -> List {
         List::new(self, range)
     }
 
-    /// The number of keys in a range that have a value.
+    /// Counts the keys in a range.
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read changes nothing.
+    /// [`Error`]; a read has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn count(&self, range: KeyRange) -> Result<u64, Error> {
         let mut pages = self.list(range).count_only().pages();
         let mut count = 0;
@@ -265,21 +246,20 @@ impl Kv {
         Ok(count)
     }
 
-    /// Watches some keys: returns every change from now on, or after a revision.
+    /// Watches a key range for every change from now on, or after a given revision.
     pub fn watch(&self, range: KeyRange) -> WatchFrom {
         WatchFrom::new(self, range)
     }
 
-    /// The changes of a key after a revision, the oldest first, as far back as history goes and at most
-    /// `limit` of them. The revision is a number, or a [`Revision`].
+    /// Returns up to `limit` changes of a key after a revision, oldest first, as far back as the history is retained. The revision is a number or a [`Revision`].
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read changes nothing.
+    /// [`Error`]; a read has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn history(
         &self,
         key: impl Into<Bytes>,
@@ -288,27 +268,27 @@ impl Kv {
     ) -> Result<Events, Error> {
         let after = after.into();
         let query = Query::History { key: key.into(), after: after.number, limit };
-        let (node, response) = self.of_revision(after).ask(&query).await?;
-        let Response::Events(events) = response else { return Err(odd(node)) };
+        let (node, response) = self.of_revision(after).query_leader(&query).await?;
+        let Response::Events(events) = response else { return Err(unexpected_answer(node)) };
         Ok(events)
     }
 
-    /// The size of the store, its limits, and how far its history goes back.
+    /// Returns the store's size, limits and oldest retained revision.
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read changes nothing.
+    /// [`Error`]; a read has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn state(&self) -> Result<State, Error> {
-        let (node, response) = self.ask(&Query::State).await?;
-        let Response::State(state) = response else { return Err(odd(node)) };
+        let (node, response) = self.query_leader(&Query::State).await?;
+        let Response::State(state) = response else { return Err(unexpected_answer(node)) };
         Ok(state)
     }
 
-    /// Sets how large the store may become, on all replicas.
+    /// Sets the store's size limits on all replicas.
     ///
     /// # Errors
     ///
@@ -316,12 +296,12 @@ impl Kv {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn limits(&self, limits: Limits) -> Result<Written, Error> {
         self.write(&Command::Limits(limits)).await
     }
 
-    /// Forgets the history before a revision. Limits do that by themselves; this is for doing it earlier.
+    /// Discards the history before a revision. The history limits do this automatically; use this to compact sooner.
     ///
     /// # Errors
     ///
@@ -329,16 +309,14 @@ impl Kv {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn compact(&self, revision: u64) -> Result<Written, Error> {
         self.write(&Command::Compact { revision }).await
     }
 
-    /// Opens a lease: keys that are [set](Set::lease) with it are cleared when it has not been kept alive for
-    /// `ttl` (100 ms to a year).
+    /// Grants a lease. Keys [attached](Set::lease) to it are deleted if it is not renewed within `ttl` (100 ms to one year).
     ///
-    /// A replicated command ends it, never early by the leader's clock. A new leader starts to count from
-    /// zero, so the lease ends late if the leader changes.
+    /// The lease expires through a replicated command, never early by the leader's clock. A new leader restarts the TTL, so a leader change delays expiry.
     ///
     /// # Errors
     ///
@@ -346,13 +324,13 @@ impl Kv {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: a lease that nobody keeps alive ends by itself.
+    /// Dropping the future does not cancel the grant. An unused lease simply expires.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         loop {
             let kv = self.pinned().await?;
             let granted = match kv.lease(&Command::Grant { ttl }).await {
-                // There is another cluster since, and nothing was done.
-                Err(error) if self.goes_on_after(&error) => continue,
+                // The cluster was replaced, and the grant had no effect.
+                Err(error) if self.may_follow_cluster_change(&error) => continue,
                 granted => granted?,
             };
             let cluster = kv.client.cluster();
@@ -363,20 +341,20 @@ impl Kv {
         }
     }
 
-    /// Renews a lease: its time begins anew.
+    /// Renews a lease, restarting its TTL.
     ///
     /// # Errors
     ///
-    /// As [`Set`]; [`Failure::LeaseUnknown`](super::Failure::LeaseUnknown) if it has ended.
+    /// As [`Set`]; [`Failure::LeaseUnknown`](super::Failure::LeaseUnknown) if the lease has expired or was revoked.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn keep_alive(&self, lease: u64) -> Result<Lease, Error> {
         self.of_number(lease).lease(&Command::Keep { lease }).await
     }
 
-    /// Ends a lease and clears its keys, in one step.
+    /// Revokes a lease and atomically deletes its keys.
     ///
     /// # Errors
     ///
@@ -384,41 +362,40 @@ impl Kv {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn revoke(&self, lease: u64) -> Result<Written, Error> {
         self.of_number(lease).write(&Command::Revoke { lease }).await
     }
 
-    /// The leases with an id above `after`, in the order of their ids, at most `limit`.
+    /// Lists up to `limit` leases with ids above `after`, sorted by id.
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read changes nothing.
+    /// [`Error`]; a read has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn leases(&self, after: u64, limit: u32) -> Result<Vec<Lease>, Error> {
-        let (node, response) = self.ask(&Query::Leases { after, limit }).await?;
-        let Response::Leases { leases, .. } = response else { return Err(odd(node)) };
+        let (node, response) = self.query_leader(&Query::Leases { after, limit }).await?;
+        let Response::Leases { leases, .. } = response else { return Err(unexpected_answer(node)) };
         Ok(leases)
     }
 
-    /// What became of a write whose outcome was [unknown](ClientError::Unknown). If it was applied, its
-    /// response is a [`Response`].
+    /// Determines the outcome of a write that failed as [unknown](ClientError::Unknown). If it was applied, its response decodes as a [`Response`].
     ///
     /// # Errors
     ///
-    /// [`Error`]; an inquiry changes nothing.
+    /// [`Error`]; an inquiry has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn inquire(&self, command: CommandId) -> Result<Inquiry, Error> {
         Ok(self.client.inquire(command).await?)
     }
 
-    /// Has a command applied, and returns the store's response.
+    /// Submits a command and returns the store's response once it is applied.
     async fn command(&self, command: &Command) -> Result<(NodeId, Applied, Response), Error> {
         let bytes = command.encode()?;
         let acks = match self.acks {
@@ -426,12 +403,16 @@ impl Kv {
             acks @ (Acks::Quorum | Acks::All { .. }) => acks,
         };
         let (node, acknowledged) = self.client.command_with(bytes, acks).await?;
-        let Acknowledged::Applied(applied) = acknowledged else { return Err(odd(node)) };
-        let Ok(response) = Response::decode(&applied.response) else { return Err(odd(node)) };
+        let Acknowledged::Applied(applied) = acknowledged else {
+            return Err(unexpected_answer(node));
+        };
+        let Ok(response) = Response::decode(&applied.response) else {
+            return Err(unexpected_answer(node));
+        };
         Ok((node, applied, response.accepted()?))
     }
 
-    /// Has a command applied whose only response is that it is done.
+    /// Submits a command whose only successful response is `Done`.
     async fn write(&self, command: &Command) -> Result<Written, Error> {
         let (node, acknowledged) = self.client.command_with(command.encode()?, self.acks).await?;
         let level = acknowledged.level();
@@ -441,21 +422,27 @@ impl Kv {
             Acknowledged::Accepted { index, term, .. } => return Ok(unseen(index, term)),
             Acknowledged::Sent => return Ok(unseen(0, 0)),
         };
-        let Ok(response) = Response::decode(&applied.response) else { return Err(odd(node)) };
-        let Response::Done { revision } = response.accepted()? else { return Err(odd(node)) };
+        let Ok(response) = Response::decode(&applied.response) else {
+            return Err(unexpected_answer(node));
+        };
+        let Response::Done { revision } = response.accepted()? else {
+            return Err(unexpected_answer(node));
+        };
         Ok(Written::of(revision, &applied))
     }
 
     async fn lease(&self, command: &Command) -> Result<Lease, Error> {
         let (node, _, response) = self.command(command).await?;
-        let Response::Leases { leases, .. } = response else { return Err(odd(node)) };
-        leases.first().copied().ok_or_else(|| odd(node))
+        let Response::Leases { leases, .. } = response else { return Err(unexpected_answer(node)) };
+        leases.first().copied().ok_or_else(|| unexpected_answer(node))
     }
 
     /// Sends a query to the leader.
-    async fn ask(&self, query: &Query) -> Result<(NodeId, Response), Error> {
+    async fn query_leader(&self, query: &Query) -> Result<(NodeId, Response), Error> {
         let (node, applied) = self.client.query(query.encode()?).await?;
-        let Ok(response) = Response::decode(&applied.response) else { return Err(odd(node)) };
+        let Ok(response) = Response::decode(&applied.response) else {
+            return Err(unexpected_answer(node));
+        };
         Ok((node, response.accepted()?))
     }
 }
@@ -467,7 +454,7 @@ impl Written {
     }
 }
 
-/// The answer does not fit the question.
-fn odd(node: NodeId) -> Error {
+/// The error for a response that does not match the request.
+fn unexpected_answer(node: NodeId) -> Error {
     ClientError::InvalidAnswer { node }.into()
 }

@@ -1,4 +1,4 @@
-//! Commands, queries and responses of the key-value store as bytes.
+//! Commands, queries and responses of the key-value store, and their encoding.
 //!
 //! ```text
 //! command   1 | key bytes u32 | key | value                          SET
@@ -36,9 +36,9 @@ pub use transaction::{Comparison, Condition, Field, OPERATIONS_MAX, Operation, T
 
 use crate::codec::{Malformed, Reader, Writer};
 
-/// Bytes a key may have; a key has at least one.
+/// Maximum key size in bytes. A key must not be empty.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
-/// Bytes a value may have; it may have none.
+/// Maximum value size in bytes. A value may be empty.
 pub const VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const SET: u8 = 1;
@@ -51,65 +51,64 @@ const EXPIRE: u8 = 7;
 const COMPACT: u8 = 8;
 const LIMITS: u8 = 9;
 
-/// A change of the store.
+/// A command that modifies the store.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Command {
-    /// Removes a key. It is not an error if there is none.
+    /// Deletes a key. Succeeds if it does not exist.
     Clear {
         /// The key.
         key: Bytes,
     },
-    /// Forgets the history before a revision, which is the first that can be read afterwards.
+    /// Discards the history before a revision, which becomes the oldest readable one.
     Compact {
-        /// The revision; any higher one than the present one means the present one.
+        /// The revision, capped at the current one.
         revision: u64,
     },
-    /// Ends a lease unless it was kept alive meanwhile. The leader proposes it when the time is up.
+    /// Expires a lease unless it was renewed since its timer started. The leader proposes this when the TTL elapses.
     Expire {
         /// The lease.
         lease: u64,
-        /// The revision of the command that had last kept it alive when the time began.
+        /// The revision of the lease's last renewal when the timer started.
         kept: u64,
     },
-    /// Opens a lease, whose id is the revision of this command.
+    /// Grants a lease, whose id is the revision of this command.
     Grant {
-        /// How long it lasts without being kept alive. Whole milliseconds.
+        /// The time to live without renewal, in whole milliseconds.
         ttl: Duration,
     },
-    /// Renews a lease: its time begins anew.
+    /// Renews a lease, restarting its TTL.
     Keep {
         /// The lease.
         lease: u64,
     },
-    /// Sets how large the store may become.
+    /// Sets the store's size limits.
     Limits(Limits),
-    /// Ends a lease and clears the keys that are attached to it.
+    /// Revokes a lease and deletes its attached keys.
     Revoke {
         /// The lease.
         lease: u64,
     },
-    /// Sets the value of a key, whether it had one or not.
+    /// Creates or overwrites a key.
     Set {
         /// The key.
         key: Bytes,
-        /// Its new value.
+        /// The new value.
         value: Bytes,
     },
     /// Applies several operations in one entry.
     Transaction(Transaction),
 }
 
-/// How large the store may become. Part of the replicated state, so the same on all replicas.
+/// The store's size limits. They are part of the replicated state, and so identical on all replicas.
 ///
-/// Sizes are those of keys and values, plus 100 bytes for each value.
+/// Sizes count keys and values, plus 100 bytes per value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Limits {
-    /// Bytes of the present keys and values [default: 2 GiB]. Writes that would exceed it are refused; writes
-    /// that free space always work.
+    /// Maximum bytes of current keys and values [default: 2 GiB]. Writes that would exceed it are rejected; writes that free space always succeed.
     pub bytes_max: u64,
-    /// Changes in the history [default: 100,000]. The oldest are dropped to make room.
+    /// Maximum changes in the history [default: 100,000]. The oldest are dropped first.
     pub history_changes_max: u64,
-    /// Bytes of the history [default: 256 MiB]. The oldest changes are dropped to make room.
+    /// Maximum bytes of history [default: 256 MiB]. The oldest changes are dropped first.
     pub history_bytes_max: u64,
 }
 
@@ -120,24 +119,24 @@ impl Default for Limits {
     }
 }
 
-/// Why bytes are not a valid command or query.
+/// Why a command or query is invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidCommand {
     /// The key is empty or too long.
-    #[error("a key has 1 to {KEY_BYTES_MAX} bytes")]
+    #[error("a key must be 1 to {KEY_BYTES_MAX} bytes")]
     Key,
-    /// The transaction has too many parts.
-    #[error("a transaction has at most {OPERATIONS_MAX} conditions and operations")]
+    /// The transaction has too many conditions and operations.
+    #[error("a transaction is limited to {OPERATIONS_MAX} conditions and operations")]
     TooMany,
-    /// The bytes are too short or too long.
-    #[error("command is cut short or too long")]
+    /// The input is truncated or has trailing bytes.
+    #[error("the command is truncated or has trailing bytes")]
     Truncated,
-    /// There is no command with this number, or a part of it has an unknown value.
+    /// The command number, or the value of one of its fields, is unknown.
     #[error("unknown command number")]
     Unknown,
     /// The value is too long.
-    #[error("a value has at most {VALUE_BYTES_MAX} bytes")]
+    #[error("a value is limited to {VALUE_BYTES_MAX} bytes")]
     Value,
 }
 
@@ -148,11 +147,11 @@ impl From<Malformed> for InvalidCommand {
 }
 
 impl Command {
-    /// The bytes to propose.
+    /// Encodes the command for proposal.
     ///
     /// # Errors
     ///
-    /// [`InvalidCommand`]: a key, a value or a number of operations is outside its limits.
+    /// [`InvalidCommand`]: a key, a value or the number of operations exceeds its limits.
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
         self.check()?;
         let mut out = BytesMut::new();
@@ -200,11 +199,11 @@ impl Command {
         Ok(out.freeze())
     }
 
-    /// Reads a command; keys and values are slices of `bytes`.
+    /// Decodes a command. Keys and values are slices of `bytes`.
     ///
     /// # Errors
     ///
-    /// [`InvalidCommand`] says what is wrong.
+    /// [`InvalidCommand`]: the input is malformed or exceeds a limit.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         let mut input = bytes.clone();
         let command = match input.u8()? {
@@ -254,7 +253,7 @@ impl Command {
 }
 
 impl Limits {
-    /// As they are on the wire and in snapshots.
+    /// The limits in wire and snapshot order.
     #[doc(hidden)]
     pub fn numbers(&self) -> [u64; 3] {
         [self.bytes_max, self.history_changes_max, self.history_bytes_max]

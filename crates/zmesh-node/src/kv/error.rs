@@ -6,27 +6,26 @@ use crate::replica::ClientError;
 
 use super::command::{Failure, InvalidCommand, Response};
 
-/// Why an operation failed. [`effect`](Self::effect) tells whether it may have been done.
+/// Why a store operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The store could not be asked, refused, or did not answer in time.
+    /// The store was unreachable, rejected the request, or did not respond in time.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// A condition of the write did not hold. Nothing was done.
+    /// A condition of the write did not hold. Nothing was changed.
     #[error("a condition did not hold: the key is at revision {current} (0: it has no value)")]
     Conflict {
-        /// The revision of the key at that time; 0 if it had no value.
+        /// The key's revision at that time, or 0 if it did not exist.
         current: u64,
     },
-    /// The store could not do it in its present state. Nothing was done.
+    /// The store could not perform the operation in its current state. Nothing was changed.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// A key, a value or a number of operations is outside its limits. Nothing was done.
+    /// A key, a value or the number of operations exceeds its limits. Nothing was changed.
     #[error(transparent)]
     Invalid(#[from] InvalidCommand),
-    /// The lock was lost before it was taken or released: its lease has expired, or its key was cleared.
-    /// Writes with its token are refused.
+    /// The lock was lost before it was acquired or released: its lease expired or its key was deleted. Writes with its fencing token are rejected.
     #[error("the lock {name} was lost")]
     LockLost {
         /// The name of the lock.
@@ -46,7 +45,7 @@ impl Error {
         }
     }
 
-    /// Whether a write may have been done, or may yet be done. A read never has an effect.
+    /// Whether a write may have taken effect, or still may. A read never has an effect.
     pub const fn effect(&self) -> Effect {
         match self {
             Self::Client(error) => error.effect(),
@@ -56,7 +55,7 @@ impl Error {
         }
     }
 
-    /// Whether the same operation may succeed later. Look at [`effect`](Self::effect) first.
+    /// Whether a retry may succeed. Check [`effect`](Self::effect) first.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Client(error) => error.is_retryable(),
@@ -68,7 +67,7 @@ impl Error {
 }
 
 impl Response {
-    /// Returns the response, unless it says that nothing was done.
+    /// Converts a failure or refusal into an error, and returns any other response.
     ///
     /// # Errors
     ///
@@ -97,7 +96,7 @@ impl Failure {
     }
 }
 
-/// Handlers may use `?` on it.
+/// Allows `?` in handlers.
 impl From<Error> for HandlerError {
     fn from(error: Error) -> Self {
         Self::caused(&error)

@@ -1,10 +1,8 @@
-//! The state of the key-value store.
+//! The state machine of the key-value store.
 //!
-//! [`store`] has the keys and their history, [`leases`] the leases that keys are attached to, [`pages`]
-//! answers queries in pages, and [`transaction`] applies several operations at once. [`redis`] has the
-//! commands of Redis.
+//! [`store`] holds the keys and their history, and [`leases`] the leases that keys are attached to. [`pages`] answers paginated queries, [`transaction`] evaluates transactions, and [`redis`] implements the Redis commands.
 //!
-//! Pure and deterministic: equal commands give equal states, and equal states equal snapshots.
+//! Pure and deterministic: equal commands produce equal states, and equal states produce equal snapshots.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -37,22 +35,22 @@ use redis::keyspace;
 use store::{NewValue, Store};
 use version::{Version, cost};
 
-/// The replicated map. A clone shares what the two have in common.
+/// The replicated map. Clones share unchanged data.
 #[derive(Clone, Debug, Default)]
 pub struct KvMachine {
     store: Store,
     leases: Leases,
-    /// Converts log indexes to revisions, for queries that wait; not part of the state.
-    lift: Lift,
-    /// Whether there are [marks](mirrors) of mirrors; follows from the keys.
+    /// Converts log indexes to revisions for waiting queries. Not part of the replicated state.
+    revision_offset: RevisionOffset,
+    /// Whether any [mirror marks](mirrors) exist. Derived from the keys.
     has_mirrors: bool,
-    /// The number of keys that are [parts](keyspace::is_inner) of keys of Redis; follows from the keys.
+    /// The number of [internal keys](keyspace::is_inner) that back Redis keys. Derived from the keys.
     inner_keys: usize,
 }
 
-/// By how much revisions are higher than the indexes of their commands, and from which index on.
+/// The difference between revisions and log indexes, and the index from which it applies.
 #[derive(Clone, Copy, Debug, Default)]
-struct Lift {
+struct RevisionOffset {
     by: u64,
     from: u64,
 }
@@ -63,28 +61,27 @@ impl KvMachine {
         Self::default()
     }
 
-    /// An empty store that begins with these limits, until a command changes them. All replicas must
-    /// begin with the same.
+    /// An empty store with these initial limits, which a command can change later. All replicas must start with the same limits.
     pub fn with_limits(limits: Limits) -> Self {
         Self { store: Store::at(0, 0, limits), ..Self::default() }
     }
 
-    /// Keys that have a value.
+    /// The number of keys.
     pub fn len(&self) -> usize {
         self.store.live.len()
     }
 
-    /// Whether no key has a value.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.store.live.is_empty()
     }
 
-    /// Revision of the last change: the [number](Effects::number) of its command.
+    /// The latest revision: the [number](Effects::number) of the last command that changed a key.
     pub fn revision(&self) -> u64 {
         self.store.revision
     }
 
-    /// The value of a key, and the revision of its last change.
+    /// The modification revision and value of a key.
     pub fn value(&self, key: &[u8]) -> Option<(u64, &[u8])> {
         self.store.get(key).map(|version| (version.revision, version.value()))
     }
@@ -102,7 +99,7 @@ impl KvMachine {
             }
             Command::Compact { revision } => self.store.compact(revision),
             Command::Expire { lease, kept } => {
-                if self.leases.is_over(lease, kept) {
+                if self.leases.is_expired(lease, kept) {
                     self.end_lease(revision, lease, effects)?;
                 }
             }
@@ -138,16 +135,16 @@ impl KvMachine {
         effects: &Effects,
     ) -> Result<(), Response> {
         let added = cost(key.len(), value.len());
-        // The old value is only looked up if that matters.
+        // Look up the old value only if the quota depends on it.
         let removed = || self.store.get(&key).map_or(0, |version| version.cost());
-        if !self.store.has_room(added, 0) && !self.store.has_room(added, removed()) {
+        if !self.store.fits_quota(added, 0) && !self.store.fits_quota(added, removed()) {
             return Err(failed(Failure::Quota { bytes_max: self.store.limits.bytes_max }));
         }
         self.write(revision, [(key, Some(NewValue { value, lease: 0 }))], effects);
         Ok(())
     }
 
-    /// Refuses to change keys that only a mirror may change.
+    /// Rejects changes to keys that only a mirror may change.
     fn check_mirrors<'a>(
         &self,
         keys: impl Iterator<Item = &'a Bytes> + Clone,
@@ -184,7 +181,7 @@ impl KvMachine {
         Ok(())
     }
 
-    /// Runs commands of Redis, and returns what they change with their response.
+    /// Runs a batch of Redis commands, and returns the changes and the response.
     fn run_batch(&self, batch: &Bytes, may_write: bool) -> (redis::Changes, Bytes) {
         let draft = redis::Draft::new(&self.store, self.has_mirrors, self.inner_keys);
         match Batch::decode(batch.clone()).map(|batch| redis::run(draft, &batch, may_write)) {
@@ -193,7 +190,7 @@ impl KvMachine {
         }
     }
 
-    /// Commits changes. A deadline that a client of Redis has set ends with the value that it was for.
+    /// Commits changes. Overwriting or deleting a key also removes any expiry set by a Redis client.
     fn write(
         &mut self,
         revision: u64,
@@ -205,7 +202,7 @@ impl KvMachine {
         }
         let mut all = BTreeMap::new();
         for (key, new) in changes {
-            keyspace::deadline_key(&self.store, &key).map(|key| all.entry(key).or_insert(None));
+            keyspace::expiry_key(&self.store, &key).map(|key| all.entry(key).or_insert(None));
             all.insert(key, new);
         }
         self.commit(revision, all);
@@ -265,7 +262,7 @@ impl KvMachine {
         })
     }
 
-    /// An answer for a query that waits for changes; none as long as there are none.
+    /// Answers a waiting events query, or returns `None` if it must keep waiting.
     fn answer_events(&self, query: &EventQuery) -> Option<Response> {
         match self.store.events(query) {
             Ok(found) if !self.store.is_answered(query, &found) => None,
@@ -283,7 +280,7 @@ impl PartialEq for KvMachine {
     }
 }
 
-impl Lift {
+impl RevisionOffset {
     fn observe(&mut self, index: u64, revision: u64) {
         let by = revision - index;
         if by != self.by {
@@ -291,7 +288,7 @@ impl Lift {
         }
     }
 
-    /// The revision of a change at `index`, or a lower one that is above all before it.
+    /// The revision of a change at `index`, or a lower bound on it.
     fn revision(self, index: u64) -> u64 {
         if index < self.from { index } else { index + self.by }
     }
@@ -300,7 +297,7 @@ impl Lift {
 impl Machine for KvMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         let revision = effects.number(index);
-        self.lift.observe(index, revision);
+        self.revision_offset.observe(index, revision);
         if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {
             let (changes, response) = self.run_batch(command, true);
             let new = |value| NewValue { value, lease: 0 };
@@ -336,7 +333,9 @@ impl Machine for KvMachine {
     fn may_answer(&self, query: &Bytes, since: u64) -> bool {
         match Query::decode(query) {
             Ok(Query::AtLeast { revision, .. }) => self.revision() >= revision,
-            Ok(Query::Events(events)) => self.store.may_answer(&events, self.lift.revision(since)),
+            Ok(Query::Events(events)) => {
+                self.store.may_answer(&events, self.revision_offset.revision(since))
+            }
             _ => true,
         }
     }

@@ -1,4 +1,4 @@
-//! Transactions as JSON, for people and for programs in any language.
+//! The JSON format for transactions, usable by hand and from any language.
 //!
 //! ```json
 //! {
@@ -9,8 +9,7 @@
 //! }
 //! ```
 //!
-//! Every part may be left out. A condition may also be about `created`, `version`, `lease` or `not_value`. Values
-//! that are no text are base64, with `"encoding": "base64"` beside them; keys likewise, with `key_encoding`.
+//! Every part is optional. A condition may also test `created`, `version`, `lease` or `not_value`. Binary values are base64 with `"encoding": "base64"` in the same object; binary keys use `key_encoding`.
 //!
 //! Pure.
 
@@ -23,22 +22,22 @@ use super::command::{
 use crate::protocol::json::Coding;
 use crate::text;
 
-/// What a condition can say about its key, one of these.
+/// The tests that a condition can apply to its key. Each condition has exactly one.
 const TESTS: [&str; 7] =
     ["absent", "created", "lease", "not_value", "revision", "value", "version"];
-/// The operations, by the field that names them and has their key.
+/// The operations. Each is named by the field that holds its key.
 const OPERATIONS: [&str; 5] = ["add", "clear", "clear_prefix", "get", "set"];
 
-/// The text is no transaction. It begins with the place of the mistake, such as `then[2].value`.
+/// The text is not a valid transaction. The message starts with the location of the error, such as `then[2].value`.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidScript(String);
 
-/// Reads a transaction.
+/// Parses a transaction from JSON.
 ///
 /// # Errors
 ///
-/// [`InvalidScript`] says what is wrong, and where.
+/// [`InvalidScript`] describes the error and its location.
 pub fn transaction(json: &[u8]) -> Result<Transaction, InvalidScript> {
     parse(json).map_err(InvalidScript)
 }
@@ -55,7 +54,7 @@ fn parse(json: &[u8]) -> Result<Transaction, String> {
 
 fn condition(mut fields: Fields) -> Result<Condition, String> {
     fields.check(&[&["key", "key_encoding", "encoding"], &TESTS[..]].concat())?;
-    let test = fields.only_one(&TESTS, "thing about the key")?;
+    let test = fields.only_one(&TESTS, "key test")?;
     let key = fields.key("key")?;
     let equal = |field, number| {
         let comparison = Comparison::Equal;
@@ -94,20 +93,20 @@ fn operation(mut fields: Fields) -> Result<Operation, String> {
     })
 }
 
-/// The fields of an object, from which they are taken, and where it stands.
+/// The unconsumed fields of a JSON object, and its path for error messages.
 #[derive(Debug)]
 struct Fields {
-    place: String,
+    path: String,
     fields: Map<String, Value>,
 }
 
 impl Fields {
-    fn of(place: String, value: Value) -> Result<Self, String> {
+    fn of(path: String, value: Value) -> Result<Self, String> {
         let Value::Object(mut fields) = value else {
-            return Err(Self { place, fields: Map::new() }.expected("", "an object", &value));
+            return Err(Self { path, fields: Map::new() }.expected("", "an object", &value));
         };
         fields.retain(|_, value| !value.is_null());
-        Ok(Self { place, fields })
+        Ok(Self { path, fields })
     }
 
     fn has(&self, name: &str) -> bool {
@@ -115,10 +114,10 @@ impl Fields {
     }
 
     fn take(&mut self, name: &str) -> Result<Value, String> {
-        self.fields.remove(name).ok_or_else(|| self.wrong("", &format!("missing field `{name}`")))
+        self.fields.remove(name).ok_or_else(|| self.error("", &format!("missing field `{name}`")))
     }
 
-    /// The objects in a list, each read.
+    /// Parses each object of the list `name` with `read`.
     fn list<T>(
         &mut self,
         name: &str,
@@ -142,7 +141,7 @@ impl Fields {
         };
         let value = self.take(name)?;
         let text = value.as_str().ok_or_else(|| self.expected(name, "a string", &value))?;
-        coding.decode(text).map(Bytes::from).map_err(|reason| self.wrong(name, &reason))
+        coding.decode(text).map(Bytes::from).map_err(|reason| self.error(name, &reason))
     }
 
     fn key(&mut self, name: &str) -> Result<Bytes, String> {
@@ -150,7 +149,7 @@ impl Fields {
         let is_whole = name == "clear_prefix" || !key.is_empty();
         match is_whole && key.len() <= KEY_BYTES_MAX {
             true => Ok(key),
-            false => Err(self.wrong(name, &format!("a key has 1 to {KEY_BYTES_MAX} bytes"))),
+            false => Err(self.error(name, &format!("a key must be 1 to {KEY_BYTES_MAX} bytes"))),
         }
     }
 
@@ -158,18 +157,20 @@ impl Fields {
         let value = self.bytes(name, "encoding")?;
         match value.len() <= VALUE_BYTES_MAX {
             true => Ok(value),
-            false => Err(self.wrong(name, &format!("a value has at most {VALUE_BYTES_MAX} bytes"))),
+            false => {
+                Err(self.error(name, &format!("a value is limited to {VALUE_BYTES_MAX} bytes")))
+            }
         }
     }
 
     fn number(&mut self, name: &str) -> Result<u64, String> {
         let value = self.take(name)?;
-        value.as_u64().ok_or_else(|| self.expected(name, "a whole number, not negative", &value))
+        value.as_u64().ok_or_else(|| self.expected(name, "a non-negative integer", &value))
     }
 
     fn signed(&mut self, name: &str) -> Result<i64, String> {
         let value = self.take(name)?;
-        value.as_i64().ok_or_else(|| self.expected(name, "a whole number", &value))
+        value.as_i64().ok_or_else(|| self.expected(name, "an integer", &value))
     }
 
     fn flag(&mut self, name: &str) -> Result<bool, String> {
@@ -177,7 +178,7 @@ impl Fields {
         value.as_bool().ok_or_else(|| self.expected(name, "true or false", &value))
     }
 
-    /// Which of these fields is there.
+    /// Returns which of `names` is present, requiring exactly one.
     fn only_one(&self, names: &[&'static str], what: &str) -> Result<&'static str, String> {
         let mut given = names.iter().filter(|name| self.has(name));
         if let (Some(name), None) = (given.next(), given.next()) {
@@ -185,15 +186,15 @@ impl Fields {
         }
         let given = self.fields.keys().map(|name| format!("`{name}`")).collect::<Vec<_>>();
         let (given, names) = (given.join(", "), names.join(", "));
-        Err(self.wrong("", &format!("expected one {what}, of {names}; found {given}")))
+        Err(self.error("", &format!("expected one {what}, of {names}; found {given}")))
     }
 
-    /// Refuses a field that is none of these.
+    /// Rejects unknown fields.
     fn check(&self, known: &[&str]) -> Result<(), String> {
         match self.fields.keys().find(|name| !known.contains(&name.as_str())) {
             Some(name) => {
                 let known = known.join(", ");
-                Err(self.wrong("", &format!("unknown field `{name}`, expected {known}")))
+                Err(self.error("", &format!("unknown field `{name}`, expected {known}")))
             }
             None => Ok(()),
         }
@@ -205,13 +206,13 @@ impl Fields {
             found.truncate(cut);
             found.push_str("...");
         }
-        self.wrong(name, &format!("expected {expected}, found {found}"))
+        self.error(name, &format!("expected {expected}, found {found}"))
     }
 
-    fn wrong(&self, name: &str, reason: &str) -> String {
-        let place = [self.place.as_str(), name].into_iter().filter(|part| !part.is_empty());
-        let place = place.collect::<Vec<_>>().join(".");
-        if place.is_empty() { reason.to_owned() } else { format!("{place}: {reason}") }
+    fn error(&self, name: &str, reason: &str) -> String {
+        let path = [self.path.as_str(), name].into_iter().filter(|part| !part.is_empty());
+        let path = path.collect::<Vec<_>>().join(".");
+        if path.is_empty() { reason.to_owned() } else { format!("{path}: {reason}") }
     }
 }
 
@@ -247,9 +248,9 @@ mod tests {
         assert_eq!(transaction(b"{}"), Ok(Transaction::default()));
     }
 
-    /// Whoever mistypes a step is told which one, what is wrong, and what there is.
+    /// An error names the location, the problem and the valid alternatives.
     #[test]
-    fn mistakes_are_named_with_their_place() {
+    fn errors_include_their_path() {
         for (text, expected) in [
             (r#"{"then":[{"set":"a","value":5}]}"#, "then[0].value: expected a string, found 5"),
             (r#"{"then":[{"set":"a"}]}"#, "then[0]: missing field `value`"),
@@ -263,12 +264,12 @@ mod tests {
             ),
             (r#"{"else":[{"delete":"a"}]}"#, "else[0]: expected one operation, of add, "),
             (r#"{"then":[{"set":"a","get":"a"}]}"#, "then[0]: expected one operation, of add, "),
-            (r#"{"then":[{"add":"n","by":"1"}]}"#, "then[0].by: expected a whole number, found "),
-            (r#"{"then":[{"get":""}]}"#, "then[0].get: a key has 1 to "),
+            (r#"{"then":[{"add":"n","by":"1"}]}"#, "then[0].by: expected an integer, found "),
+            (r#"{"then":[{"get":""}]}"#, "then[0].get: a key must be 1 to "),
             (r#"{"then":{"get":"a"}}"#, "then: expected a list, found "),
             (r#"{"then":["get"]}"#, "then[0]: expected an object, found \"get\""),
             (r#"{"them":[]}"#, "unknown field `them`, expected if, then, else"),
-            (r#"{"if":[{"key":"a"}]}"#, "if[0]: expected one thing about the key, of absent, "),
+            (r#"{"if":[{"key":"a"}]}"#, "if[0]: expected one key test, of absent, "),
             (r#"{"if":[{"key":"a","revison":1}]}"#, "if[0]: unknown field `revison`, expected "),
             (r#"{"if":[{"absent":true}]}"#, "if[0]: missing field `key`"),
             (r#"{"if":[{"key":"a","absent":1}]}"#, "if[0].absent: expected true or false, found 1"),
@@ -281,9 +282,9 @@ mod tests {
         }
     }
 
-    /// What `--json` prints of any key and value can be written again.
+    /// Any key or value printed by `--json` can be written back.
     #[test]
-    fn bytes_that_are_no_text_go_as_base64() {
+    fn binary_data_is_base64() {
         let text = "\u{feff}{\"then\":[{\"set\":\"/w==\",\"key_encoding\":\"base64\",\r\n\
             \"value\":\"AP8=\",\"encoding\":\"base64\"}]}";
         let script = parse(text.as_bytes()).unwrap();

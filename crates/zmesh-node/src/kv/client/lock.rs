@@ -1,15 +1,8 @@
 //! Shell: Locks and elections.
 //!
-//! To take a lock, a client creates a key with its own lease under the name of the lock; the key that was
-//! created first has the lock. Each of the other clients waits for the key just before its own, so a release
-//! wakes only one of them. This is etcd's recipe. In addition, the store itself checks the fencing token,
-//! which is the revision at which the key was created, in the same step as the write: writes of a former
-//! holder are refused, however late it notices. The key ends with a random number, so that in a store that
-//! was created anew no client has the same key and token as an earlier holder.
+//! To acquire a lock, a client creates a key under the lock's name, attached to its own lease. The oldest key holds the lock. Every other client watches only its immediate predecessor, so a release wakes one waiter. This is etcd's recipe. In addition, the store checks the fencing token, which is the key's creation revision, atomically with each fenced write. A former holder's writes are therefore rejected however late it notices the loss. Keys end in a random number, so that no client of a recreated store gets the same key and token as an earlier holder.
 //!
-//! A holder considers the lock lost when its lease was not renewed in time, counted from when it sent the
-//! last renewal that was answered. The leader counts from later, so no other client has the lock before that.
-//! The [keeper] also watches the key: a lock that somebody breaks by hand is lost at once.
+//! A holder considers the lock lost if its lease is not renewed in time, measured from when it sent the last acknowledged renewal. The leader starts its timer later, so no other client can acquire the lock before then. The [keeper] also watches the key, so a manually broken lock is detected immediately.
 
 use std::time::Duration;
 
@@ -27,27 +20,25 @@ mod leased;
 
 use keeper::Keeper;
 
-/// The prefix of the keys of locks.
+/// The key prefix for locks.
 const PREFIX: &str = "_lock/";
-/// How long a place in the queue may take to be given back when nobody waits for it any more.
-const GIVE_BACK_MAX: Duration = Duration::from_secs(1);
-/// Digits of the number in the key.
+/// How long a waiter that gives up spends on leaving the queue.
+const LEAVE_QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Hex digits in the key's numeric suffix.
 const NUMBER_DIGITS: usize = 16;
 
-/// The proof that a lock is held, for writes that depend on it. The holder may give it to other processes
-/// that write on its behalf.
+/// Proof of holding a lock, for fenced writes. The holder may pass it to other processes that write on its behalf.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Fence {
-    /// The key of the holder.
+    /// The holder's key.
     pub key: Bytes,
-    /// The token: higher than that of every holder before.
+    /// The fencing token, which is higher than that of every earlier holder.
     pub token: u64,
 }
 
-/// A lock that is held, until it is released, dropped or lost.
+/// A held lock. It is held until it is released, dropped or lost.
 ///
-/// Dropping it on a tokio runtime releases the lock in the background; otherwise the lock is free when its
-/// lease has expired.
+/// Dropping it on a tokio runtime releases the lock in the background. Otherwise the lock is freed when its lease expires.
 ///
 /// # Examples
 ///
@@ -69,24 +60,22 @@ pub struct Guard {
 }
 
 impl Kv {
-    /// Takes a lock, after all others that hold it or came earlier. It is renewed in the background, and
-    /// becomes free `ttl` after the last renewal.
+    /// Acquires a lock, in FIFO order. The lock is renewed in the background and expires `ttl` after the last renewal.
     ///
-    /// The wait has no limit, and goes on while the cluster has no leader. A place in the queue that was lost,
-    /// because somebody cleared its key or this program was paused, is taken anew at the end of the queue.
+    /// Waits indefinitely, even while the cluster has no leader. If the queue position is lost, because its key was deleted or this process was paused, the caller rejoins at the end of the queue.
     ///
     /// # Errors
     ///
-    /// [`Error`]: no place in the queue could be taken. What was begun expires by itself.
+    /// [`Error`]: the queue could not be joined. Any partially created state expires automatically.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future gives up the place in the queue.
+    /// Dropping the future leaves the queue.
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Guard, Error> {
         self.elect(name, Bytes::new(), ttl).await
     }
 
-    /// Takes a lock if no other client holds it or waits for it.
+    /// Acquires a lock only if no other client holds it or is waiting for it.
     ///
     /// # Errors
     ///
@@ -97,7 +86,7 @@ impl Kv {
     /// As [`lock`](Self::lock).
     pub async fn try_lock(&self, name: &str, ttl: Duration) -> Result<Option<Guard>, Error> {
         let guard = self.queue(name, Bytes::new(), ttl).await?;
-        match guard.before().await? {
+        match guard.predecessor().await? {
             None => Ok(Some(guard.elected())),
             Some(_) => {
                 guard.release().await?;
@@ -106,8 +95,7 @@ impl Kv {
         }
     }
 
-    /// As [`lock`](Self::lock), but stops waiting when `give_up` is ready: returns none then, and the place in
-    /// the queue is free at once. With a sleep, that is a time limit.
+    /// Like [`lock`](Self::lock), but if `give_up` completes first, leaves the queue immediately and returns `None`. Pass a sleep to get a timeout.
     ///
     /// # Errors
     ///
@@ -126,7 +114,7 @@ impl Kv {
     /// let a_minute = tokio::time::sleep(Duration::from_secs(60));
     /// match kv.lock_unless("report", Duration::from_secs(10), a_minute).await? {
     ///     Some(guard) => guard.release().await?,
-    ///     None => println!("somebody else has had it all the time"),
+    ///     None => println!("timed out waiting for the lock"),
     /// }
     /// # Ok(()) }
     /// ```
@@ -139,8 +127,7 @@ impl Kv {
         self.wait_unless(name, Bytes::new(), ttl, give_up).await
     }
 
-    /// Stands for election, and waits until elected. An election is a lock whose holder publishes a value,
-    /// such as its address, which [`elected`](Self::elected) returns.
+    /// Campaigns in an election and waits until elected. An election is a lock whose holder publishes a value, such as its address, which [`elected`](Self::elected) returns.
     ///
     /// # Errors
     ///
@@ -179,52 +166,52 @@ impl Kv {
             let waited = match queued {
                 Ok(guard) => tokio::select! {
                     biased;
-                    waited = guard.is_first() => waited.map(|()| guard),
+                    waited = guard.wait_until_first() => waited.map(|()| guard),
                     () = guard.lost() => Err(guard.loss()),
                     () = &mut give_up => {
-                        // If nobody answers, the place is free when its lease has expired.
-                        let _late = tokio::time::timeout(GIVE_BACK_MAX, guard.release()).await;
+                        // Without a response, the queue position is freed when its lease expires.
+                        let _late = tokio::time::timeout(LEAVE_QUEUE_TIMEOUT, guard.release()).await;
                         return Ok(None);
                     }
                 },
                 Err(error) => Err(error),
             };
             match waited {
-                // The queue is gone with its cluster, so nobody holds the lock because of it.
-                Err(error) if self.goes_on_after(&error) => {}
-                // Only the place in the queue was lost: the lock was never held.
+                // The cluster was replaced along with its queue, so queue again in the new one.
+                Err(error) if self.may_follow_cluster_change(&error) => {}
+                // Only the queue position was lost; the lock was never held.
                 Err(Error::LockLost { .. }) => {}
                 waited => return waited.map(|guard| Some(guard.elected())),
             }
         }
     }
 
-    /// The holder of a lock, or the winner of an election: its value, and the token as `created`.
+    /// Returns the entry of the current lock holder or election winner. Its `created` field is the fencing token.
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read changes nothing.
+    /// [`Error`]; a read has no side effects.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn elected(&self, name: &str) -> Result<Option<Entry>, Error> {
         let (queue, _) = self.waiting(name).await?;
         let Some(first) = queue.into_iter().min_by_key(|entry| entry.created) else {
             return Ok(None);
         };
         let found = self.get(first.key).await?;
-        // The holder may have gone meanwhile, and another have been elected.
+        // The holder may have been replaced since the queue was read.
         Ok(found.filter(|entry| entry.created == first.created))
     }
 
-    /// Puts a key in the queue of a lock.
+    /// Joins a lock's queue by creating a key in it.
     async fn queue(&self, name: &str, value: Bytes, ttl: Duration) -> Result<Guard, Error> {
         let kv = self.pinned().await?;
         let clock = Clock::start();
-        let asked = clock.now();
+        let requested_at = clock.now();
         let lease = kv.grant(ttl).await?;
-        let keeper = Keeper::start(&kv, lease, clock, asked);
+        let keeper = Keeper::start(&kv, lease, clock, requested_at);
         let number = kv.client.node().random_nonzero();
         let key = key_of(name, number);
         let lease = Some(lease.id);
@@ -238,7 +225,7 @@ impl Kv {
         if settled.unmet.is_some() { Err(guard.loss()) } else { Ok(guard) }
     }
 
-    /// The keys in the queue of a lock, and the revision at which they were read.
+    /// Returns the keys in a lock's queue and the revision at which they were read.
     async fn waiting(&self, name: &str) -> Result<(Vec<Entry>, u64), Error> {
         let prefix = format!("{PREFIX}{name}/");
         let key_bytes = prefix.len() + NUMBER_DIGITS;
@@ -246,7 +233,7 @@ impl Kv {
         let (mut queue, mut revision) = (Vec::new(), 0);
         while let Some(page) = pages.next().await? {
             revision = page.revision;
-            // Keys of locks whose name goes on after a slash are longer.
+            // Longer keys belong to other locks whose names extend this one after a slash.
             queue.extend(page.entries.into_iter().filter(|entry| entry.key.len() == key_bytes));
         }
         Ok((queue, revision))
@@ -259,40 +246,37 @@ impl Guard {
         &self.name
     }
 
-    /// The proof for the store that the lock is held: see [`Set::fenced_by`](super::Set::fenced_by).
+    /// The proof of holding the lock, for [`Set::fenced_by`](super::Set::fenced_by).
     pub fn fence(&self) -> &Fence {
         &self.fence
     }
 
-    /// The fencing token: higher than that of every holder before.
+    /// The fencing token, which is higher than that of every earlier holder.
     pub fn token(&self) -> u64 {
         self.fence.token
     }
 
-    /// The cluster of the lock. Another process that writes on the holder's behalf has to use it, with
-    /// [`Kv::of_cluster`]; in another cluster the fence is not valid.
+    /// The lock's cluster. The fence is valid only there, so a process that writes on the holder's behalf must pass this to [`Kv::of_cluster`].
     pub fn cluster(&self) -> Option<Uuid> {
         self.kv.client.cluster()
     }
 
-    /// The lease of the lock; other keys may be attached to it as well.
+    /// The lock's lease. Other keys may be attached to it as well.
     pub fn lease(&self) -> u64 {
         self.keeper.lease.id
     }
 
-    /// Whether the lock may have been lost: it could not be renewed in time, or somebody has cleared its key.
-    /// Once lost, it stays lost.
+    /// Whether the lock may have been lost, because it was not renewed in time or its key was deleted. Once lost, it stays lost.
     pub fn is_lost(&self) -> bool {
         self.time_left().is_zero()
     }
 
-    /// How long the lock is certainly held, even if it cannot be renewed any more; 0 if it may have been lost.
-    /// Only somebody who breaks the lock by hand can end it earlier.
+    /// How long the lock is guaranteed to be held without further renewal, or 0 if it may have been lost. Only manually breaking the lock ends it sooner.
     pub fn time_left(&self) -> Duration {
         self.keeper.time_left()
     }
 
-    /// Returns when the lock may have been lost; as long as it is not, the future is pending.
+    /// Waits until the lock may have been lost.
     ///
     /// # Cancel safety
     ///
@@ -301,17 +285,15 @@ impl Guard {
         self.keeper.lost().await;
     }
 
-    /// Renews the lock now, for a program that was stopped for longer than the lock lasts, while somebody else
-    /// kept its [lease](Self::lease) alive. If it succeeds, the lock was held all the time, and
-    /// [`is_lost`](Self::is_lost) says so again.
+    /// Renews the lock immediately. This is for a process that was suspended for longer than the TTL while another process kept its [lease](Self::lease) alive. On success the lock was held throughout, and [`is_lost`](Self::is_lost) returns false again.
     ///
     /// # Errors
     ///
-    /// [`Error::LockLost`]: others may have had it since. Any other error: it could not be renewed.
+    /// [`Error::LockLost`]: another client may have held the lock since. Any other error: the renewal failed.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it, but the guard does not notice that the lock was renewed.
+    /// Dropping the future does not cancel the renewal, but the guard does not record it.
     pub async fn renew(&mut self) -> Result<(), Error> {
         match self.keeper.renew(&self.fence).await {
             Err(error) if is_gone(&error) => Err(self.loss()),
@@ -320,19 +302,19 @@ impl Guard {
         }
     }
 
-    /// Releases the lock; the next in the queue gets it.
+    /// Releases the lock to the next waiter.
     ///
     /// # Errors
     ///
-    /// [`Error::LockLost`]: it had been lost before. Any other error: it is free when its lease has expired.
+    /// [`Error::LockLost`]: the lock had already been lost. After any other error, the lock is freed when its lease expires.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it; the lock is free when its lease has expired, at the latest.
+    /// Dropping the future does not cancel the release. At the latest, the lock is freed when its lease expires.
     pub async fn release(mut self) -> Result<(), Error> {
         let lease = self.keeper.stop();
         match self.kv.revoke(lease).await {
-            // Its key had gone before its lease.
+            // The key was deleted while the lease was still alive.
             Ok(_) if self.keeper.is_certainly_lost() => Err(self.loss()),
             Ok(_) => Ok(()),
             Err(error) if is_gone(&error) => Err(self.loss()),
@@ -340,16 +322,16 @@ impl Guard {
         }
     }
 
-    /// The place in the queue has become the lock. Whoever only waits looks at the queue anyway.
+    /// Turns a queue position into a held lock and starts watching its key. Waiters need no watch, because they reread the queue.
     fn elected(mut self) -> Self {
         self.keeper.watch(&self.fence);
         self
     }
 
-    /// Waits until no other key is before this one in the queue.
-    async fn is_first(&self) -> Result<(), Error> {
+    /// Waits until this key is first in the queue.
+    async fn wait_until_first(&self) -> Result<(), Error> {
         loop {
-            let before = match self.before().await {
+            let before = match self.predecessor().await {
                 Ok(None) => return Ok(()),
                 Ok(Some((key, revision))) => {
                     self.kv.watch(KeyRange::key(key)).after(revision).await
@@ -361,17 +343,17 @@ impl Guard {
                 Err(error) => Err(error),
             };
             match gone {
-                // The queue tells who is before this one now.
+                // Reread the queue to find the new predecessor.
                 Ok(()) | Err(Error::Failed(Failure::Compacted { .. })) => {}
-                // As long as its lease is kept alive, the place in the queue stays.
+                // The queue position remains valid while its lease is renewed.
                 Err(error) if error.is_retryable() => tokio::time::sleep(keeper::PAUSE).await,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// The key just before this one in the queue, if there is one, and the revision at which it was there.
-    async fn before(&self) -> Result<Option<(Bytes, u64)>, Error> {
+    /// Returns this key's immediate predecessor in the queue, if any, and the revision at which it was read.
+    async fn predecessor(&self) -> Result<Option<(Bytes, u64)>, Error> {
         let (queue, revision) = self.kv.waiting(&self.name).await?;
         let is_own = |entry: &Entry| entry.key == self.fence.key;
         if self.is_lost() || !queue.iter().any(is_own) {
@@ -387,18 +369,18 @@ impl Guard {
     }
 }
 
-/// Whether a lease has certainly ended: by itself, or with its cluster.
+/// Whether the error proves that the lease is gone: it expired, or its cluster was replaced.
 fn is_gone(error: &Error) -> bool {
     [ErrorCode::LeaseNotFound, ErrorCode::OtherCluster].contains(&error.code())
 }
 
-/// The key of one who wants a lock.
+/// The queue key of one lock contender.
 fn key_of(name: &str, number: u64) -> Bytes {
     format!("{PREFIX}{name}/{number:016x}").into()
 }
 
 impl Fence {
-    /// The condition that the store has to check.
+    /// The condition that the store checks for a fenced write.
     pub fn condition(&self) -> Condition {
         Condition::Held { key: self.key.clone(), token: self.token }
     }

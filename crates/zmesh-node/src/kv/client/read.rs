@@ -1,20 +1,18 @@
-//! Shell: Reads: a key, now or at a revision, and lists in pages.
+//! Shell: Reads of single keys and paginated lists, at the current or an earlier revision.
 
 use bytes::Bytes;
 
-use super::{Kv, Revision, Task, odd};
+use super::{Kv, Revision, Task, unexpected_answer};
 use crate::id::NodeId;
 use crate::kv::command::{Entry, KeyRange, Page, Query, Response, Selection};
 use crate::kv::error::Error;
 use crate::replica::Applied;
 
-/// The read of a key, made by [`Kv::get`]. Await it.
+/// A read of one key, created by [`Kv::get`]. Await it to run it.
 ///
 /// # Errors
 ///
-/// [`Error`]; a read changes nothing. [`Failure::Compacted`](super::super::Failure::Compacted) if the history
-/// no longer has the revision, [`Failure::Behind`](super::super::Failure::Behind) if the store, or the
-/// replica within the timeout, has not reached it.
+/// [`Error`]; a read has no side effects. [`Failure::Compacted`](super::super::Failure::Compacted) if the revision was compacted; [`Failure::Behind`](super::super::Failure::Behind) if the store has not reached it, or the replica does not within the timeout.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read unless it is awaited"]
 pub struct Get {
@@ -25,17 +23,16 @@ pub struct Get {
     replica: Option<NodeId>,
 }
 
-/// What one replica has applied.
+/// The result of a stale read from one replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Stale {
-    /// The key as it is there.
+    /// The key's entry on that replica.
     pub entry: Option<Entry>,
-    /// The log index up to which the replica had applied.
+    /// The replica's applied index.
     pub index: u64,
 }
 
-/// A list of keys, made by [`Kv::list`]. Await it to get the first page, or take
-/// [all pages](Self::pages).
+/// A key listing, created by [`Kv::list`]. Await it for the first page, or iterate over [all pages](Self::pages).
 ///
 /// # Errors
 ///
@@ -60,11 +57,11 @@ pub struct List {
     selection: Selection,
 }
 
-/// The pages of a list, all of the same revision as the first.
+/// The pages of a listing, all read at the revision of the first.
 #[derive(Clone, Debug)]
 pub struct Pages {
     kv: Kv,
-    /// None at the end.
+    /// The next page to read; `None` after the last.
     selection: Option<Selection>,
 }
 
@@ -80,15 +77,14 @@ impl Get {
         self
     }
 
-    /// Reads from any replica that has reached this revision, so the caller's own writes are seen and those
-    /// of others may be missed. Waits for that, within the timeout.
+    /// Reads from any replica that has reached this revision, waiting up to the timeout for it to catch up. This gives read-your-writes consistency, but may miss other clients' writes.
     pub fn at_least(mut self, revision: impl Into<Revision>) -> Self {
         let revision = revision.into();
         (self.kv, self.at_least) = (self.kv.of_revision(revision), Some(revision.number));
         self
     }
 
-    /// Reads from this replica; only together with [`at_least`](Self::at_least).
+    /// Reads from this replica. Applies only together with [`at_least`](Self::at_least).
     pub fn on(mut self, replica: &NodeId) -> Self {
         self.replica = Some(replica.clone());
         self
@@ -125,13 +121,13 @@ impl List {
         Self { kv: kv.clone(), selection: Selection::of(range) }
     }
 
-    /// At most this many keys per page [default and limit: 10,000].
+    /// Sets the maximum keys per page [default and limit: 10,000].
     pub fn limit(mut self, keys: u32) -> Self {
         self.selection.limit = keys;
         self
     }
 
-    /// Ends a page with the key that exceeds this many bytes [default and limit: 1 MiB].
+    /// Sets the maximum bytes per page [default and limit: 1 MiB]. A page's first entry may exceed it.
     pub fn bytes_max(mut self, bytes: u32) -> Self {
         self.selection.bytes_max = bytes;
         self
@@ -156,13 +152,13 @@ impl List {
         self
     }
 
-    /// Returns only [how many](Page::matched) there are.
+    /// Returns only the [number of matches](Page::matched).
     pub(super) fn count_only(mut self) -> Self {
         self.selection.count_only = true;
         self
     }
 
-    /// Returns one page after the other, all of the same revision as the first.
+    /// Iterates over all pages, each read at the revision of the first.
     pub fn pages(self) -> Pages {
         Pages { kv: self.kv, selection: Some(self.selection) }
     }
@@ -182,19 +178,18 @@ impl IntoFuture for List {
 }
 
 impl Pages {
-    /// The next page; none after the last.
+    /// Reads the next page, or returns `None` after the last.
     ///
     /// # Errors
     ///
-    /// As [`Get`]. [`Failure::Compacted`](super::super::Failure::Compacted) if the history has dropped the
-    /// revision of the first page meanwhile.
+    /// As [`Get`]. [`Failure::Compacted`](super::super::Failure::Compacted) if the first page's revision has since been compacted.
     ///
     /// # Cancel safety
     ///
-    /// A page is lost only with the result of the future.
+    /// Dropping the future does not skip a page.
     pub async fn next(&mut self) -> Result<Option<Page>, Error> {
         let Some(selection) = &self.selection else { return Ok(None) };
-        // The next page has to be of the same revision, which only the same cluster has.
+        // All pages share a revision, which is valid in one cluster only.
         let kv = self.kv.pinned().await?;
         let page = read(&kv, selection.clone()).await?;
         self.kv = kv;
@@ -208,18 +203,22 @@ impl Pages {
 }
 
 async fn read(kv: &Kv, selection: Selection) -> Result<Page, Error> {
-    let (node, response) = kv.ask(&Query::List(selection)).await?;
-    let Response::Page(page) = response else { return Err(odd(node)) };
+    let (node, response) = kv.query_leader(&Query::List(selection)).await?;
+    let Response::Page(page) = response else { return Err(unexpected_answer(node)) };
     Ok(page)
 }
 
-/// The entry in an answer about one key.
+/// Decodes the response to a single-key read.
 pub(super) fn entry((node, applied): &(NodeId, Applied)) -> Result<Option<Entry>, Error> {
-    let Ok(response) = Response::decode(&applied.response) else { return Err(odd(node.clone())) };
+    let Ok(response) = Response::decode(&applied.response) else {
+        return Err(unexpected_answer(node.clone()));
+    };
     let response = response.accepted()?;
     if let Response::Absent { .. } = response {
         return Ok(None);
     }
-    let Response::Entry { entry, .. } = response else { return Err(odd(node.clone())) };
+    let Response::Entry { entry, .. } = response else {
+        return Err(unexpected_answer(node.clone()));
+    };
     Ok(Some(entry))
 }

@@ -1,4 +1,4 @@
-//! A revision together with the cluster that it belongs to, for programs that store it.
+//! A revision bound to its cluster, for applications that persist it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,10 +7,7 @@ use uuid::Uuid;
 
 /// A revision of the store, with the cluster in which it is valid.
 ///
-/// Every cluster has revisions of its own: a program that continued from a bare number in another one would
-/// miss changes, or see others, without noticing. Every method that takes a number as a revision also takes
-/// this, and fails with [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster) if the
-/// cluster is another one. A bare number is taken for one of the present cluster.
+/// Revisions are specific to a cluster. An application that resumed from a bare number in another cluster would silently miss changes or see the wrong ones. Every method that accepts a revision number also accepts this type, and fails with [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster) if the cluster differs. A bare number refers to the current cluster.
 ///
 /// # Examples
 ///
@@ -20,18 +17,18 @@ use uuid::Uuid;
 ///
 /// let mut watch = kv.watch(KeyRange::prefix("jobs/")).after(stored.parse::<Revision>()?).await?;
 /// let event = watch.next().await?;
-/// println!("{event:?}; store {} to go on after it", watch.revision());
+/// println!("{event:?}; store {} to resume after it", watch.revision());
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Revision {
-    /// The cluster; none for the present one.
+    /// The cluster, or `None` for the current one.
     pub cluster: Option<Uuid>,
-    /// The number.
+    /// The revision number.
     pub number: u64,
 }
 
-/// The text is not a revision.
+/// The text is not a valid revision.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("expected a revision, such as 17, or with its cluster, REVISION@CLUSTER")]
 pub struct InvalidRevision;
@@ -72,9 +69,9 @@ impl FromStr for Revision {
 mod tests {
     use super::*;
 
-    /// What a program has stored must mean the same when it is read again.
+    /// A stored revision must parse back to the same value.
     #[test]
-    fn text_is_read_as_it_was_written() {
+    fn text_round_trips() {
         let cluster = Some(Uuid::from_u128(0xfeed));
         for revision in [Revision { cluster, number: u64::MAX }, Revision::from(0)] {
             assert_eq!(revision.to_string().parse(), Ok(revision));

@@ -1,10 +1,8 @@
-//! Shell: Watches: every change of some keys, in order, without gaps or repetitions.
+//! Shell: Watches: every change in a key range, in order, without gaps or duplicates.
 //!
-//! A watch asks a replica for the changes after a position. The replica answers as soon as there are any,
-//! with the next position. So no replica keeps state for a watch: if one is lost, or the leader, the watch
-//! asks another replica from the same position. The idea is etcd's, with the position on the client's side.
+//! A watch long-polls a replica for the changes after a position, and each response includes the next position. Replicas therefore hold no watch state: if a replica or the leader fails, the watch resumes from the same position on another replica. This follows etcd, but the client holds the position.
 //!
-//! A position is valid in one cluster only, so a watch stays with its cluster.
+//! A position is valid in one cluster only, so a watch is pinned to its cluster.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use super::{Kv, Revision, Task, odd};
+use super::{Kv, Revision, Task, unexpected_answer};
 use crate::id::NodeId;
 use crate::kv::command::{
     Event, EventQuery, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Response,
@@ -22,18 +20,17 @@ use crate::kv::error::Error;
 use crate::pending::Pending;
 use crate::replica::Applied;
 
-/// How long a replica holds a query for changes when there are none. After this time a watch leaves a replica
-/// that is cut off from the others.
+/// How long a replica holds a long poll without changes. After this, a watch moves off a partitioned replica.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// Queries that are lost in a row before a watch reports an error.
+/// Consecutive failed queries before a watch reports an error.
 const LOST_MAX: u32 = 2;
 
-/// Where a watch begins, made by [`Kv::watch`]. Await it to get a [`Watch`].
+/// A watch builder, created by [`Kv::watch`]. Await it to get a [`Watch`].
 ///
 /// # Errors
 ///
-/// [`Error`]: the present revision of the store could not be found out. [`after`](Self::after) needs none.
+/// [`Error`]: the store's current revision could not be read. With [`after`](Self::after), no such read is needed.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is watched unless it is awaited"]
 pub struct WatchFrom {
@@ -43,8 +40,7 @@ pub struct WatchFrom {
     wants_previous: bool,
 }
 
-/// Changes of some keys, one after the other. With the feature `stream` it is a `Stream`, which ends after an
-/// error that is [not retryable](Error::is_retryable).
+/// The changes in a key range, in order. With the `stream` feature it is a `Stream`, which ends after a [non-retryable](Error::is_retryable) error.
 ///
 /// # Examples
 ///
@@ -64,26 +60,35 @@ pub struct Watch {
     query: EventQuery,
     buffered: VecDeque<Event>,
     /// The query in flight.
-    asking: Pending<Asked>,
-    /// The stream has returned its last error.
+    in_flight: Pending<PollResult>,
+    /// The stream has yielded a terminal error.
     #[cfg(feature = "stream")]
     has_ended: bool,
 }
 
 impl Kv {
-    /// One page of changes, which may be empty.
+    /// Reads one page of changes from the leader. The page may be empty.
     #[doc(hidden)]
     pub async fn changes(&self, query: EventQuery) -> Result<crate::kv::Events, Error> {
-        let (node, response) = self.ask(&Query::Events(query)).await?;
-        if let Response::Events(found) = response { Ok(found) } else { Err(odd(node)) }
+        let (node, response) = self.query_leader(&Query::Events(query)).await?;
+        if let Response::Events(found) = response {
+            Ok(found)
+        } else {
+            Err(unexpected_answer(node))
+        }
     }
 
-    /// The same from any replica, which waits for a change until the timeout.
+    /// Reads one page of changes from any replica, waiting up to the timeout for a change.
     #[doc(hidden)]
     pub async fn next_changes(&self, query: EventQuery) -> Result<crate::kv::Events, Error> {
-        let (node, applied) = answer(self, query).await?;
-        let response = Response::decode(&applied.response).map_err(|_| odd(node.clone()))?;
-        if let Response::Events(found) = response.accepted()? { Ok(found) } else { Err(odd(node)) }
+        let (node, applied) = long_poll(self, query).await?;
+        let response =
+            Response::decode(&applied.response).map_err(|_| unexpected_answer(node.clone()))?;
+        if let Response::Events(found) = response.accepted()? {
+            Ok(found)
+        } else {
+            Err(unexpected_answer(node))
+        }
     }
 }
 
@@ -92,14 +97,13 @@ impl WatchFrom {
         Self { kv: kv.clone(), range, after: None, wants_previous: false }
     }
 
-    /// Starts with the first change after this revision [default: after the present one]. It is a number,
-    /// taken for one of the cluster that the handle used last, or a [`Revision`], which a program can store.
+    /// Starts with the first change after this revision [default: the current revision]. Accepts a [`Revision`], which can be persisted, or a bare number, which refers to the cluster that the handle last used.
     pub fn after(mut self, revision: impl Into<Revision>) -> Self {
         self.after = Some(revision.into());
         self
     }
 
-    /// Also returns [what the key had before](Event::previous) each change.
+    /// Includes the key's [previous entry](Event::previous) in each event.
     pub fn with_previous(mut self) -> Self {
         self.wants_previous = true;
         self
@@ -123,7 +127,7 @@ impl WatchFrom {
             kv: kv.with_timeout(timeout),
             query,
             buffered: VecDeque::new(),
-            asking: Pending::default(),
+            in_flight: Pending::default(),
             #[cfg(feature = "stream")]
             has_ended: false,
         })
@@ -140,16 +144,13 @@ impl IntoFuture for WatchFrom {
 }
 
 impl Watch {
-    /// The next change. Waits until there is one, even if replicas or leaders are lost meanwhile.
+    /// Waits for the next change, tolerating replica and leader failures.
     ///
     /// # Errors
     ///
-    /// - [`Failure::Compacted`](super::super::Failure::Compacted): the history has dropped changes that this
-    ///   watch has not seen. The watch is over: read the keys again, and watch from there.
-    /// - [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster): there is another cluster
-    ///   now, so changes may be missing. The watch is over, likewise.
-    /// - [`Error::Client`] otherwise: no replica answered, twice within the timeout of the handle or 5 s. The
-    ///   next call continues where the watch was.
+    /// - [`Failure::Compacted`](super::super::Failure::Compacted): changes were compacted before this watch saw them. The watch cannot continue: read the keys again and start a new watch from that revision.
+    /// - [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster): the cluster was replaced, so changes may be missing. Recover in the same way.
+    /// - Any other [`Error::Client`]: two consecutive queries got no response within the handle's timeout (at least 5 s). The next call resumes at the same position.
     ///
     /// # Cancel safety
     ///
@@ -163,11 +164,11 @@ impl Watch {
             if let Some(event) = self.buffered.pop_front() {
                 return Poll::Ready(Ok(event));
             }
-            ready!(self.poll_ask(cx))?;
+            ready!(self.poll_fetch(cx))?;
         }
     }
 
-    /// Returns the changes that are already there, at least one, and waits only for the first.
+    /// Waits for at least one change, then returns all that are buffered.
     ///
     /// # Errors
     ///
@@ -178,35 +179,35 @@ impl Watch {
     /// As [`next`](Self::next).
     pub async fn next_batch(&mut self) -> Result<Vec<Event>, Error> {
         while self.buffered.is_empty() {
-            poll_fn(|cx| self.poll_ask(cx)).await?;
+            poll_fn(|cx| self.poll_fetch(cx)).await?;
         }
         Ok(self.buffered.drain(..).collect())
     }
 
-    /// The revision up to which every change has been returned, or is [buffered](Self::next_batch). Once the
-    /// buffered changes are taken, a new watch after this revision continues this one.
+    /// The revision up to which every change has been returned or [buffered](Self::next_batch). Once the buffer is drained, a new watch after this revision resumes where this one stopped.
     pub fn seen(&self) -> u64 {
         self.query.from.revision.saturating_sub(1)
     }
 
-    /// As [`seen`](Self::seen), in a form that a program can store.
+    /// Like [`seen`](Self::seen), but in a form that can be persisted.
     pub fn revision(&self) -> Revision {
         Revision { cluster: self.kv.client.cluster(), number: self.seen() }
     }
 
-    fn poll_ask(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+    fn poll_fetch(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let (kv, query) = (&self.kv, &self.query);
-        let (kv, answer) = ready!(self.asking.poll(cx, || ask(kv.clone(), query.clone())));
-        // Also without an answer it stays with the cluster that it has found.
+        let (kv, answer) = ready!(self.in_flight.poll(cx, || fetch(kv.clone(), query.clone())));
+        // Keep the pinned handle even if the query failed.
         self.kv = kv;
         let (node, applied) = answer?;
-        let response = Response::decode(&applied.response).map_err(|_| odd(node.clone()))?;
+        let response =
+            Response::decode(&applied.response).map_err(|_| unexpected_answer(node.clone()))?;
         let Response::Events(found) = response.accepted()? else {
-            return Poll::Ready(Err(odd(node)));
+            return Poll::Ready(Err(unexpected_answer(node)));
         };
         let is_old = |event: &Event| event.revision < self.query.from.revision;
         if found.next < self.query.from || found.events.iter().any(is_old) {
-            return Poll::Ready(Err(odd(node)));
+            return Poll::Ready(Err(unexpected_answer(node)));
         }
         self.query.from = found.next;
         self.buffered.extend(found.events);
@@ -214,22 +215,22 @@ impl Watch {
     }
 }
 
-/// The handle, which stays with one cluster as soon as it has found one, and what a replica says.
-type Asked = (Kv, Result<(NodeId, Applied), Error>);
+/// The handle, pinned once its cluster is known, and the replica's response.
+type PollResult = (Kv, Result<(NodeId, Applied), Error>);
 
-async fn ask(mut kv: Kv, query: EventQuery) -> Asked {
+async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {
     if !kv.client.is_pinned() {
         match kv.pinned().await {
             Ok(pinned) => kv = pinned,
             Err(error) => return (kv, Err(error)),
         }
     }
-    let answer = answer(&kv, query).await;
+    let answer = long_poll(&kv, query).await;
     (kv, answer)
 }
 
-/// Asks one replica after another: one that is silent is given up.
-async fn answer(kv: &Kv, query: EventQuery) -> Result<(NodeId, Applied), Error> {
+/// Long-polls for changes, moving to another replica if one does not respond.
+async fn long_poll(kv: &Kv, query: EventQuery) -> Result<(NodeId, Applied), Error> {
     let query = Query::Events(query).encode()?;
     let mut lost = 0;
     loop {

@@ -1,23 +1,20 @@
-//! Shell: Writes: one key, a counter, or several operations in one transaction.
+//! Shell: Writes: single keys, counters and transactions.
 
 use bytes::Bytes;
 
-use super::{Fence, Kv, Revision, Task, Written, odd};
+use super::{Fence, Kv, Revision, Task, Written, unexpected_answer};
 use crate::kv::command::{
     Command, Condition, Operation, Response, Settled, StepResult, Transaction,
 };
 use crate::kv::error::Error;
 
-/// A write of one key, made by [`Kv::set`]. Await it.
+/// A write of one key, created by [`Kv::set`]. Await it to run it.
 ///
 /// # Errors
 ///
-/// - [`Error::Conflict`]: a condition did not hold. Nothing was done.
-/// - [`Error::Failed`]: the lock is [not held](super::super::Failure::Fenced) any more, the lease has
-///   [ended](super::super::Failure::LeaseUnknown), or the store is [full](super::super::Failure::Quota).
-///   Nothing was done.
-/// - [`Error::Client`]: with [`Effect::Unknown`](crate::error::Effect::Unknown) the write may have been done,
-///   or may be done yet.
+/// - [`Error::Conflict`]: a condition did not hold. Nothing was changed.
+/// - [`Error::Failed`]: the lock is [no longer held](super::super::Failure::Fenced), the lease has [expired](super::super::Failure::LeaseUnknown), or the store is [full](super::super::Failure::Quota). Nothing was changed.
+/// - [`Error::Client`]: with [`Effect::Unknown`](crate::error::Effect::Unknown) the write may have been applied, or may still be.
 ///
 /// # Cancel safety
 ///
@@ -33,7 +30,7 @@ pub struct Set {
     conditions: Vec<Condition>,
 }
 
-/// The removal of a key, made by [`Kv::clear`]. Await it; errors are those of [`Set`].
+/// A deletion of one key, created by [`Kv::clear`]. Await it to run it. Errors are as for [`Set`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing is written unless it is awaited"]
 pub struct Clear {
@@ -43,12 +40,11 @@ pub struct Clear {
     conditions: Vec<Condition>,
 }
 
-/// An addition to a counter, made by [`Kv::add`]. Await it to get the new number.
+/// A counter increment, created by [`Kv::add`]. Await it to get the new value.
 ///
 /// # Errors
 ///
-/// As [`Set`]; and [`Failure::NotNumber`](super::super::Failure::NotNumber) if the value is not a decimal
-/// number of 64 bits, or the sum does not fit into one. Nothing was done then.
+/// As [`Set`], and [`Failure::NotNumber`](super::super::Failure::NotNumber) if the value is not a 64-bit decimal integer or the sum overflows. Nothing was changed in that case.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is written unless it is awaited"]
 pub struct Add {
@@ -58,12 +54,11 @@ pub struct Add {
     conditions: Vec<Condition>,
 }
 
-/// Several operations in one, made by [`Kv::txn`]. Await it to get the results.
+/// A transaction, created by [`Kv::txn`]. Await it to get the results.
 ///
 /// # Errors
 ///
-/// As [`Set`], but a condition that does not hold is not an error: [`Settled::unmet`] names it, and the
-/// operations of [`otherwise`](Self::otherwise) were done.
+/// As [`Set`], except that a failed condition is not an error: [`Settled::unmet`] identifies it, and the [`otherwise`](Self::otherwise) operations were applied.
 ///
 /// # Examples
 ///
@@ -90,38 +85,37 @@ pub struct Txn {
 macro_rules! conditions {
     ($builder:ident) => {
         impl $builder {
-            /// Only if the last change of the key was at this revision; 0 if it has no value.
-            /// It is a number, or a [`Revision`].
+            /// Requires that the key was last modified at this revision, where 0 means that it does not exist. Accepts a number or a [`Revision`].
             pub fn if_revision(mut self, revision: impl Into<Revision>) -> Self {
                 let (key, revision) = (self.key.clone(), revision.into());
                 self.kv = self.kv.of_revision(revision);
                 self.when(Condition::revision(key, revision.number))
             }
 
-            /// Only if the key has this value.
+            /// Requires that the key has this value.
             pub fn if_value(self, value: impl Into<Bytes>) -> Self {
                 let key = self.key.clone();
                 self.when(Condition::value(key, value))
             }
 
-            /// Only if the key has a value.
+            /// Requires that the key exists.
             pub fn if_exists(self) -> Self {
                 let key = self.key.clone();
                 self.when(Condition::exists(key))
             }
 
-            /// Only if the key has no value.
+            /// Requires that the key does not exist.
             pub fn if_absent(self) -> Self {
                 let key = self.key.clone();
                 self.when(Condition::absent(key))
             }
 
-            /// Only while a lock is held: the store checks that in the same step as the write.
+            /// Requires that the lock is still held. The store checks this atomically with the write.
             pub fn fenced_by(self, fence: &Fence) -> Self {
                 self.when(fence.condition())
             }
 
-            /// Only if this condition holds, for any key.
+            /// Requires this condition, which may refer to any key.
             pub fn when(mut self, condition: Condition) -> Self {
                 self.conditions.push(condition);
                 self
@@ -140,13 +134,13 @@ impl Set {
         Self { kv, key, value, lease: None, wants_previous: false, conditions }
     }
 
-    /// Clears the key when this lease ends.
+    /// Attaches the key to a lease, so that it is deleted when the lease expires or is revoked.
     pub fn lease(mut self, lease: u64) -> Self {
         self.lease = Some(lease);
         self
     }
 
-    /// Also returns [what the key had before](Written::previous).
+    /// Also returns the key's [previous entry](Written::previous).
     pub fn with_previous(mut self) -> Self {
         self.wants_previous = true;
         self
@@ -157,7 +151,7 @@ impl Set {
         if conditions.is_empty() && lease.is_none() && !wants_previous {
             return kv.write(&Command::Set { key, value }).await;
         }
-        one(&kv, conditions, Operation::Set { key, value, lease, wants_previous }).await
+        transact_one(&kv, conditions, Operation::Set { key, value, lease, wants_previous }).await
     }
 }
 
@@ -166,7 +160,7 @@ impl Clear {
         Self { kv: kv.clone(), key, wants_previous: false, conditions: Vec::new() }
     }
 
-    /// Also returns [what the key had before](Written::previous).
+    /// Also returns the key's [previous entry](Written::previous).
     pub fn with_previous(mut self) -> Self {
         self.wants_previous = true;
         self
@@ -177,7 +171,7 @@ impl Clear {
         if conditions.is_empty() && !wants_previous {
             return kv.write(&Command::Clear { key }).await;
         }
-        one(&kv, conditions, Operation::Clear { key, wants_previous }).await
+        transact_one(&kv, conditions, Operation::Clear { key, wants_previous }).await
     }
 }
 
@@ -197,7 +191,7 @@ impl Add {
             | StepResult::ClearedRange { .. }
             | StepResult::Got(_)
             | StepResult::Listed(_)
-            | StepResult::Set { .. } => Err(odd(node)),
+            | StepResult::Set { .. } => Err(unexpected_answer(node)),
         }
     }
 }
@@ -213,18 +207,18 @@ impl Txn {
         self
     }
 
-    /// Refuses the whole transaction unless a lock is held.
+    /// Rejects the whole transaction unless the lock is still held.
     pub fn fenced_by(self, fence: &Fence) -> Self {
         self.when(fence.condition())
     }
 
-    /// Adds an operation for the case that all conditions hold.
+    /// Adds an operation to run if all conditions hold.
     pub fn then(mut self, operation: Operation) -> Self {
         self.transaction.then.push(operation);
         self
     }
 
-    /// Adds an operation for the case that a condition does not hold.
+    /// Adds an operation to run if any condition fails.
     pub fn otherwise(mut self, operation: Operation) -> Self {
         self.transaction.otherwise.push(operation);
         self
@@ -237,8 +231,12 @@ impl From<(&Kv, Transaction)> for Txn {
     }
 }
 
-/// Does one operation under conditions.
-async fn one(kv: &Kv, conditions: Vec<Condition>, operation: Operation) -> Result<Written, Error> {
+/// Runs one operation as a conditional transaction.
+async fn transact_one(
+    kv: &Kv,
+    conditions: Vec<Condition>,
+    operation: Operation,
+) -> Result<Written, Error> {
     let transaction = Transaction { conditions, then: vec![operation], otherwise: Vec::new() };
     let (node, written, settled) = transact(kv, transaction).await?;
     match single(settled)? {
@@ -248,15 +246,15 @@ async fn one(kv: &Kv, conditions: Vec<Condition>, operation: Operation) -> Resul
         StepResult::Added(_)
         | StepResult::ClearedRange { .. }
         | StepResult::Got(_)
-        | StepResult::Listed(_) => Err(odd(node)),
+        | StepResult::Listed(_) => Err(unexpected_answer(node)),
     }
 }
 
-/// The result of a single operation, unless its conditions did not hold.
+/// Returns the result of the single operation, or a conflict if a condition failed.
 fn single(mut settled: Settled) -> Result<StepResult, Error> {
     match settled.unmet {
         Some(unmet) => Err(Error::Conflict { current: unmet.current }),
-        // A missing result is as wrong as one of the wrong kind.
+        // Callers reject this placeholder as a result of the wrong kind.
         None => Ok(settled.results.pop().unwrap_or(StepResult::Got(None))),
     }
 }
@@ -265,17 +263,17 @@ async fn transact(
     kv: &Kv,
     transaction: Transaction,
 ) -> Result<(crate::id::NodeId, Written, Settled), Error> {
-    let kv = match given(&transaction) {
+    let kv = match issued_number(&transaction) {
         Some(number) => &kv.of_number(number),
         None => kv,
     };
     let (node, applied, response) = kv.command(&Command::Transaction(transaction)).await?;
-    let Response::Transaction(settled) = response else { return Err(odd(node)) };
+    let Response::Transaction(settled) = response else { return Err(unexpected_answer(node)) };
     Ok((node, Written::of(settled.revision, &applied), settled))
 }
 
-/// A number that only one cluster can have assigned: the token of a lock, or a lease.
-fn given(transaction: &Transaction) -> Option<u64> {
+/// Finds a fencing token or lease id in the transaction. Either is valid only in the cluster that issued it.
+fn issued_number(transaction: &Transaction) -> Option<u64> {
     let token = |condition: &Condition| {
         if let Condition::Held { token, .. } = condition { Some(*token) } else { None }
     };

@@ -1,64 +1,63 @@
 //! Entries of the store, and the pages and events in which they are returned.
 //!
-//! Pure; the bytes are in the [module of responses](super::response).
+//! Pure. The encoding is documented in the [response module](super::response).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::query::Position;
 use crate::codec::{Malformed, Reader, Writer};
 
-/// A key with its value and what the store keeps about it.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Entry {
     /// The key.
     pub key: Bytes,
-    /// Its value; empty where only keys were asked for.
+    /// The value; empty in a keys-only listing.
     pub value: Bytes,
-    /// The revision of its last change.
+    /// The revision of the last modification.
     pub revision: u64,
-    /// The revision at which it was created: it has had a value ever since.
+    /// The revision at which the key was created. It has existed continuously since.
     pub created: u64,
-    /// Changes since then, the first included.
+    /// The number of writes since creation, starting at 1.
     pub version: u64,
-    /// The lease it goes with.
+    /// The lease that the key is attached to.
     pub lease: Option<u64>,
 }
 
-/// Keys, as they were at one revision.
+/// A page of keys, read at one revision.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Page {
-    /// The revision of the store at which it was read.
+    /// The store revision at which the page was read.
     pub revision: u64,
-    /// The number of keys that matched, including those that a page with only a count leaves out.
+    /// The number of matching keys. A count-only page reports it without any entries.
     pub matched: u64,
-    /// The key with which the next page begins; none if this was the last page. A page may have fewer entries
-    /// than its limit without being the last.
+    /// The first key of the next page, or `None` on the last page. A page may be shorter than its limit without being the last.
     pub next: Option<Bytes>,
     /// The entries, in order.
     pub entries: Vec<Entry>,
 }
 
-/// Changes, in their order and without gaps.
+/// A page of changes, in order and without gaps.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Events {
     /// The changes that matched.
     pub events: Vec<Event>,
-    /// The position from which to ask next: everything before it was searched.
+    /// The position for the next query. Everything before it has been scanned.
     pub next: Position,
-    /// The revision of the last change of the store.
+    /// The store's latest revision.
     pub revision: u64,
 }
 
-/// A change of a key.
+/// A change to one key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Event {
-    /// The revision of the change. All changes of one transaction have the same.
+    /// The revision of the change, shared by all changes of one transaction.
     pub revision: u64,
     /// The key.
     pub key: Bytes,
-    /// What the key has since then; none if it was cleared.
+    /// The new entry, or `None` if the key was deleted.
     pub entry: Option<Entry>,
-    /// What the key had before, if requested.
+    /// The previous entry, if requested.
     pub previous: Option<Entry>,
 }
 

@@ -1,4 +1,4 @@
-//! Queries to the store, as bytes.
+//! Store queries and their encoding.
 //!
 //! ```text
 //! query      1 | key                                                     GET
@@ -14,7 +14,7 @@
 //! position   revision u64 | ordinal u32
 //! ```
 //!
-//! Pure; see the [module above](super) for lengths and numbers.
+//! Pure. See the [parent module](super) for the encoding of lengths and numbers.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -22,10 +22,9 @@ use super::range::KeyRange;
 use super::{InvalidCommand, check_key};
 use crate::codec::{Malformed, Reader};
 
-/// The most entries or events in one answer, whatever the limit of the query.
+/// Maximum entries or events per response, regardless of the requested limit.
 pub const PAGE_LIMIT_MAX: u32 = 10_000;
-/// An answer ends after this many bytes of keys and values, whatever the limit of the query. A single entry
-/// may be larger.
+/// Maximum bytes of keys and values per response, regardless of the requested limit. A single entry may be larger.
 pub const PAGE_BYTES_MAX: u32 = 1024 * 1024;
 
 const GET: u8 = 1;
@@ -41,50 +40,49 @@ const KEYS_ONLY: u8 = 1;
 const REVERSE: u8 = 2;
 const COUNT_ONLY: u8 = 4;
 
-/// A query; it changes nothing.
+/// A read-only query.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Query {
-    /// A query to a store that has reached at least this revision; any replica can answer it. If it waits, it
-    /// is answered as soon as the replica has reached the revision.
+    /// Runs a query on any replica that has reached this revision. As a waiting query, it completes once the replica catches up.
     AtLeast {
-        /// The revision.
+        /// The minimum revision.
         revision: u64,
-        /// The query to answer then; not one of this kind, nor for events.
+        /// The inner query, which must not be `AtLeast` or `Events`.
         query: Box<Self>,
     },
-    /// What a key has, or had at a revision, with all its metadata.
+    /// Gets a key's value and metadata at the current or an earlier revision.
     Entry {
         /// The key.
         key: Bytes,
-        /// The revision; 0 for the present one.
+        /// The revision, or 0 for the current one.
         revision: u64,
     },
-    /// Changes, in order. If the query waits, it is answered when there is one.
+    /// Gets changes in order. As a waiting query, it completes once there is one.
     Events(EventQuery),
-    /// The value of a key.
+    /// Gets a key's value.
     Get {
         /// The key.
         key: Bytes,
     },
-    /// The changes of a key, as far back as history goes.
+    /// Gets a key's changes, as far back as the history is retained.
     History {
         /// The key.
         key: Bytes,
-        /// Changes after this revision.
+        /// Only changes after this revision.
         after: u64,
-        /// At most this many, the oldest first.
+        /// The maximum number of changes, oldest first.
         limit: u32,
     },
-    /// The leases there are.
+    /// Lists leases.
     Leases {
         /// Only leases with a higher id than this.
         after: u64,
-        /// At most this many.
+        /// The maximum number of leases.
         limit: u32,
     },
-    /// A page of keys.
+    /// Lists a page of keys.
     List(Selection),
-    /// The size of the store, and how far its history goes back.
+    /// Gets the store's size and oldest retained revision.
     State,
 }
 
@@ -93,33 +91,32 @@ pub enum Query {
 pub struct Selection {
     /// The keys to select from.
     pub range: KeyRange,
-    /// The revision at which to read; 0 for the present one.
+    /// The revision at which to read, or 0 for the current one.
     pub revision: u64,
-    /// At most this many keys, and never more than [`PAGE_LIMIT_MAX`].
+    /// The maximum number of keys, capped at [`PAGE_LIMIT_MAX`].
     pub limit: u32,
-    /// The page ends when keys and values exceed this many bytes, or [`PAGE_BYTES_MAX`]; it has at least one
-    /// entry, if there is one.
+    /// The maximum bytes of keys and values, capped at [`PAGE_BYTES_MAX`]. The first entry is returned regardless of its size.
     pub bytes_max: u32,
-    /// Leaves out the values.
+    /// Omits the values.
     pub keys_only: bool,
-    /// Returns the last keys first.
+    /// Returns keys in descending order.
     pub is_reverse: bool,
-    /// Returns only how many keys there are; the limits do not apply then.
+    /// Returns only the number of keys, ignoring the limits above.
     pub count_only: bool,
 }
 
-/// Which events are asked for.
+/// The parameters of an events query.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EventQuery {
-    /// Changes of these keys.
+    /// The keys to match.
     pub range: KeyRange,
-    /// From this position on.
+    /// The position to start at.
     pub from: Position,
-    /// At most this many, and never more than [`PAGE_LIMIT_MAX`].
+    /// The maximum number of events, capped at [`PAGE_LIMIT_MAX`].
     pub limit: u32,
     /// Limits the bytes as for a [`Selection`].
     pub bytes_max: u32,
-    /// Includes what each key had before.
+    /// Includes each key's previous entry.
     pub wants_previous: bool,
 }
 
@@ -128,12 +125,12 @@ pub struct EventQuery {
 pub struct Position {
     /// The revision of the change.
     pub revision: u64,
-    /// The change's place among those of the same revision, in the order of their keys, from 0.
+    /// The zero-based index among the changes of that revision, in key order.
     pub ordinal: u32,
 }
 
 impl Selection {
-    /// The first page of the range as it is now.
+    /// Selects the first page of `range` at the current revision.
     pub fn of(range: KeyRange) -> Self {
         Self {
             range,
@@ -177,31 +174,31 @@ impl Selection {
 }
 
 impl Query {
-    /// The bytes to ask with.
+    /// Encodes the query.
     ///
     /// # Errors
     ///
-    /// [`InvalidCommand`]: a key is outside its limits, or a query is inside another that cannot be.
+    /// [`InvalidCommand`]: a key exceeds its limits, or `AtLeast` wraps an unsupported query.
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
         self.check()?;
-        // Room for most, so that it need not grow.
+        // Large enough for most queries without reallocating.
         let mut out = BytesMut::with_capacity(64);
         self.write(&mut out);
         Ok(out.freeze())
     }
 
-    /// Reads a query; keys are slices of `bytes`.
+    /// Decodes a query. Keys are slices of `bytes`.
     ///
     /// # Errors
     ///
-    /// [`InvalidCommand`] says what is wrong.
+    /// [`InvalidCommand`]: the input is malformed or exceeds a limit.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         let mut input = bytes.clone();
         let query = match input.u8()? {
             AT_LEAST => {
                 let revision = input.u64()?;
                 let inner = input;
-                // Checked before it is decoded, so that queries cannot nest.
+                // Check before decoding, to prevent unbounded recursion.
                 if inner.first() == Some(&AT_LEAST) {
                     return Err(InvalidCommand::Unknown);
                 }
@@ -315,7 +312,7 @@ impl EventQuery {
 }
 
 impl Position {
-    /// The first change after everything that happened at a revision.
+    /// The first position after all changes of `revision`.
     pub fn after(revision: u64) -> Self {
         Self { revision: revision.saturating_add(1), ordinal: 0 }
     }

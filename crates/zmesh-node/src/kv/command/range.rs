@@ -7,13 +7,13 @@ use bytes::{Bytes, BytesMut};
 use super::{InvalidCommand, KEY_BYTES_MAX};
 use crate::codec::{Reader, Writer};
 
-/// A range of keys in the order of their bytes: the first bound is included, the second is not.
+/// A half-open range of keys in byte order: the start is inclusive, the end exclusive.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeyRange {
-    /// The first key; empty means from the first key on.
+    /// The inclusive start; empty means unbounded.
     #[doc(hidden)]
     pub start: Bytes,
-    /// The first key after the range; empty means up to the last key.
+    /// The exclusive end; empty means unbounded.
     #[doc(hidden)]
     pub end: Bytes,
 }
@@ -30,7 +30,7 @@ impl KeyRange {
         Self { end: successor(&start), start }
     }
 
-    /// Every key that begins with `prefix`; with an empty one every key.
+    /// Every key that starts with `prefix`. An empty prefix matches all keys.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = prefix.into();
         let kept = start.iter().rposition(|byte| *byte != u8::MAX).map_or(0, |last| last + 1);
@@ -41,7 +41,7 @@ impl KeyRange {
         Self { start, end: end.freeze() }
     }
 
-    /// Keys from `start`, included, to `end`, excluded. An empty bound is none.
+    /// Keys from `start` (inclusive) to `end` (exclusive). An empty bound means unbounded.
     pub fn between(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self { start: start.into(), end: end.into() }
     }
@@ -51,12 +51,12 @@ impl KeyRange {
         self.start.as_ref() <= key && (self.end.is_empty() || key < self.end.as_ref())
     }
 
-    /// Whether the range can have no key.
+    /// Whether the range cannot contain any key.
     pub fn is_empty(&self) -> bool {
         !self.end.is_empty() && self.end <= self.start
     }
 
-    /// The part that begins with a key; in reverse order, the part that ends with it.
+    /// The remainder of the range from `key` inclusive, in the given direction.
     #[doc(hidden)]
     pub fn starting_at(&self, key: &Bytes, is_reverse: bool) -> Self {
         match is_reverse {
@@ -65,7 +65,7 @@ impl KeyRange {
         }
     }
 
-    /// The part after a key; in reverse order, the part before it.
+    /// The remainder of the range from `key` exclusive, in the given direction.
     #[doc(hidden)]
     pub fn without(&self, key: &Bytes, is_reverse: bool) -> Self {
         match is_reverse {
@@ -85,7 +85,7 @@ impl KeyRange {
         Ok(range)
     }
 
-    /// A bound may be one byte longer than a key, so that there is a bound right after every key.
+    /// Validates the bounds. A bound may be one byte longer than a key, so that every key has a successor.
     pub(super) fn check(&self) -> Result<(), InvalidCommand> {
         let is_long = |bound: &Bytes| bound.len() > KEY_BYTES_MAX + 1;
         if is_long(&self.start) || is_long(&self.end) { Err(InvalidCommand::Key) } else { Ok(()) }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A prefix that ends in the highest byte has no successor of its own length.
+    /// A prefix that ends in 0xff has no successor of the same length.
     #[test]
     fn prefix_ends_before_the_next_one() {
         assert_eq!(KeyRange::prefix("ab"), KeyRange::between("ab", "ac"));
@@ -115,9 +115,9 @@ mod tests {
     }
 
     proptest! {
-        /// However it is built, a range means what its name says.
+        /// Prefix and single-key ranges contain exactly the expected keys.
         #[test]
-        fn range_contains_what_it_is_named_for(key in prop::collection::vec(253_u8.., 0..4),
+        fn prefix_and_key_ranges_match_exactly(key in prop::collection::vec(253_u8.., 0..4),
                                                other in prop::collection::vec(253_u8.., 0..4)) {
             let range = KeyRange::prefix(other.clone());
             prop_assert_eq!(range.contains(&key), key.starts_with(&other));

@@ -1,4 +1,4 @@
-//! Responses of the store, as bytes.
+//! Store responses and their encoding.
 //!
 //! ```text
 //! response   0 | revision u64                                              done
@@ -15,7 +15,7 @@
 //! entry      key | revision u64 | created u64 | version u64 | lease u64, 0 none | value
 //! optional   0, or 1 | entry
 //! page       revision u64 | matched u64 | next key, empty none | count u32 | entry...
-//! event      revision u64 | key | optional (none: cleared) | optional (what was there before)
+//! event      revision u64 | key | optional (none: cleared) | optional (previous entry)
 //! unmet      0, or 1 | condition u8 | revision of its key u64
 //! result     1 | number i64                                                ADD
 //!            2 | was there u8 | optional                                   CLEAR
@@ -26,7 +26,7 @@
 //! lease      id u64 | time to live in ms u64 | keys u64
 //! ```
 //!
-//! Pure; see the [module above](super) for lengths and numbers.
+//! Pure. See the [parent module](super) for the encoding of lengths and numbers.
 
 use std::time::Duration;
 
@@ -48,49 +48,48 @@ const LEASES: u8 = 8;
 const STATE: u8 = 9;
 const FAILED: u8 = 10;
 
-/// The operation by which a failure for a mirror differs from one for a lock: no transaction has so many. Clients that
-/// know no mirrors take it for a lock that somebody else holds.
+/// The operation index that distinguishes `Mirrored` from `Fenced`; no transaction has this many operations. Clients that predate mirrors decode the failure as `Fenced`.
 const MIRRORED: u8 = u8::MAX;
 
-/// A response of the store.
+/// A response from the store.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Response {
-    /// The key has no value, which is not the same as an empty one.
+    /// The key does not exist, which is distinct from having an empty value.
     Absent {
-        /// The revision of the last change of the store.
+        /// The store's latest revision.
         revision: u64,
     },
-    /// The change was made; or there was no key to clear.
+    /// The command was applied. This includes deleting a key that did not exist.
     Done {
-        /// The revision of the last change of the store: this one, if it changed anything.
+        /// The store's latest revision, which is this command's if it changed anything.
         revision: u64,
     },
     /// A key with its metadata.
     Entry {
-        /// The revision of the last change of the store.
+        /// The store's latest revision.
         revision: u64,
         /// The key with its value and metadata.
         entry: Entry,
     },
-    /// Changes.
+    /// A page of changes.
     Events(Events),
-    /// The operation could not be done, and nothing was changed.
+    /// The operation failed, and nothing was changed.
     Failed {
-        /// Which operation of a transaction failed, from 0; for [`Failure::Fenced`], which condition.
+        /// The zero-based index of the failed operation in a transaction; for [`Failure::Fenced`], that of the condition.
         operation: u8,
-        /// Why.
+        /// The reason.
         failure: Failure,
     },
     /// The lease that was granted or renewed, or the leases that were listed.
     Leases {
-        /// The revision of the last change of the store.
+        /// The store's latest revision.
         revision: u64,
         /// Sorted by id.
         leases: Vec<Lease>,
     },
-    /// Keys.
+    /// A page of keys.
     Page(Page),
-    /// The bytes were not a valid command or query; nothing was changed.
+    /// The command or query was invalid, and nothing was changed.
     Refused(InvalidCommand),
     /// The size of the store.
     State(State),
@@ -98,9 +97,9 @@ pub enum Response {
     Transaction(Settled),
     /// The value of the key.
     Value {
-        /// The revision of the last change of the key.
+        /// The revision of the key's last modification.
         revision: u64,
-        /// Its value.
+        /// The value.
         value: Bytes,
     },
 }
@@ -108,20 +107,20 @@ pub enum Response {
 /// The result of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Settled {
-    /// The revision of the last change of the store: this one, if it changed anything.
+    /// The store's latest revision, which is this command's if it changed anything.
     pub revision: u64,
-    /// The first condition that did not hold. If there is one, the operations of `otherwise` were applied.
+    /// The first condition that failed, if any. In that case the `otherwise` operations were applied.
     pub unmet: Option<Unmet>,
     /// The result of each operation, in order.
     pub results: Vec<StepResult>,
 }
 
-/// A condition that did not hold.
+/// A failed condition.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Unmet {
-    /// The number of the condition, from 0.
+    /// The zero-based index of the condition.
     pub condition: u8,
-    /// The revision of its key; 0 if the key has no value.
+    /// The revision of its key, or 0 if the key does not exist.
     pub current: u64,
 }
 
@@ -130,27 +129,27 @@ pub struct Unmet {
 pub enum StepResult {
     /// The new value of the counter.
     Added(i64),
-    /// The key has no value any more.
+    /// The key was deleted.
     Cleared {
-        /// Whether it had one.
+        /// Whether the key existed.
         was_there: bool,
-        /// What it had, if requested.
+        /// The previous entry, if requested.
         previous: Option<Entry>,
     },
-    /// The keys of a range were cleared.
+    /// The keys in a range were deleted.
     ClearedRange {
-        /// How many.
+        /// The number of keys deleted.
         cleared: u32,
-        /// Whether there are more keys in the range, which were not cleared.
+        /// Whether undeleted keys remain in the range.
         has_more: bool,
     },
-    /// The key with its value; none if it has none.
+    /// The entry, or `None` if the key does not exist.
     Got(Option<Entry>),
-    /// A page.
+    /// A page of keys.
     Listed(Page),
-    /// The key has the value.
+    /// The key was set.
     Set {
-        /// What it had before, if requested.
+        /// The previous entry, if requested.
         previous: Option<Entry>,
     },
 }
@@ -158,81 +157,81 @@ pub enum StepResult {
 /// A lease.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Lease {
-    /// Its id: the revision of the command that granted it.
+    /// The lease id, which is the revision of the command that granted it.
     pub id: u64,
-    /// How long it lasts without being renewed.
+    /// The time to live without renewal.
     pub ttl: Duration,
-    /// The number of keys that are attached to it.
+    /// The number of attached keys.
     pub keys: u64,
 }
 
 /// The size of the store.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct State {
-    /// The revision of the last change.
+    /// The latest revision.
     pub revision: u64,
-    /// The first revision that can be read, and after which a watch can begin.
+    /// The oldest revision that can be read or watched from.
     pub first: u64,
-    /// Keys that have a value.
+    /// The number of keys.
     pub keys: u64,
-    /// Their bytes, as the limits count them.
+    /// The size of the current keys and values, as counted against the limits.
     pub bytes: u64,
-    /// Changes in the history.
+    /// The number of changes in the history.
     pub history_changes: u64,
-    /// Their bytes, as the limits count them.
+    /// The size of the history, as counted against the limits.
     pub history_bytes: u64,
-    /// The limits for these numbers.
+    /// The configured limits.
     pub limits: Limits,
 }
 
-/// Why an operation could not be done.
+/// Why the store could not perform an operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The store, or the replica, has not reached this revision.
-    #[error("the store is at revision {revision}, which is before the one asked for")]
+    /// The store or replica has not reached the requested revision.
+    #[error("the store is at revision {revision}, behind the requested revision")]
     Behind {
-        /// The revision that it has reached.
+        /// The revision reached so far.
         revision: u64,
     },
-    /// The history no longer has what was requested.
-    #[error("compacted: the first revision that is known is {first}")]
+    /// The requested revision has been compacted.
+    #[error("compacted: the oldest available revision is {first}")]
     Compacted {
-        /// The first revision that can be read, and after which a watch can begin.
+        /// The oldest revision that can be read or watched from.
         first: u64,
     },
-    /// The lock is not held with this token any more.
+    /// The lock is no longer held with this fencing token.
     #[error("the lock is not held with this token")]
     Fenced,
-    /// The lease has as many keys as it may have.
-    #[error("too many keys go with the lease")]
+    /// The lease has reached its limit of attached keys.
+    #[error("too many keys are attached to the lease")]
     LeaseFull,
-    /// There is no such lease: it has expired, or was revoked.
+    /// The lease does not exist: it has expired or was revoked.
     #[error("there is no lease {lease}")]
     LeaseUnknown {
-        /// Its id.
+        /// The lease id.
         lease: u64,
     },
-    /// The key is a copy of one in another cluster, and changes only with that.
-    #[error("the key is a mirror of another cluster's, and only `zmesh mirror` changes it")]
+    /// The key mirrors one in another cluster and can only be changed there.
+    #[error("the key is a mirror of a key in another cluster, and only `zmesh mirror` changes it")]
     Mirrored,
-    /// The value is not a number, or the sum does not fit into 64 bits.
-    #[error("the value is not a counter, or would not fit into one")]
+    /// The value is not an integer, or the sum overflows 64 bits.
+    #[error("the value is not a counter, or the sum would overflow")]
     NotNumber,
-    /// The store would exceed its size limit. Clearing keys still works.
-    #[error("the store may have {bytes_max} bytes and no more: clear keys, or raise the limit")]
+    /// The store would exceed its size limit. Deleting keys still works.
+    #[error("the store is limited to {bytes_max} bytes: clear keys, or raise the limit")]
     Quota {
         /// The limit.
         bytes_max: u64,
     },
-    /// The results of the transaction are too large for one answer.
+    /// The transaction's results are too large for one response.
     #[error("the results of the transaction are too large")]
     ResultsTooLarge,
 }
 
-/// The bytes are not a response.
+/// The bytes are not a valid response.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("not a response of the key-value store")]
+#[error("malformed key-value store response")]
 pub struct InvalidResponse;
 
 impl From<Malformed> for InvalidResponse {
@@ -242,7 +241,7 @@ impl From<Malformed> for InvalidResponse {
 }
 
 impl Response {
-    /// The bytes of the answer.
+    /// Encodes the response.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -289,11 +288,11 @@ impl Response {
         out.freeze()
     }
 
-    /// Reads an answer; keys and values are slices of `bytes`.
+    /// Decodes a response. Keys and values are slices of `bytes`.
     ///
     /// # Errors
     ///
-    /// [`InvalidResponse`]: the bytes are something else.
+    /// [`InvalidResponse`]: the input is malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidResponse> {
         let mut input = bytes.clone();
         let response = match input.u8()? {
@@ -343,7 +342,7 @@ impl Settled {
                 out.put_u64_le(unmet.current);
             }
         }
-        out.put_u8(u8::try_from(self.results.len()).expect("transactions are short"));
+        out.put_u8(u8::try_from(self.results.len()).expect("transaction size is bounded"));
         self.results.iter().for_each(|result| result.write(out));
     }
 
@@ -452,7 +451,7 @@ impl State {
 }
 
 impl Failure {
-    /// The number on the wire, and the detail that goes with it.
+    /// The failure number and detail value on the wire.
     const fn numbers(self) -> (u8, u64) {
         match self {
             Self::Behind { revision } => (1, revision),

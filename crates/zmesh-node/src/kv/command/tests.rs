@@ -1,4 +1,4 @@
-//! Commands, queries and responses survive the round trip, and nothing else is taken for one.
+//! Encoding tests: commands, queries and responses round-trip, and invalid input is rejected.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn set(key: usize, value: usize) -> Result<Bytes, InvalidCommand> {
     Command::Set { key: vec![b'k'; key].into(), value: vec![b'v'; value].into() }.encode()
 }
 
-/// Both sides of each limit: what was accepted once is in the log for ever.
+/// Checks both sides of each limit, because accepted commands persist in the log.
 #[test]
 fn limits_hold_on_both_sides() {
     assert!(set(1, 0).is_ok());
@@ -28,9 +28,9 @@ fn limits_hold_on_both_sides() {
     assert_eq!(Command::decode(&long), Err(InvalidCommand::Truncated));
 }
 
-/// A transaction is one entry of the log, so that its parts are counted together.
+/// A transaction is one log entry, so conditions and operations share one limit.
 #[test]
-fn transaction_has_so_many_parts_and_no_more() {
+fn transaction_size_is_limited() {
     let with = |conditions: usize, then: usize| {
         let key = Bytes::from_static(b"k");
         let condition = Condition::Exists { key: key.clone() };
@@ -44,7 +44,7 @@ fn transaction_has_so_many_parts_and_no_more() {
     assert_eq!(with(1, OPERATIONS_MAX).encode(), Err(InvalidCommand::TooMany));
 }
 
-/// A query in a query in a query would be a way to run out of stack.
+/// Deeply nested queries could overflow the stack.
 #[test]
 fn queries_do_not_nest() {
     let inner = Query::AtLeast { revision: 1, query: Box::new(Query::State) };
@@ -263,7 +263,7 @@ fn response() -> impl Strategy<Value = Response> {
     ]
 }
 
-/// What begins as one of these must not be taken for a smaller one.
+/// Whether no truncation of `bytes` decodes to `whole`.
 fn all_cuts_differ<T: PartialEq>(
     bytes: &Bytes,
     whole: &T,
@@ -273,7 +273,7 @@ fn all_cuts_differ<T: PartialEq>(
 }
 
 proptest! {
-    /// Keys and values are bytes: no value of a byte means anything.
+    /// Keys and values are opaque: no byte value is special.
     #[test]
     fn commands_survive_the_round_trip(command in command()) {
         let bytes = command.encode().unwrap();
@@ -288,7 +288,7 @@ proptest! {
         prop_assert_eq!(Query::decode(&bytes), Ok(query));
     }
 
-    /// An empty value, no value and a refusal are three things.
+    /// An empty value, an absent key and a refusal stay distinct.
     #[test]
     fn responses_survive_the_round_trip(response in response()) {
         let bytes = response.encode();
@@ -296,8 +296,7 @@ proptest! {
         prop_assert_eq!(Response::decode(&bytes), Ok(response));
     }
 
-    /// The bytes come from a peer: whatever they are, the answer is a value, and there is one way
-    /// to write what they say.
+    /// Arbitrary peer input never panics, and every accepted encoding is canonical.
     #[test]
     fn decoding_never_panics(kind in 0_u8..12, bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         let bytes = Bytes::from([&[kind], &bytes[..]].concat());

@@ -1,4 +1,4 @@
-//! Transactions: conditions, and the operations to apply in one entry if they hold or if they do not.
+//! Transactions: conditions and two branches of operations, applied in one log entry.
 //!
 //! ```text
 //! transaction  conditions u8 | condition... | then u8 | operation... | otherwise u8 | operation...
@@ -15,7 +15,7 @@
 //!              6 | selection                                         LIST
 //! ```
 //!
-//! Pure; see the [module above](super) for lengths and numbers.
+//! Pure. See the [parent module](super) for the encoding of lengths and numbers.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -24,111 +24,110 @@ use super::range::KeyRange;
 use super::{InvalidCommand, check_key, check_value};
 use crate::codec::{Reader, Writer};
 
-/// Conditions and operations that a transaction may have, all together.
+/// Maximum conditions and operations per transaction, combined.
 pub const OPERATIONS_MAX: usize = 128;
 
-/// Operations that are applied together or not at all, in one entry of the log.
+/// Operations that are applied atomically, in one log entry.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Transaction {
-    /// All of them must hold for `then` to be applied.
+    /// The conditions, which must all hold for `then` to be applied.
     pub conditions: Vec<Condition>,
-    /// Applied if they hold.
+    /// Applied if all conditions hold.
     pub then: Vec<Operation>,
-    /// Applied if one of them does not.
+    /// Applied if any condition fails.
     pub otherwise: Vec<Operation>,
 }
 
 /// A condition on a key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Condition {
-    /// The key has no value.
+    /// The key does not exist.
     Absent {
         /// The key.
         key: Bytes,
     },
-    /// The key has a value.
+    /// The key exists.
     Exists {
         /// The key.
         key: Bytes,
     },
-    /// A lock is still held with this token. If not, the whole transaction is refused, including `otherwise`.
+    /// A lock is still held with this fencing token. If not, the whole transaction is rejected, including `otherwise`.
     Held {
         /// The key of the lock.
         key: Bytes,
         /// The fencing token.
         token: u64,
     },
-    /// A condition on a number that the store keeps with the key. All numbers of a key without a value are 0.
+    /// Compares a numeric metadata field of the key. All fields of a missing key are 0.
     Number {
         /// The key.
         key: Bytes,
-        /// Which number.
+        /// The field to compare.
         field: Field,
-        /// How it must compare to `number`.
+        /// How the field must compare to `number`.
         comparison: Comparison,
-        /// The number to compare it with.
+        /// The right-hand side of the comparison.
         number: u64,
     },
-    /// A condition on the value of the key. A key without a value is never equal.
+    /// Compares the key's value. A missing key equals no value.
     Value {
         /// The key.
         key: Bytes,
         /// Whether the values must be equal, or must differ.
         is_equal: bool,
-        /// The value to compare it with.
+        /// The value to compare with.
         value: Bytes,
     },
 }
 
-/// A number that the store keeps with a value.
+/// A numeric metadata field of a key.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
 pub enum Field {
     /// The revision at which the key was created.
     Created = 1,
-    /// The lease it is attached to; 0 for none.
+    /// The attached lease, or 0 for none.
     Lease = 2,
-    /// The revision of its last change.
+    /// The revision of the last modification.
     Revision = 3,
-    /// Changes since it was created, this one included.
+    /// The number of writes since creation, starting at 1.
     Version = 4,
 }
 
-/// How two numbers compare.
+/// A numeric comparison operator.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
 pub enum Comparison {
-    /// The key's number is equal.
+    /// The field equals the number.
     Equal = 1,
-    /// The key's number is higher.
+    /// The field is greater than the number.
     Greater = 2,
-    /// The key's number is lower.
+    /// The field is less than the number.
     Less = 3,
-    /// The key's number differs.
+    /// The field differs from the number.
     NotEqual = 4,
 }
 
-/// One operation of a transaction. It sees what the ones before it did.
+/// One operation of a transaction. It sees the effects of earlier operations.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Operation {
-    /// Adds to a counter: a value that is a decimal number from -2^63 to 2^63 - 1. A key without a
-    /// value counts as 0.
+    /// Adds to a counter, stored as a decimal number from -2^63 to 2^63 - 1. A missing key counts as 0.
     Add {
         /// The key.
         key: Bytes,
-        /// What is added.
+        /// The amount to add.
         delta: i64,
     },
-    /// Removes a key.
+    /// Deletes a key.
     Clear {
         /// The key.
         key: Bytes,
-        /// Whether to return what the key had.
+        /// Whether to return the previous entry.
         wants_previous: bool,
     },
-    /// Removes the keys of a range, but at most the first 4,096.
+    /// Deletes the keys in a range, up to the first 4,096.
     ClearRange {
-        /// Which keys.
+        /// The keys to delete.
         range: KeyRange,
     },
     /// Reads a key.
@@ -136,20 +135,20 @@ pub enum Operation {
         /// The key.
         key: Bytes,
     },
-    /// Reads a page of keys. Its revision must be 0: it reads the present state.
+    /// Reads a page of keys from the current state. The selection's revision must be 0.
     List {
-        /// Which page.
+        /// The page to read.
         selection: Selection,
     },
     /// Sets the value of a key.
     Set {
         /// The key.
         key: Bytes,
-        /// Its new value.
+        /// The new value.
         value: Bytes,
-        /// The lease that the key is attached to; without one it stays, even if it was attached before.
+        /// The lease to attach the key to. `None` detaches it from any previous lease.
         lease: Option<u64>,
-        /// Whether to return what the key had before.
+        /// Whether to return the previous entry.
         wants_previous: bool,
     },
 }
@@ -157,7 +156,7 @@ pub enum Operation {
 impl Comparison {
     const ALL: [Self; 4] = [Self::Equal, Self::Greater, Self::Less, Self::NotEqual];
 
-    /// Whether `left` and `right` compare like this.
+    /// Evaluates the comparison for `left` and `right`.
     pub fn holds(self, left: u64, right: u64) -> bool {
         match self {
             Self::Equal => left == right,
@@ -173,17 +172,17 @@ impl Field {
 }
 
 impl Condition {
-    /// The key has no value.
+    /// The key does not exist.
     pub fn absent(key: impl Into<Bytes>) -> Self {
         Self::Absent { key: key.into() }
     }
 
-    /// The key has a value.
+    /// The key exists.
     pub fn exists(key: impl Into<Bytes>) -> Self {
         Self::Exists { key: key.into() }
     }
 
-    /// The last change of the key was at this revision; 0 if it has no value.
+    /// The key was last modified at this revision, where 0 means that it does not exist.
     pub fn revision(key: impl Into<Bytes>, revision: u64) -> Self {
         Self::Number {
             key: key.into(),
@@ -198,7 +197,7 @@ impl Condition {
         Self::Value { key: key.into(), is_equal: true, value: value.into() }
     }
 
-    /// The key that it is about.
+    /// The key that the condition tests.
     pub fn key(&self) -> &Bytes {
         match self {
             Self::Absent { key }
@@ -266,7 +265,7 @@ impl Operation {
         Self::Add { key: key.into(), delta }
     }
 
-    /// Removes a key.
+    /// Deletes a key.
     pub fn clear(key: impl Into<Bytes>) -> Self {
         Self::Clear { key: key.into(), wants_previous: false }
     }

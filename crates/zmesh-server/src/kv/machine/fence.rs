@@ -1,11 +1,10 @@
-//! Fencing: a write under a lock is refused once somebody else may hold the lock.
+//! Fencing: a fenced write is rejected once another client may hold the lock.
 //!
-//! Pure. The token is the revision at which the key of the lock was created, so it never comes again. The write
-//! and this check are one step, so nobody can take the lock in between.
+//! Pure. The fencing token is the creation revision of the lock's key, so it is never reused. The check is atomic with the write, so the lock cannot change hands in between.
 
 use super::version::Version;
 
-/// Whether the key of a lock is still the one that was created with this token.
+/// Whether the lock's key still exists and was created with this fencing token.
 pub(super) fn is_held(present: Option<&Version>, token: u64) -> bool {
     present.is_some_and(|it| it.created == token)
 }

@@ -1,11 +1,8 @@
-//! The changes of the store in order, each with the version that it replaced.
+//! The store's change history, in order, with the version that each change replaced.
 //!
-//! A change also knows how far back the previous change of the same key is. So the versions of a key are a
-//! chain from the present one back, and the oldest change can simply be dropped. A chain may be as long as
-//! the history; to find old versions faster, the first change of a key in each [`BLOCK`] of changes also
-//! links to the previous such change of the key.
+//! Each change records the distance to the previous change of the same key. A key's versions thus form a backward chain from the current one, and the oldest change can simply be dropped. A chain may be as long as the history. To speed up lookups, a key's first change in each [`BLOCK`] is marked and links to its previous marked change.
 //!
-//! Images that are being written share the history, as they share the keys.
+//! Snapshots in progress share the history, as they share the keys.
 //!
 //! Pure. Invariants: changes are sorted by revision, and those of one revision by key; a key has at most one
 //! change in each revision.
@@ -16,21 +13,21 @@ use std::iter::{once, successors};
 use super::version::Version;
 use crate::cow::Queue;
 
-/// Changes of which the first of each key is marked.
+/// The number of changes per block. The first change of each key in a block is marked.
 const BLOCK: u64 = 1_024;
 
-/// Old changes whose versions are loaded into the processor's cache together, before they are forgotten.
+/// How many old changes are prefetched into the CPU cache at a time before being dropped.
 const PREFETCHED: usize = 32;
 
-/// A change that is remembered.
+/// A change in the history.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
     pub(super) now: Version,
-    /// What the key had before, or that it had been cleared.
+    /// The previous version, which may be a tombstone.
     before: Option<Version>,
-    /// Changes since the last one of the same key; 0 if there was none.
+    /// The distance to the previous change of the same key, or 0 if there is none.
     previous: u32,
-    /// Of a change that is marked, changes since the last one of the same key that was; else 0.
+    /// For a marked change, the distance to the key's previous marked change; otherwise 0.
     mark: u32,
 }
 
@@ -49,29 +46,29 @@ impl Event {
     }
 }
 
-/// The last version of a key, and where its history begins. Changes have numbers, from 1.
+/// A key's latest version and the heads of its history chains. Changes are numbered from 1.
 #[derive(Clone, Debug)]
 pub(super) struct Latest {
     pub(super) version: Version,
-    /// The change that made it, if that was ever remembered; else 0.
+    /// The number of the change that created this version, or 0 if it was never in the history.
     number: u64,
-    /// The last change that is marked; 0 for none.
+    /// The number of the last marked change, or 0 for none.
     mark: u64,
 }
 
 impl Latest {
-    /// A version that was not made by a remembered change.
+    /// A version whose change is not in the history.
     pub(super) fn given(version: Version) -> Self {
         Self { version, number: 0, mark: 0 }
     }
 
-    /// The first version that is known, and the change that makes it.
+    /// Creates a key's first known version and the corresponding change.
     pub(super) fn first(version: Version, number: u64) -> (Self, Event) {
         let event = Event { now: version.clone(), before: None, previous: 0, mark: 0 };
         (Self { version, number, mark: 0 }, event)
     }
 
-    /// Takes the next version.
+    /// Replaces the version and returns the change.
     pub(super) fn change(&mut self, now: Version, number: u64) -> Event {
         let before = Some(std::mem::replace(&mut self.version, now.clone()));
         let previous = distance(std::mem::replace(&mut self.number, number), number);
@@ -83,16 +80,16 @@ impl Latest {
     }
 }
 
-/// How far back a change is; 0 if there is none, or if it is too far back.
+/// The distance between two changes, or 0 if there is no earlier one or it is too far back.
 fn distance(from: u64, to: u64) -> u32 {
     if from == 0 { 0 } else { u32::try_from(to - from).unwrap_or(0) }
 }
 
-/// See the module.
+/// The retained changes, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     events: Queue<Event>,
-    /// Changes that were before them.
+    /// The number of changes already dropped.
     forgotten: u64,
 }
 
@@ -114,7 +111,7 @@ impl History {
         self.events.get(0)
     }
 
-    /// Forgets the oldest change, if it is not after a revision.
+    /// Drops and returns the oldest change if it is at or before `revision`.
     pub(super) fn forget(&mut self, revision: u64) -> Option<Event> {
         self.oldest().filter(|event| event.revision() <= revision)?;
         if self.forgotten.is_multiple_of(PREFETCHED as u64) {
@@ -126,12 +123,12 @@ impl History {
         self.events.pop_front()
     }
 
-    /// A change by its place among those that are remembered.
-    pub(super) fn get(&self, place: usize) -> Option<&Event> {
-        self.events.get(place)
+    /// The retained change at a zero-based position.
+    pub(super) fn get(&self, position: usize) -> Option<&Event> {
+        self.events.get(position)
     }
 
-    /// Changes from one place to before another, both within the length.
+    /// The changes at positions `start..end`, which must be in bounds.
     pub(super) fn range(
         &self,
         start: usize,
@@ -140,17 +137,17 @@ impl History {
         self.events.range(start..end)
     }
 
-    /// From the newest back.
+    /// Iterates from newest to oldest.
     pub(super) fn newest(&self) -> impl Iterator<Item = &Event> {
         self.events.iter().rev()
     }
 
-    /// The place of the first change that is not before a revision.
-    pub(super) fn place(&self, revision: u64) -> usize {
+    /// The position of the first change at or after `revision`.
+    pub(super) fn position_of(&self, revision: u64) -> usize {
         self.events.partition_point(|event| event.revision() < revision)
     }
 
-    /// The newest version up to a revision, which may be a clearing.
+    /// The newest version at or before `revision`, which may be a tombstone.
     pub(super) fn at<'a>(&'a self, latest: &'a Latest, revision: u64) -> Option<&'a Version> {
         if latest.version.revision <= revision {
             return Some(&latest.version);
@@ -159,14 +156,13 @@ impl History {
         self.back_from(nearest, revision).last()?.1.before.as_ref()
     }
 
-    /// The chains of all keys, for going through all versions.
+    /// Builds the chains of all keys, for iterating over every version.
     pub(super) fn chains(&self) -> Chains<'_> {
         let links = self.events.iter().map(|event| (event.previous, event.before.as_ref()));
         Chains { links: links.collect(), forgotten: self.forgotten }
     }
 
-    /// The versions after a revision that are known, the oldest first; it looks at no more of them than
-    /// are taken, and at those around.
+    /// The retained versions after a revision, oldest first. Lazy: it visits only the blocks from which versions are consumed.
     pub(super) fn versions<'a>(
         &'a self,
         latest: &'a Latest,
@@ -183,7 +179,7 @@ impl History {
         before.chain(once(&latest.version)).filter(move |version| version.revision > after)
     }
 
-    /// The last change of a key, and those that are marked, back to a revision.
+    /// The numbers of a key's last change and of its marked changes after a revision, newest first.
     fn heads(&self, latest: &Latest, after: u64) -> impl Iterator<Item = u64> {
         let marks = successors(Some(latest.mark), |mark| {
             Some(mark - u64::from(self.numbered(*mark)?.mark)).filter(|before| before < mark)
@@ -194,7 +190,7 @@ impl History {
         once(latest.number).chain(marks).take_while(is_after)
     }
 
-    /// A change and those of the same key before it, with their numbers, back to a revision.
+    /// Follows a key's chain backwards from change `number`, yielding the changes after a revision with their numbers.
     fn back_from(&self, number: u64, after: u64) -> impl Iterator<Item = (u64, &Event)> {
         let find = move |number: u64| {
             let event = self.numbered(number).filter(|event| event.revision() > after)?;
@@ -211,17 +207,16 @@ impl History {
     }
 }
 
-/// Nothing but the chains, close together: they lead all over the history, and to look at each change on
-/// the way would take several times as long.
+/// A compact copy of the chain links. Chains jump across the whole history, so following them through the changes themselves would be several times slower.
 pub(super) struct Chains<'a> {
-    /// Of each change, how far back the last one of the same key is, and what it replaced.
+    /// For each change, the distance to the key's previous change and the replaced version.
     links: Vec<(u32, Option<&'a Version>)>,
-    /// Changes that were before them.
+    /// The number of changes already dropped.
     forgotten: u64,
 }
 
 impl<'a> Chains<'a> {
-    /// Adds all versions of a key that are known, the newest first.
+    /// Appends all retained versions of a key, newest first.
     pub(super) fn collect(&self, latest: &'a Latest, versions: &mut Vec<&'a Version>) {
         versions.push(&latest.version);
         let mut number = latest.number;
@@ -232,8 +227,8 @@ impl<'a> Chains<'a> {
     }
 
     fn link(&self, number: u64) -> Option<(u32, Option<&'a Version>)> {
-        let place = number.checked_sub(self.forgotten + 1)?;
-        self.links.get(usize::try_from(place).ok()?).copied()
+        let position = number.checked_sub(self.forgotten + 1)?;
+        self.links.get(usize::try_from(position).ok()?).copied()
     }
 }
 
@@ -248,7 +243,7 @@ mod tests {
         Version::new(Key::new(key), b"value", numbers)
     }
 
-    /// Two keys that change in turns, and what is known of the first.
+    /// A history of two alternately changing keys, and the latest version of the first.
     fn filled(changes: u64) -> (History, Latest) {
         let mut history = History::default();
         let mut keys = [b"a", b"b"].map(|key| Latest::given(set(key, 1)));
@@ -278,7 +273,7 @@ mod tests {
                 assert!(found.eq(expected), "after {after}, {forgotten} forgotten");
             }
         }
-        // Whoever writes an image has all of it as it was.
+        // A snapshot in progress still sees the full history.
         let mut versions = Vec::new();
         image.chains().collect(&before, &mut versions);
         assert!(
@@ -290,9 +285,9 @@ mod tests {
         );
     }
 
-    /// What was long ago is not as far away as there were changes since.
+    /// Finding an old version must take far fewer steps than there were changes since.
     #[test]
-    fn marks_make_the_way_short() {
+    fn marks_shorten_lookups() {
         let (history, latest) = filled(100_000);
         let heads: Vec<u64> = history.heads(&latest, 10).collect();
         assert!((90..100).contains(&heads.len()), "{} for 50,000 changes", heads.len());
@@ -301,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_one_revision_are_told_apart() {
+    fn changes_of_one_revision_are_distinguished() {
         let mut history = History::default();
         let mut keys: Vec<_> = (0..9).map(|key| Latest::given(set(&[key], 1))).collect();
         for revision in 2..5 {
@@ -310,7 +305,10 @@ mod tests {
                 history.push(latest.change(now, history.next()));
             }
         }
-        assert_eq!((history.place(2), history.place(3), history.place(9)), (0, 9, 27));
+        assert_eq!(
+            (history.position_of(2), history.position_of(3), history.position_of(9)),
+            (0, 9, 27)
+        );
         for latest in &keys {
             let found = history.at(latest, 3).unwrap();
             assert_eq!((found.key(), found.revision), (latest.version.key(), 3));

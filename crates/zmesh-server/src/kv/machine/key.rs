@@ -1,5 +1,4 @@
-//! Keys as the store's maps hold them. A short key lies in the map's node, so comparing it reads no other
-//! memory. A long one is shared, so copying a node for an image copies no key.
+//! The in-memory key representation. Short keys are stored inline in the map node, so comparisons need no pointer chasing. Long keys are reference-counted, so copying a node for a snapshot copies no key.
 //!
 //! Pure. Invariant: keys are ordered by their bytes, and equal keys are stored the same way.
 
@@ -8,7 +7,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-/// The longest key that is stored inline: with its length and the tag, it is as large as a shared one.
+/// The longest inline key. With its length and tag, it is the same size as a shared key.
 const SHORT_BYTES_MAX: usize = 22;
 
 /// The bytes of a key.
@@ -66,7 +65,7 @@ impl Ord for Key {
     }
 }
 
-/// The first and the last bytes of a short key, with the zeros after it. As numbers they compare without a call.
+/// The leading and trailing bytes of a zero-padded short key as integers, which compare without a function call.
 #[inline]
 fn numbers(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
     let first = bytes.first_chunk().copied().map_or(0, u128::from_be_bytes);
@@ -93,7 +92,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// The maps are searched with bytes and sorted by keys: the two orders must be one.
+        /// Maps are sorted by `Key` but searched by byte slice, so the two orders must agree.
         #[test]
         fn keys_are_ordered_as_their_bytes(
             start in prop::collection::vec(0_u8..3, 0..25),

@@ -1,10 +1,8 @@
-//! Leases: keys that are cleared when their lease is not renewed in time.
+//! Leases: attached keys are deleted when the lease is not renewed in time.
 //!
-//! As for [sessions](crate::replica::sessions), the leader's timer only proposes the end of a lease; a
-//! replicated command decides it. The command names the last renewal that the timer knew, and does nothing if
-//! there was another one since.
+//! As with [sessions](crate::replica::sessions), the leader's timer only proposes the expiry, and a replicated command decides it. The command names the last renewal known to the timer, and has no effect if the lease was renewed since.
 //!
-//! Pure. Invariant: a key is attached to a lease here exactly if its present version says so.
+//! Pure. Invariant: a key is attached to a lease here if and only if its current version names that lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,28 +15,28 @@ use super::version::Version;
 use crate::cow::Map;
 use crate::replica::{Alarm, Effects};
 
-/// The shortest time to live, whatever was asked for.
+/// The minimum TTL. Shorter requests are raised to it.
 pub const LEASE_TTL_MIN: Duration = Duration::from_millis(100);
-/// The longest.
+/// The maximum TTL. Longer requests are lowered to it.
 pub const LEASE_TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The most leases.
+/// The maximum number of leases.
 pub const LEASES_MAX: usize = 65_536;
-/// The most keys that may be attached to one lease: they are cleared in one entry.
+/// Maximum keys per lease, bounded because they are all deleted in one entry.
 pub const LEASE_KEYS_MAX: usize = 65_536;
 
-/// The leases that there are.
+/// The active leases.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
-    /// Shares its nodes with images that are being written.
+    /// Shares its nodes with snapshots in progress.
     pub(super) open: Map<u64, Terms>,
     attached: BTreeMap<u64, BTreeSet<Key>>,
 }
 
-/// How long a lease lasts.
+/// A lease's TTL and last renewal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Terms {
     pub(super) ttl: Duration,
-    /// Number of the command that granted it or kept it alive last.
+    /// The number of the command that last granted or renewed the lease.
     pub(super) kept: u64,
 }
 
@@ -71,12 +69,12 @@ impl Leases {
         Ok(self.describe(lease, terms))
     }
 
-    /// Whether a lease was not renewed since its time began.
-    pub(super) fn is_over(&self, lease: u64, kept: u64) -> bool {
+    /// Whether the lease exists and has not been renewed since `kept`.
+    pub(super) fn is_expired(&self, lease: u64, kept: u64) -> bool {
         self.open.get(&lease).is_some_and(|terms| terms.kept == kept)
     }
 
-    /// Ends a lease, and returns the keys that are attached to it.
+    /// Removes a lease and returns its attached keys.
     pub(super) fn end(&mut self, lease: u64, effects: &mut Effects) -> Result<Vec<Bytes>, Failure> {
         self.open.remove(&lease).ok_or(Failure::LeaseUnknown { lease })?;
         effects.clear_alarm(lease);
@@ -85,7 +83,7 @@ impl Leases {
         Ok(keys.collect())
     }
 
-    /// Checks that so many more keys can be attached to a lease.
+    /// Checks that `more` additional keys can be attached to a lease.
     pub(super) fn check(&self, lease: u64, more: usize) -> Result<(), Failure> {
         match self.open.contains_key(&lease) {
             false => Err(Failure::LeaseUnknown { lease }),
@@ -132,14 +130,14 @@ impl Leases {
 impl Terms {
     fn alarm(self, lease: u64) -> Alarm {
         let command = Command::Expire { lease, kept: self.kept }.encode();
-        let command = command.expect("it has no key and no value");
+        let command = command.expect("an expiry command is always valid");
         Alarm { id: lease, after: self.ttl, command }
     }
 }
 
 impl PartialEq for Leases {
     fn eq(&self, other: &Self) -> bool {
-        // The attached keys follow from the store.
+        // The attached keys are derived from the store.
         self.open.iter().eq(other.open.iter())
     }
 }

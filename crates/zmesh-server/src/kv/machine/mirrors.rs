@@ -1,8 +1,6 @@
-//! Keys that are copies of those in another cluster, and may only change with them.
+//! Write protection for keys that mirror another cluster.
 //!
-//! The key `_mirror/keys/PREFIX` marks all keys that begin with `PREFIX`. Its value tells up to where the other
-//! cluster was copied, so every step of a mirror changes it; and whatever changes marked keys without the mark comes
-//! from somebody else, and is refused. Keys of the system are never marked.
+//! The key `_mirror/keys/PREFIX` marks all keys that start with `PREFIX`. Its value records the mirror's position in the source cluster, so every mirror write updates it. A write that changes marked keys without their mark comes from another client and is rejected. System keys are never marked.
 //!
 //! Pure and deterministic.
 
@@ -12,20 +10,20 @@ use super::super::command::{Failure, KeyRange};
 use super::store::Store;
 use crate::kv::mirror::{MARKS, is_of_system};
 
-/// The [feature level](crate::replica::FEATURE_LEVEL) from which on there are mirrors.
+/// The first [feature level](crate::replica::FEATURE_LEVEL) that supports mirrors.
 pub(super) const LEVEL: u32 = 3;
 
-/// Whether a key is a mark.
+/// Whether a key is a mirror mark.
 pub(super) fn is_mark(key: &[u8]) -> bool {
     key.starts_with(MARKS)
 }
 
-/// Whether there are marks.
+/// Whether the store has any mirror marks.
 pub(super) fn any(store: &Store) -> bool {
     store.range(&KeyRange::prefix(MARKS)).next().is_some()
 }
 
-/// Refuses to change marked keys without their mark.
+/// Rejects a write that changes marked keys without changing their mark.
 pub(super) fn check<'a>(
     store: &Store,
     keys: impl Iterator<Item = &'a Bytes> + Clone,
@@ -36,14 +34,14 @@ pub(super) fn check<'a>(
     if keys.clone().any(is_marked) { Err(Failure::Mirrored) } else { Ok(()) }
 }
 
-/// The mark of a key.
+/// Finds the mark that covers a key.
 fn mark<'a>(store: &'a Store, key: &[u8]) -> Option<&'a [u8]> {
     if is_of_system(key) {
         return None;
     }
     let mut longest = key;
     loop {
-        // Of the marks up to here, the last is the one, or shares less with the key than it has itself.
+        // The last mark up to `longest` either matches, or shares a shorter prefix with the key that bounds the next search.
         let end = [MARKS, longest, &[0][..]].concat();
         let before = store.range(&KeyRange::between(MARKS, end)).next_back()?.key();
         let prefix = &before[MARKS.len()..];
@@ -74,7 +72,7 @@ mod tests {
     }
 
     proptest! {
-        /// The search takes a short way, and must find what looking at every mark would.
+        /// The optimized search must agree with a scan of all marks.
         #[test]
         fn marks_are_found(
             prefixes in prop::collection::vec("[ab]{0,4}", 0..6), key in "[ab]{1,6}",
@@ -94,7 +92,7 @@ mod tests {
         }
     }
 
-    /// Members of earlier releases accept what this one would refuse, so nobody refuses it until all are new.
+    /// Older releases accept these writes, so no member rejects them until all are upgraded.
     #[test]
     fn writes_are_refused_when_all_members_refuse_them() {
         let mut machine = KvMachine::new();
@@ -115,12 +113,12 @@ mod tests {
         restored.restore(&mut &image_bytes(machine.snapshot())[..]).unwrap();
         let answer = restored.apply(7, &set("ab").encode().unwrap(), &mut Effects::at_level(LEVEL));
         let refused = Response::Failed { operation: 0, failure: Failure::Mirrored };
-        assert_eq!(Response::decode(&answer), Ok(refused), "a restart forgets the mirror");
+        assert_eq!(Response::decode(&answer), Ok(refused), "the mirror was lost on restore");
     }
 
-    /// A mirror of everything must leave locks alone, its own among them.
+    /// A mirror of all keys must not protect lock keys, including its own.
     #[test]
-    fn keys_of_the_system_are_free() {
+    fn system_keys_are_never_marked() {
         let store = store(&[String::new()]);
         for (key, is_free) in [("_lock/a/1", true), ("_mirror/topics/t", true), ("_locks", false)] {
             let changed = [Bytes::from(key)];

@@ -1,4 +1,4 @@
-//! Pages of keys and of changes. Each answer is limited in its bytes and in how much is searched for it.
+//! Pagination of keys and changes. Both the size of each response and the work to produce it are bounded.
 //!
 //! Pure.
 
@@ -11,40 +11,40 @@ use super::super::command::{
 use super::store::Store;
 use super::version::Version;
 
-/// The most keys that are searched for one page of the past, and the most changes for one of events.
-const LOOKED_AT_MAX: usize = 4_096;
-/// Keys that are counted for one page.
+/// Maximum keys scanned for a page at a past revision, and maximum changes scanned for a page of events.
+const SCANNED_MAX: usize = 4_096;
+/// Maximum keys counted per page.
 const COUNTED_MAX: usize = 65_536;
-/// What an entry takes in an answer besides its key and value.
+/// The response size of an entry, excluding its key and value.
 const ENTRY_BYTES: usize = 40;
 
 impl Store {
-    /// A page of keys as they are now, or were.
+    /// Reads a page of keys at the current or an earlier revision.
     pub(super) fn page(&self, selection: &Selection) -> Result<Page, Failure> {
         let revision = self.readable(selection.revision)?;
         Ok(match revision == self.revision {
             true => self.page_now(selection),
-            false => self.page_then(selection, revision),
+            false => self.page_at(selection, revision),
         })
     }
 
     fn page_now(&self, selection: &Selection) -> Page {
         let range = self.range(&selection.range);
         match selection.is_reverse {
-            true => Draft::new(selection, self.revision).fill(range.rev()),
-            false => Draft::new(selection, self.revision).fill(range),
+            true => PageBuilder::new(selection, self.revision).fill(range.rev()),
+            false => PageBuilder::new(selection, self.revision).fill(range),
         }
     }
 
-    fn page_then(&self, selection: &Selection, revision: u64) -> Page {
-        let mut draft = Draft::new(selection, revision);
+    fn page_at(&self, selection: &Selection, revision: u64) -> Page {
+        let mut draft = PageBuilder::new(selection, revision);
         let mut range = selection.range.clone();
-        for looked_at in 0.. {
+        for scanned in 0.. {
             if range.is_empty() {
                 break;
             }
             let Some(key) = self.any_key(&range, selection.is_reverse) else { break };
-            if looked_at == LOOKED_AT_MAX {
+            if scanned == SCANNED_MAX {
                 draft.page.next = Some(Bytes::copy_from_slice(key));
                 break;
             }
@@ -59,23 +59,23 @@ impl Store {
         draft.page
     }
 
-    /// Changes from a position on.
+    /// Reads a page of changes, starting at the query's position.
     pub(super) fn events(&self, query: &EventQuery) -> Result<Events, Failure> {
-        if self.is_forgotten(query.from) {
+        if self.is_compacted(query.from) {
             return Err(Failure::Compacted { first: self.first });
         }
         let start = self.event_number(query.from);
         let (limit, bytes_max) = limits(query.limit, query.bytes_max);
         let mut found = Events { revision: self.revision, ..Events::default() };
         let mut bytes = 0;
-        let end = start.saturating_add(LOOKED_AT_MAX).min(self.events.len());
+        let end = start.saturating_add(SCANNED_MAX).min(self.events.len());
         let mut stopped = end;
         for (number, event) in self.events.range(start.min(end), end).enumerate() {
             if !query.range.contains(event.key()) {
                 continue;
             }
             let previous = event.replaced().filter(|_| query.wants_previous);
-            let event = told(&event.now, previous);
+            let event = to_event(&event.now, previous);
             let size = |entry: &Option<Entry>| {
                 entry.as_ref().map_or(0, |entry| entry.value.len() + entry.key.len() + ENTRY_BYTES)
             };
@@ -94,40 +94,38 @@ impl Store {
         Ok(found)
     }
 
-    /// Whether an answer to a query for events is worth sending: something matched, or so much else has
-    /// happened that the client should continue from a later position.
+    /// Whether an events response is worth sending: something matched, or so many other changes occurred that the client should advance its position.
     pub(super) fn is_answered(&self, query: &EventQuery, found: &Events) -> bool {
         let passed = self.events.len().saturating_sub(self.event_number(query.from));
-        !found.events.is_empty() || passed >= self.patience()
+        !found.events.is_empty() || passed >= self.progress_interval()
     }
 
-    /// Whether a query for events that had no answer at an index may have one now. This is called for every
-    /// waiting query, so it only checks whether there is anything new.
+    /// Whether an events query that had no answer at revision `since` may have one now. This runs for every waiting query, so it examines only new changes.
     pub(super) fn may_answer(&self, query: &EventQuery, since: u64) -> bool {
         let from = query.from.revision;
-        let passed = self.events.len().checked_sub(self.patience());
+        let passed = self.events.len().checked_sub(self.progress_interval());
         let passed = passed.and_then(|number| self.events.get(number));
         let is_late = passed.is_some_and(|event| event.revision() >= from);
         let mut new = self
             .events
             .newest()
             .take_while(|event| event.revision() > since && event.revision() >= from);
-        self.is_forgotten(query.from)
+        self.is_compacted(query.from)
             || is_late
             || new.any(|event| query.range.contains(event.key()))
     }
 
-    fn is_forgotten(&self, from: Position) -> bool {
+    fn is_compacted(&self, from: Position) -> bool {
         self.first > 0 && from < Position::after(self.first)
     }
 
-    /// After how many other changes a waiting query is answered: long before the history drops them.
-    fn patience(&self) -> usize {
-        let half = usize::try_from(self.limits.history_changes_max / 2).unwrap_or(LOOKED_AT_MAX);
-        half.clamp(1, LOOKED_AT_MAX)
+    /// The number of non-matching changes after which a waiting query gets a progress response, well before they are compacted.
+    fn progress_interval(&self) -> usize {
+        let half = usize::try_from(self.limits.history_changes_max / 2).unwrap_or(SCANNED_MAX);
+        half.clamp(1, SCANNED_MAX)
     }
 
-    /// What has become of a key, the oldest first.
+    /// Reads a key's changes after a revision, oldest first.
     pub(super) fn history(&self, key: &[u8], after: u64, limit: u32) -> Events {
         let (limit, bytes_max) = limits(limit, PAGE_BYTES_MAX);
         let next = Position::after(self.revision);
@@ -140,32 +138,32 @@ impl Store {
                 found.next = Position { revision: version.revision, ordinal: 0 };
                 break;
             }
-            found.events.push(told(version, None));
+            found.events.push(to_event(version, None));
         }
         found
     }
 
-    /// The number of the first event that is not before a position.
+    /// The history index of the first event at or after `position`.
     fn event_number(&self, position: Position) -> usize {
-        let first = self.events.place(position.revision);
+        let first = self.events.position_of(position.revision);
         let ordinal = usize::try_from(position.ordinal).unwrap_or(usize::MAX);
         let of_revision = self.events.range(first, self.events.len()).take(ordinal);
         first + of_revision.take_while(|event| event.revision() == position.revision).count()
     }
 
-    /// The position of an event, or behind them all.
+    /// The position of the event at a history index, or the position after the last event.
     fn position(&self, number: usize) -> Position {
         let Some(event) = self.events.get(number) else {
             return Position::after(self.revision);
         };
-        let first = self.events.place(event.revision());
+        let first = self.events.position_of(event.revision());
         let ordinal = u32::try_from(number - first).unwrap_or(u32::MAX);
         Position { revision: event.revision(), ordinal }
     }
 }
 
 /// Converts a change to an event.
-fn told(now: &Version, previous: Option<&Version>) -> Event {
+fn to_event(now: &Version, previous: Option<&Version>) -> Event {
     Event {
         revision: now.revision,
         key: Bytes::copy_from_slice(now.key()),
@@ -175,7 +173,7 @@ fn told(now: &Version, previous: Option<&Version>) -> Event {
 }
 
 /// A page that is being filled.
-struct Draft<'a> {
+struct PageBuilder<'a> {
     selection: &'a Selection,
     limit: usize,
     bytes_max: usize,
@@ -183,7 +181,7 @@ struct Draft<'a> {
     page: Page,
 }
 
-impl<'a> Draft<'a> {
+impl<'a> PageBuilder<'a> {
     fn new(selection: &'a Selection, revision: u64) -> Self {
         let (limit, bytes_max) = limits(selection.limit, selection.bytes_max);
         let page = Page { revision, ..Page::default() };
@@ -199,7 +197,7 @@ impl<'a> Draft<'a> {
         self.page
     }
 
-    /// Takes the next key. If the page is full, the next page begins with it.
+    /// Adds the next key. If the page is full, records the key as the start of the next page and returns false.
     fn take(&mut self, version: &Version) -> bool {
         let page = &mut self.page;
         let size = match self.selection.keys_only {

@@ -1,10 +1,8 @@
-//! The commands of Redis, as commands and queries of the store.
+//! Redis commands, implemented as store commands and queries.
 //!
-//! Every replica runs a [`Batch`] on a [`draft`] of the store, and commits the draft in one revision. All data
-//! are ordinary keys ([`keyspace`] has the layout), so snapshots, dumps, limits and history need nothing new.
+//! Every replica runs a [`Batch`] on a [`draft`] of the store and commits the draft in one revision. All data is stored in ordinary keys (see [`keyspace`] for the layout), so snapshots, dumps, limits and history need no special handling.
 //!
-//! Pure and deterministic: the time and a random seed come with the batch. Whatever changes the effect or the
-//! reply of a command, its limits too, needs a new feature level.
+//! Pure and deterministic: the batch supplies the time and a random seed. Any change to a command's effect, reply or limits requires a new feature level.
 
 #[doc(hidden)]
 pub mod args;
@@ -29,15 +27,15 @@ pub(super) use draft::{Changes, Draft};
 use keyspace::Db;
 use reply::{Error, Reply};
 
-/// The [feature level](crate::replica::FEATURE_LEVEL) from which on the store runs batches.
+/// The first [feature level](crate::replica::FEATURE_LEVEL) that supports Redis batches.
 pub(crate) const LEVEL: u32 = 3;
-/// Bytes of replies after which the rest of a pipeline is left for another batch.
+/// The reply size after which the rest of a pipeline is deferred to another batch.
 const REPLIES_BYTES: usize = 128 << 10;
-/// Bytes that the replies of a batch may have: a value and a little more.
+/// Maximum reply bytes per batch: one maximum-size value plus overhead.
 const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
 
-/// Runs a batch. Unless it `may_write`, it ends before the first command that would change something.
+/// Runs a batch. Unless `may_write` is set, stops before the first command that writes.
 pub(super) fn run(draft: Draft<'_>, batch: &Batch, may_write: bool) -> (Changes, Outcome) {
     let mut db = Db::new(draft, batch.now, batch.seed);
     let mut replies = Replies { is_resp3: batch.is_resp3, ..Replies::default() };
@@ -56,7 +54,7 @@ pub(super) fn run(draft: Draft<'_>, batch: &Batch, may_write: bool) -> (Changes,
     (db.draft.into_changes(), Outcome { replies: replies.all, numbered: db.numbered, end })
 }
 
-/// Each command is done whole or not at all, and by itself.
+/// Runs a pipeline, in which each command is atomic on its own.
 fn pipeline(
     db: &mut Db<'_>,
     commands: &[Vec<Bytes>],
@@ -75,7 +73,7 @@ fn pipeline(
         }
         if let Err(limit) = reply.and_then(|reply| replies.push(&reply)) {
             db.draft.roll_back(mark);
-            // Behind others it is tried again, with the limits of a batch to itself.
+            // If other commands preceded it, it is retried in a new batch with the full limits.
             if replies.all.is_empty() {
                 let _fits = replies.push(&limit.into());
             }
@@ -88,7 +86,7 @@ fn pipeline(
     std::mem::take(&mut db.end)
 }
 
-/// As in Redis, an error of one command does not stop the others. Reaching a limit undoes all of them.
+/// Runs a transaction. As in Redis, one command's error does not stop the others. Reaching a limit rolls them all back.
 fn transaction(
     db: &mut Db<'_>,
     watched: &[(u64, Bytes)],
@@ -109,7 +107,7 @@ fn transaction(
     }
 }
 
-/// The reply of a command, which may be an error; or else the limit that it has reached.
+/// Runs one command. Returns its reply, which may be an error reply, or `Err` if it reached a limit.
 fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
     let mark = db.draft.mark();
     db.end = End::Done;

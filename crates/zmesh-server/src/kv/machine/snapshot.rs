@@ -1,4 +1,4 @@
-//! The store as bytes. Equal stores give equal bytes, and bytes that no store would write are refused.
+//! The store's snapshot format. Equal stores produce equal bytes, and non-canonical input is rejected.
 //!
 //! ```text
 //! snapshot  version u8 | revision u64 | first u64 | limits u64, three times
@@ -8,10 +8,9 @@
 //!           | key | value
 //! ```
 //!
-//! Versions are sorted by key and revision. The last one of a key is its present value, unless its `version`
-//! is 0: then the key was cleared. Events are the versions after `first`.
+//! Versions are sorted by key and revision. A key's last version is its current value, or a tombstone if its `version` is 0. The versions after `first` are the events.
 //!
-//! Pure. Reading takes no more memory than there are bytes.
+//! Pure. Allocations while reading are bounded by the input size.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -28,7 +27,7 @@ use crate::replica::{Image, InvalidSnapshot};
 /// The version of the format.
 const FORMAT: u8 = 2;
 
-/// Takes an image, which shares its data with the present store.
+/// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(store: &Store, leases: &Leases) -> Image {
     let (store, leases) = (store.clone(), leases.open.clone());
     Box::new(move |out| write(&store, &leases, out))
@@ -80,9 +79,9 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     };
     let (store, leases) = (Store::at(revision, first, limits), read_leases(input)?);
     let mut machine = KvMachine { store, leases, ..KvMachine::default() };
-    ensure(first <= revision, "a history that begins after its end")?;
+    ensure(first <= revision, "the oldest revision is after the latest")?;
     read_versions(input, &mut machine)?;
-    ensure(input.read(&mut [0])? == 0, "bytes after the end")?;
+    ensure(input.read(&mut [0])? == 0, "trailing bytes")?;
     Ok(machine)
 }
 
@@ -91,9 +90,9 @@ fn read_leases(input: &mut dyn Read) -> Result<Leases, InvalidSnapshot> {
     for _ in 0..number(input)? {
         let (id, ttl, kept) = (number(input)?, number(input)?, number(input)?);
         let ttl = Duration::from_millis(ttl);
-        let is_sound = (LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&ttl) && kept >= id && id > 0;
+        let is_valid = (LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&ttl) && kept >= id && id > 0;
         let last = leases.open.iter().next_back().map_or(0, |(last, _)| *last);
-        ensure(is_sound && id > last, "impossible lease")?;
+        ensure(is_valid && id > last, "invalid lease")?;
         leases.open.insert(id, Terms { ttl, kept });
     }
     Ok(leases)
@@ -104,36 +103,36 @@ fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), In
     for _ in 0..number(input)? {
         let version = read_version(input)?;
         let store = &mut machine.store;
-        ensure(version.revision <= store.revision, "a change after the last")?;
+        ensure(version.revision <= store.revision, "a change is after the latest revision")?;
         let is_change = version.revision > store.first;
-        ensure(is_change || !version.is_clear(), "a clearing that is forgotten")?;
+        ensure(is_change || !version.is_clear(), "a tombstone is before the oldest revision")?;
         if let Some(last) = last.replace(version.clone()) {
             let order = (last.key(), last.revision).cmp(&(version.key(), version.revision));
             ensure(order.is_lt(), "versions are not in order")?;
             if last.key() == version.key() {
-                ensure(is_change, "a version that is forgotten")?;
+                ensure(is_change, "a replaced version is before the oldest revision")?;
             } else {
                 attach(&mut machine.leases, &last)?;
             }
         }
         match is_change {
             true => changes.push(version),
-            false => store.give(version),
+            false => store.restore_base(version),
         }
     }
     last.map_or(Ok(()), |last| attach(&mut machine.leases, &last))?;
-    // Stable: the changes of one revision stay in the order of their keys.
+    // A stable sort keeps the changes of one revision in key order.
     changes.sort_by_key(|version| version.revision);
-    let is_sound = changes.into_iter().all(|version| machine.store.repeat(version));
-    ensure(is_sound, "a clearing of nothing")
+    let is_valid = changes.into_iter().all(|version| machine.store.replay(version));
+    ensure(is_valid, "a tombstone has no previous version")
 }
 
 /// Attaches a key to the lease of its last version.
 fn attach(leases: &mut Leases, last: &Version) -> Result<(), InvalidSnapshot> {
     if !last.is_clear() {
-        // The lease of an earlier version may have ended, but not this one.
+        // An earlier version's lease may have expired, but the last version's must exist.
         let is_attached = last.lease == 0 || leases.open.contains_key(&last.lease);
-        ensure(is_attached, "a key that goes with no lease")?;
+        ensure(is_attached, "a key is attached to an unknown lease")?;
         leases.replaced(None, last);
     }
     Ok(())
@@ -141,15 +140,15 @@ fn attach(leases: &mut Leases, last: &Version) -> Result<(), InvalidSnapshot> {
 
 fn read_version(input: &mut dyn Read) -> Result<Version, InvalidSnapshot> {
     let (key_bytes, value_bytes) = (length(input)?, length(input)?);
-    let is_sound = (1..=KEY_BYTES_MAX).contains(&key_bytes) && value_bytes <= VALUE_BYTES_MAX;
-    ensure(is_sound, "a key or a value that is too long")?;
+    let is_valid = (1..=KEY_BYTES_MAX).contains(&key_bytes) && value_bytes <= VALUE_BYTES_MAX;
+    ensure(is_valid, "invalid key or value length")?;
     let (revision, created) = (number(input)?, number(input)?);
     let (version, lease) = (number(input)?, number(input)?);
-    let is_sound = match version {
+    let is_valid = match version {
         0 => created == 0 && lease == 0 && value_bytes == 0 && revision > 0,
         version => created > 0 && created <= revision && version <= revision - created + 1,
     };
-    ensure(is_sound, "impossible version")?;
+    ensure(is_valid, "invalid version metadata")?;
     let (key, value) = (bytes(input, key_bytes)?, bytes(input, value_bytes)?);
     Ok(Version::new(Key::new(&key), &value, Numbers { revision, created, version, lease }))
 }
@@ -169,7 +168,7 @@ fn length(input: &mut dyn Read) -> Result<usize, InvalidSnapshot> {
 fn bytes(input: &mut dyn Read, count: usize) -> Result<Vec<u8>, InvalidSnapshot> {
     let mut bytes = Vec::new();
     (&mut *input).take(count as u64).read_to_end(&mut bytes)?;
-    ensure(bytes.len() == count, "cut short")?;
+    ensure(bytes.len() == count, "truncated")?;
     Ok(bytes)
 }
 

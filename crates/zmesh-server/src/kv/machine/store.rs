@@ -1,14 +1,10 @@
-//! The keys, and their earlier versions.
+//! The multi-version key store.
 //!
-//! Every change creates a [`Version`]. The newest one of each key is in `live`, or in `cleared` as long as
-//! the clearing is remembered; the older ones are in the [`History`]. All of it shares its nodes with images
-//! that are being written, so taking an image costs nothing.
+//! Every change creates a [`Version`]. A key's newest version is in `live`, or in `cleared` if it is a tombstone that is still in the history. Older versions are in the [`History`]. All of these share their nodes with snapshots in progress, so taking a snapshot costs nothing.
 //!
-//! Compaction up to a revision drops the changes up to it and all versions that they replaced: every state
-//! from that revision on can still be read, and every change after it.
+//! Compacting to a revision drops the changes up to it and all versions that they replaced. Every state from that revision on, and every change after it, remains readable.
 //!
-//! Pure. Invariants: an old version is kept exactly as long as the change that replaced it, and a clearing as
-//! long as its own change. A key is in at most one of the two maps.
+//! Pure. Invariants: an old version is retained exactly as long as the change that replaced it, and a tombstone as long as its own change. A key is in at most one of the two maps.
 
 use std::ops::Bound;
 
@@ -20,25 +16,24 @@ use super::key::Key;
 use super::version::{Numbers, Version};
 use crate::cow::Map;
 
-/// The most changes that one command drops beyond what makes room for itself, so that lower limits do not
-/// hold up everything else.
+/// Bounds the changes that one command drops, so that lowering the limits does not stall other commands.
 const FORGET_MAX: usize = 10_000;
 
-/// With fewer keys, the processor's cache has most of them.
+/// The key count from which prefetching pays off. Smaller stores mostly fit in the CPU cache.
 const PREFETCH_FROM: usize = 4_096;
 
-/// See the module.
+/// The current keys, their history and the size accounting.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
     pub(super) live: Map<Key, Latest>,
     pub(super) cleared: Map<Key, Latest>,
     pub(super) events: History,
-    /// The revision of the last change.
+    /// The latest revision.
     pub(super) revision: u64,
-    /// The first revision that can be read.
+    /// The oldest readable revision.
     pub(super) first: u64,
     pub(super) limits: Limits,
-    /// The size of the present versions.
+    /// The size of the current versions.
     live_bytes: u64,
     /// The number of old versions, and their size.
     past_count: u64,
@@ -49,12 +44,12 @@ pub(super) struct Store {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct NewValue {
     pub(super) value: Bytes,
-    /// 0 for none.
+    /// The lease to attach, or 0 for none.
     pub(super) lease: u64,
 }
 
 impl Store {
-    /// No keys, at a revision.
+    /// Creates an empty store at the given revision.
     pub(super) fn at(revision: u64, first: u64, limits: Limits) -> Self {
         Self { revision, first, limits, ..Self::default() }
     }
@@ -63,9 +58,9 @@ impl Store {
         self.live.get(&Key::new(key)).map(|latest| &latest.version)
     }
 
-    /// Loads the present versions of these keys into the processor's cache, unless the store is small.
+    /// Prefetches the current versions of these keys into the CPU cache, unless the store is small.
     pub(super) fn prefetch(&self, keys: impl Iterator<Item = Bytes>) {
-        // For one key there is nothing to do side by side.
+        // A single key has no cache misses to overlap.
         if self.live.len() < PREFETCH_FROM || keys.size_hint().1.is_some_and(|most| most < 2) {
             return;
         }
@@ -74,7 +69,7 @@ impl Store {
         found.into_iter().flatten().for_each(|latest| latest.version.prefetch());
     }
 
-    /// The revision at which to answer a query, if that is possible; 0 means the present one.
+    /// Resolves a requested revision, where 0 means the current one, and checks that it is readable.
     pub(super) fn readable(&self, revision: u64) -> Result<u64, Failure> {
         match revision {
             0 => Ok(self.revision),
@@ -86,7 +81,7 @@ impl Store {
         }
     }
 
-    /// What a key had at a [readable](Self::readable) revision.
+    /// A key's version at a [readable](Self::readable) revision.
     pub(super) fn get_at(&self, key: &[u8], revision: u64) -> Option<&Version> {
         let found = self.events.at(self.latest(key)?, revision);
         found.filter(|version| !version.is_clear())
@@ -97,13 +92,13 @@ impl Store {
         self.live.get(&key).or_else(|| self.cleared.get(&key))
     }
 
-    /// The versions of a key that are known, after a revision, the oldest first.
+    /// A key's retained versions after a revision, oldest first.
     pub(super) fn versions(&self, key: &[u8], after: u64) -> impl Iterator<Item = &Version> {
         let versions = move |latest| self.events.versions(latest, after);
-        self.latest(key).into_iter().flat_map(versions).filter(|version| self.knows(version))
+        self.latest(key).into_iter().flat_map(versions).filter(|version| self.retains(version))
     }
 
-    /// Hands over all versions that are known, in the order of their keys and revisions.
+    /// Visits all retained versions, ordered by key and revision.
     pub(super) fn try_for_each<E>(
         &self,
         mut take: impl FnMut(&Version) -> Result<(), E>,
@@ -117,18 +112,18 @@ impl Store {
             });
             let latest = cleared_first.or_else(|| std::mem::replace(&mut next, live.next()));
             latest.into_iter().for_each(|latest| chains.collect(latest, &mut versions));
-            let known = versions.drain(..).rev().filter(|version| self.knows(version));
+            let known = versions.drain(..).rev().filter(|version| self.retains(version));
             known.into_iter().try_for_each(&mut take)?;
         }
         Ok(())
     }
 
-    /// A clearing is forgotten with its change, although the next change of the key still refers to it.
-    fn knows(&self, version: &Version) -> bool {
+    /// Whether a version is retained. A tombstone is dropped with its change, although the key's next change still refers to it.
+    fn retains(&self, version: &Version) -> bool {
         !version.is_clear() || version.revision > self.first
     }
 
-    /// The keys of a range that have a value, in order.
+    /// The current versions of the keys in a range, in order.
     pub(super) fn range(
         &self,
         range: &KeyRange,
@@ -136,7 +131,7 @@ impl Store {
         self.live.range::<[u8]>(bounds(range)).map(|(_, latest)| &latest.version)
     }
 
-    /// The first key of a range that has a value or had one, or the last.
+    /// The first (or last) key in a range that is either live or tombstoned.
     pub(super) fn any_key(&self, range: &KeyRange, is_last: bool) -> Option<&[u8]> {
         let mut live = self.live.range::<[u8]>(bounds(range)).map(|(key, _)| key.bytes());
         let mut cleared = self.cleared.range::<[u8]>(bounds(range)).map(|(key, _)| key.bytes());
@@ -149,8 +144,7 @@ impl Store {
         }
     }
 
-    /// Makes the changes of one command, at most one for each key and in the order of the keys. Passes the
-    /// old and the new version of each key to `replaced`.
+    /// Commits one command's changes, which must be in key order with at most one per key. Passes each key's old and new version to `replaced`.
     pub(super) fn commit(
         &mut self,
         revision: u64,
@@ -165,12 +159,12 @@ impl Store {
             let Some(event) = event else { continue };
             replaced(event.replaced(), &event.now);
             self.revision = revision;
-            self.remember(event);
+            self.record(event);
         }
         self.trim();
     }
 
-    /// Gives a key a new version, which depends on its present one.
+    /// Stores a new version of a key, built by `make` from the current one.
     fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) -> Event {
         let number = self.events.next();
         if let Some(latest) = self.live.get_mut(&Key::new(key)) {
@@ -189,7 +183,7 @@ impl Store {
         event
     }
 
-    /// Clears a key, if it has a value.
+    /// Deletes a key, if it exists.
     fn clear(&mut self, key: &[u8], make: impl FnOnce(&Version) -> Version) -> Option<Event> {
         let (key, mut latest) = self.live.remove(key)?;
         let event = latest.change(make(&latest.version), self.events.next());
@@ -197,7 +191,7 @@ impl Store {
         Some(event)
     }
 
-    fn remember(&mut self, event: Event) {
+    fn record(&mut self, event: Event) {
         if let Some(before) = event.replaced() {
             self.live_bytes -= before.cost();
             self.count_past(before);
@@ -214,7 +208,7 @@ impl Store {
         self.past_bytes += version.cost();
     }
 
-    /// Drops the history before a revision, as far as there is any.
+    /// Drops any history before `revision`.
     pub(super) fn compact(&mut self, revision: u64) {
         let revision = revision.min(self.revision);
         while let Some(event) = self.events.forget(revision) {
@@ -235,10 +229,10 @@ impl Store {
         self.past_bytes -= version.cost();
     }
 
-    /// Drops the oldest changes that exceed the limits, but never the last one.
+    /// Drops the oldest changes that exceed the history limits, but never the latest revision.
     pub(super) fn trim(&mut self) {
         let least = self.events.len().saturating_sub(FORGET_MAX);
-        while self.is_over() && self.events.len() > least {
+        while self.exceeds_history_limits() && self.events.len() > least {
             match self.events.oldest() {
                 Some(event) if event.revision() < self.revision => self.compact(event.revision()),
                 _ => break,
@@ -246,13 +240,13 @@ impl Store {
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn exceeds_history_limits(&self) -> bool {
         self.events.len() as u64 > self.limits.history_changes_max
             || self.past_bytes > self.limits.history_bytes_max
     }
 
-    /// Whether the store may hold so many bytes more.
-    pub(super) fn has_room(&self, added: u64, removed: u64) -> bool {
+    /// Whether adding and removing these byte counts stays within the quota or does not grow the store.
+    pub(super) fn fits_quota(&self, added: u64, removed: u64) -> bool {
         let after = (self.live_bytes + added).saturating_sub(removed);
         added <= removed || after <= self.limits.bytes_max
     }
@@ -269,31 +263,31 @@ impl Store {
         }
     }
 
-    /// Versions of all keys.
+    /// The number of versions across all keys.
     pub(super) fn version_count(&self) -> u64 {
         self.live.len() as u64 + self.past_count
     }
 
-    /// Adds a version from a snapshot whose change is not remembered. All of these come before the changes.
-    pub(super) fn give(&mut self, version: Version) {
+    /// Restores a snapshot version whose change is no longer in the history. Must be called before any changes are replayed.
+    pub(super) fn restore_base(&mut self, version: Version) {
         self.live_bytes += version.cost();
         self.live.insert(version.key.clone(), Latest::given(version));
     }
 
-    /// Repeats a change from a snapshot, in order; returns false if there was nothing to clear.
-    pub(super) fn repeat(&mut self, version: Version) -> bool {
+    /// Replays the next change from a snapshot. Returns false if it deletes a key that does not exist.
+    pub(super) fn replay(&mut self, version: Version) -> bool {
         let made = version.clone();
         let event = match version.is_clear() {
             true => self.clear(version.key(), |_| made),
             false => Some(self.put(version.key(), |_| made)),
         };
         let is_done = event.is_some();
-        event.into_iter().for_each(|event| self.remember(event));
+        event.into_iter().for_each(|event| self.record(event));
         is_done
     }
 }
 
-/// The version that follows one of a key, if it has any.
+/// Builds the version that follows `before`, or a key's first version.
 fn next(revision: u64, key: &[u8], before: Option<&Version>, new: &NewValue) -> Version {
     let (key, created, version) = match before {
         Some(before) => (before.key.clone(), before.created, before.version + 1),
@@ -302,7 +296,7 @@ fn next(revision: u64, key: &[u8], before: Option<&Version>, new: &NewValue) -> 
     Version::new(key, &new.value, Numbers { revision, created, version, lease: new.lease })
 }
 
-/// Equal states, however they were reached: after a snapshot, changes have other numbers.
+/// Compares logical state only, because changes are renumbered when a snapshot is restored.
 impl PartialEq for Store {
     fn eq(&self, other: &Self) -> bool {
         let keys = |store: &Self| Vec::from_iter(store.live.values().map(|it| it.version.clone()));

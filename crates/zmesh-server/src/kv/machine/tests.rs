@@ -1,4 +1,4 @@
-//! The store against a model that remembers everything, and the limits that the model does not have.
+//! Checks the store against a reference model with unlimited history, and tests its limits separately.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::replica::{AppliedCommands, AppliedLogError, image_bytes};
 use model::Model;
 use steps::{Step, range, step};
 
-mod lifted;
 mod model;
+mod revision_jump;
 mod steps;
 
-/// The store asks for no past: it has its own.
+/// The store keeps its own history and never reads the Raft log.
 struct NoAppliedLog;
 
 impl AppliedLog for NoAppliedLog {
@@ -38,7 +38,7 @@ fn ask(machine: &KvMachine, query: &Query) -> Response {
     Response::decode(&machine.query(&query.encode().unwrap(), &NoAppliedLog)).unwrap()
 }
 
-/// Asks for what may be refused.
+/// Runs a query that may fail.
 fn try_ask(machine: &KvMachine, query: &Query) -> Result<Response, Error> {
     ask(machine, query).accepted()
 }
@@ -59,7 +59,7 @@ fn state(machine: &KvMachine) -> State {
     state
 }
 
-/// Every page of a list.
+/// Reads all pages of a listing.
 fn list(machine: &KvMachine, selection: &Selection) -> Result<Vec<Entry>, Error> {
     let mut selection = selection.clone();
     let mut all = Vec::new();
@@ -99,16 +99,16 @@ fn events(
     }
 }
 
-/// A new machine that was given the snapshot of another.
+/// Restores a new state machine from a snapshot of `machine`.
 fn restored(machine: &KvMachine) -> KvMachine {
     let bytes = image_bytes(machine.snapshot());
     let mut restored = KvMachine::new();
     restored.restore(&mut &bytes[..]).unwrap();
-    assert_eq!(image_bytes(restored.snapshot()), bytes, "another snapshot of the same state");
+    assert_eq!(image_bytes(restored.snapshot()), bytes, "snapshots of the same state differ");
     restored
 }
 
-/// A machine and a model that are told the same.
+/// A state machine and a model that receive the same commands.
 #[derive(Default)]
 struct Pair {
     machine: KvMachine,
@@ -128,7 +128,7 @@ impl Pair {
             }
             Step::Grant => Command::Grant { ttl: Duration::from_secs(1) },
             Step::Keep { lease: number } => Command::Keep { lease: lease(number) },
-            Step::Lend { key, lease: number } => {
+            Step::Attach { key, lease: number } => {
                 let (value, lease) = (Bytes::from_static(b"lent"), Some(lease(number)));
                 let set = Operation::Set { key, value, lease, wants_previous: false };
                 Command::Transaction(Transaction { then: vec![set], ..Transaction::default() })
@@ -140,7 +140,7 @@ impl Pair {
         assert_eq!(self.machine.revision(), self.model.revision());
     }
 
-    /// Does to the model what was done to the machine.
+    /// Applies the same command to the model.
     fn follow(&mut self, index: u64, command: Command, response: &Response) {
         let model = &mut self.model;
         let unknown =
@@ -183,7 +183,7 @@ impl Pair {
         }
     }
 
-    /// Every revision that can be read is as the model remembers it; every other is refused.
+    /// Checks that every readable revision matches the model and that all others are rejected.
     fn check(&self, range: &KeyRange, limit: u32, is_reverse: bool) {
         let Self { machine, model, .. } = self;
         let revision = model.revision();
@@ -220,10 +220,9 @@ impl Pair {
 }
 
 proptest! {
-    /// Whatever is done, every state since the compaction can be read, page by page and in both
-    /// directions; a watch from any revision gets every later change; a snapshot changes nothing.
+    /// After any command sequence, every uncompacted state is readable page by page in both directions, a watch from any revision sees every later change, and a snapshot restores the same state.
     #[test]
-    fn store_is_what_its_changes_make_it(
+    fn store_matches_the_model(
         before in prop::collection::vec(step(), 0..20),
         after in prop::collection::vec(step(), 0..20),
         range in range(),
@@ -245,10 +244,9 @@ proptest! {
         pair.check(&range, limit, is_reverse);
     }
 
-    /// Of those who wait only some are looked at after a command. Whoever has an answer must be among
-    /// them, or would wait until something else happens.
+    /// After a command, only queries selected by `may_answer` are polled. It must select every query that has an answer, or that query would stall.
     #[test]
-    fn nobody_who_waits_is_passed_over(
+    fn may_answer_misses_no_waiting_query(
         steps in prop::collection::vec(step(), 1..40),
         range in range(),
         after in 0_u64..20,
@@ -265,7 +263,7 @@ proptest! {
         waiting.retain(|query| pair.machine.poll_query(query, &NoAppliedLog).is_none());
         for (index, step) in (2..).zip(steps) {
             pair.step(index, step);
-            // Several commands are applied before anybody is looked at.
+            // Several commands are applied between polls.
             if index % 3 != 0 {
                 continue;
             }
@@ -278,7 +276,7 @@ proptest! {
         }
     }
 
-    /// A query comes from anybody.
+    /// Queries are untrusted input.
     #[test]
     fn any_query_has_an_answer(kind in 0_u8..10, rest in prop::collection::vec(any::<u8>(), 0..60)) {
         let mut machine = KvMachine::new();
@@ -289,7 +287,7 @@ proptest! {
         let _ = machine.poll_query(&query, &NoAppliedLog);
     }
 
-    /// A snapshot comes from a disk or a peer.
+    /// Snapshots come from disk or from a peer and may be corrupt.
     #[test]
     fn damaged_snapshot_never_panics(place in any::<prop::sample::Index>(), bit in 0_u8..8) {
         let mut pair = Pair::default();
@@ -298,7 +296,7 @@ proptest! {
             pair.step(index, Step::Do(Command::Set { key, value }));
         }
         pair.step(6, Step::Grant);
-        pair.step(7, Step::Lend { key: Bytes::from_static(b"lent"), lease: 0 });
+        pair.step(7, Step::Attach { key: Bytes::from_static(b"lent"), lease: 0 });
         let mut bytes = image_bytes(pair.machine.snapshot());
         let place = place.index(bytes.len());
         bytes[place] ^= 1_u8 << bit;
@@ -309,7 +307,7 @@ proptest! {
     }
 }
 
-/// A command that cannot be read is in the log all the same, and again at every start.
+/// A malformed command stays in the log and is replayed on every start.
 #[test]
 fn damaged_command_is_refused_and_changes_nothing() {
     let mut machine = KvMachine::new();
@@ -321,7 +319,7 @@ fn damaged_command_is_refused_and_changes_nothing() {
     assert_eq!(machine, before);
 }
 
-/// A snapshot that was cut must not become a smaller store.
+/// A truncated snapshot must not restore as a smaller store.
 #[test]
 fn damaged_snapshot_is_refused_and_the_state_stays() {
     let mut machine = KvMachine::new();
@@ -343,9 +341,9 @@ fn transact(machine: &mut KvMachine, index: u64, operation: Operation) -> Respon
     apply(machine, index, &Command::Transaction(Transaction { then, ..Transaction::default() }))
 }
 
-/// A store that is full must still be one that can be emptied.
+/// A full store must still accept writes that free space.
 #[test]
-fn full_store_refuses_growth_and_takes_what_makes_it_smaller() {
+fn full_store_rejects_growth_and_accepts_shrinking() {
     let mut machine = KvMachine::new();
     let limits = Limits { bytes_max: 250, ..Limits::default() };
     apply(&mut machine, 2, &Command::Limits(limits));
@@ -356,7 +354,7 @@ fn full_store_refuses_growth_and_takes_what_makes_it_smaller() {
     let large = Command::Set { key: key("c"), value: key("") };
     assert_eq!(apply(&mut machine, 5, &large), quota);
     assert_eq!(transact(&mut machine, 6, Operation::Add { key: key("c"), delta: 1 }), quota);
-    assert_eq!(machine.len(), 2, "a refused write was done");
+    assert_eq!(machine.len(), 2, "a rejected write was applied");
     set(&mut machine, 7, "a", "123");
     assert_eq!(
         apply(&mut machine, 8, &Command::Clear { key: key("a") }),
@@ -366,8 +364,7 @@ fn full_store_refuses_growth_and_takes_what_makes_it_smaller() {
     assert_eq!(state(&machine).bytes, 2 * 102);
 }
 
-/// History is bounded by changes and by bytes; the newest change is always there, or nobody could
-/// watch.
+/// The history is bounded by count and size, but always keeps the newest change so that watches work.
 #[test]
 fn history_is_bounded_and_keeps_the_newest() {
     let mut machine = KvMachine::new();
@@ -385,33 +382,33 @@ fn history_is_bounded_and_keeps_the_newest() {
     assert_eq!(events(&machine, 7, &KeyRange::all(), 10), Err(compacted));
 }
 
-/// Somebody who waits for a rare key must not be told one day that history has gone on without it.
+/// A watch on a rarely changed key must not fall behind compaction.
 #[test]
-fn quiet_watcher_is_told_how_far_it_is_before_history_forgets() {
+fn idle_watch_gets_progress_before_compaction() {
     let mut machine = KvMachine::new();
     let limits = Limits { history_changes_max: 8, ..Limits::default() };
     apply(&mut machine, 2, &Command::Limits(limits));
     let mut from = Position::after(2);
-    let mut told = 0;
+    let mut notifications = 0;
     for index in 3..200 {
         set(&mut machine, index, "busy", "1");
         let range = KeyRange::key("quiet");
         let query = EventQuery { range, from, limit: 10, bytes_max: 99, wants_previous: false };
         let query = Query::Events(query).encode().unwrap();
         let Some(answer) = machine.poll_query(&query, &NoAppliedLog) else { continue };
-        assert!(machine.may_answer(&query, index - 1), "nobody would have asked");
+        assert!(machine.may_answer(&query, index - 1), "may_answer missed the query");
         let Response::Events(found) = Response::decode(&answer).unwrap() else {
-            panic!("it was forgotten at {index}")
+            panic!("the position was compacted at {index}")
         };
         assert!(found.events.is_empty() && found.next > from);
-        (from, told) = (found.next, told + 1);
+        (from, notifications) = (found.next, notifications + 1);
     }
-    assert!((1..100).contains(&told), "told {told} times");
+    assert!((1..100).contains(&notifications), "notified {notifications} times");
 }
 
-/// A replica that lags answers when it has caught up, and says so when time is up before.
+/// A lagging replica answers once it has caught up, or reports that it is behind on timeout.
 #[test]
-fn question_for_a_later_revision_waits() {
+fn query_for_a_later_revision_waits() {
     let mut machine = KvMachine::new();
     set(&mut machine, 2, "a", "1");
     let get = Box::new(Query::Get { key: Bytes::from_static(b"a") });
@@ -426,9 +423,9 @@ fn question_for_a_later_revision_waits() {
     assert_eq!(Response::decode(&answer).unwrap(), Response::Value { revision: 2, value });
 }
 
-/// A counter that began again at the other end would be worse than one that refuses.
+/// A counter must fail rather than wrap around.
 #[test]
-fn counter_refuses_to_overflow_and_what_is_no_number() {
+fn counter_rejects_overflow_and_non_numbers() {
     let mut machine = KvMachine::new();
     let key = Bytes::from_static(b"n");
     let mut add = |index, delta| {
@@ -444,33 +441,33 @@ fn counter_refuses_to_overflow_and_what_is_no_number() {
     assert_eq!(machine.value(b"n"), Some((5, &b"one"[..])));
 }
 
-/// The leader's clock proposes the end of a lease; whoever kept it alive meanwhile decides.
+/// The leader's timer proposes the expiry, but an intervening renewal overrides it.
 #[test]
-fn lease_that_was_kept_alive_does_not_end() {
+fn renewed_lease_does_not_expire() {
     let mut machine = KvMachine::new();
     let mut effects = Effects::default();
     let grant = Command::Grant { ttl: Duration::from_secs(3) }.encode().unwrap();
     machine.apply(2, &grant, &mut effects);
-    let [alarm] = &machine.alarms()[..] else { panic!("one alarm") };
+    let [alarm] = &machine.alarms()[..] else { panic!("expected one timer") };
     assert_eq!((alarm.id, alarm.after), (2, Duration::from_secs(3)));
     let too_late = alarm.command.clone();
-    let lend = Operation::Set {
+    let attach = Operation::Set {
         key: Bytes::from_static(b"a"),
         value: Bytes::new(),
         lease: Some(2),
         wants_previous: false,
     };
-    transact(&mut machine, 3, lend);
+    transact(&mut machine, 3, attach);
     apply(&mut machine, 4, &Command::Keep { lease: 2 });
     machine.apply(5, &too_late, &mut effects);
-    assert_eq!(machine.len(), 1, "it ended although it was kept alive");
+    assert_eq!(machine.len(), 1, "the lease expired despite its renewal");
     let in_time = machine.alarms()[0].command.clone();
     machine.apply(6, &in_time, &mut effects);
-    assert_eq!((machine.len(), machine.revision()), (0, 6), "the key goes with its lease");
+    assert_eq!((machine.len(), machine.revision()), (0, 6), "the key expires with its lease");
     assert!(machine.alarms().is_empty());
 }
 
-/// A lock that changed hands keeps out whoever had it, whatever else they ask for.
+/// A former lock holder is rejected, whichever branch its transaction would take.
 #[test]
 fn transaction_with_a_stale_token_is_refused_altogether() {
     let mut machine = KvMachine::new();
@@ -493,14 +490,14 @@ fn transaction_with_a_stale_token_is_refused_altogether() {
     };
     let fenced = Response::Failed { operation: 0, failure: Failure::Fenced };
     assert_eq!(apply(&mut machine, 5, &write(2)), fenced);
-    assert_eq!(machine.len(), 1, "nothing may be done");
+    assert_eq!(machine.len(), 1, "neither branch may run");
     assert!(matches!(apply(&mut machine, 6, &write(4)), Response::Transaction(_)));
     assert_eq!(machine.value(b"then").map(|(revision, _)| revision), Some(6));
 }
 
-/// One entry of the log must not stop everything else for long.
+/// A single log entry must not block the replica for long.
 #[test]
-fn clearing_a_range_has_a_limit_and_says_so() {
+fn clearing_a_range_is_limited_and_reports_more() {
     let mut machine = KvMachine::new();
     for index in 0..5_000 {
         set(&mut machine, index + 2, &format!("{index:05}"), "");
@@ -514,7 +511,7 @@ fn clearing_a_range_has_a_limit_and_says_so() {
     assert_eq!(rest, [StepResult::ClearedRange { cleared: 904, has_more: false }]);
 }
 
-/// A transaction lists what it did before.
+/// A list operation sees the earlier writes of its transaction.
 #[test]
 fn list_in_a_transaction_sees_the_steps_before_it() {
     let mut machine = KvMachine::new();
@@ -538,7 +535,7 @@ fn list_in_a_transaction_sees_the_steps_before_it() {
     let transaction = Transaction { then, ..Transaction::default() };
     let Response::Transaction(settled) = apply(&mut machine, 9, &Command::Transaction(transaction))
     else {
-        panic!("it is refused")
+        panic!("the transaction was rejected")
     };
     let Some(StepResult::Listed(page)) = settled.results.last() else { panic!("no page") };
     let seen: BTreeMap<_, _> =

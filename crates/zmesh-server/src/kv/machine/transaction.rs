@@ -15,21 +15,21 @@ use super::leases::Leases;
 use super::store::{NewValue, Store};
 use super::version::cost;
 
-/// Keys that one operation clears at most.
+/// Maximum keys that one operation deletes.
 const CLEARED_MAX: usize = 4_096;
-/// Bytes that the results of a transaction may have: a value and a little more.
+/// Maximum result bytes per transaction: one maximum-size value plus overhead.
 const RESULT_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
 /// A counter is a decimal number; the longest has a sign and 19 digits.
 const COUNTER_BYTES_MAX: usize = 20;
 
-/// What a transaction would change.
+/// The uncommitted changes of a transaction.
 pub(super) struct Draft<'a> {
     store: &'a Store,
     leases: &'a Leases,
     index: u64,
-    /// Keys with what they are to have; none to be cleared.
+    /// New values by key; `None` deletes the key.
     changes: BTreeMap<Bytes, Option<NewValue>>,
-    /// Bytes of the results.
+    /// The size of the results so far.
     result_bytes: usize,
 }
 
@@ -40,7 +40,7 @@ pub(super) type Outcome = (BTreeMap<Bytes, Option<NewValue>>, Settled);
 ///
 /// # Errors
 ///
-/// The response with which it is refused.
+/// The failure response, if the transaction is rejected.
 pub(super) fn evaluate(
     store: &Store,
     leases: &Leases,
@@ -56,7 +56,7 @@ pub(super) fn evaluate(
         results.push(result);
     }
     let last = operations.len().saturating_sub(1);
-    draft.check_room().map_err(|failure| failed(last, failure))?;
+    draft.check_quota().map_err(|failure| failed(last, failure))?;
     Ok((draft.changes, Settled { revision: store.revision, unmet, results }))
 }
 
@@ -65,7 +65,7 @@ fn failed(operation: usize, failure: Failure) -> Response {
     Response::Failed { operation, failure }
 }
 
-/// The first condition that does not hold, if one does not. A lock that is not held ends it all.
+/// Returns the first failed condition, if any. A failed fence rejects the whole transaction.
 fn check(store: &Store, conditions: &[Condition]) -> Result<Option<Unmet>, Response> {
     let mut unmet = None;
     for (number, condition) in conditions.iter().enumerate() {
@@ -120,7 +120,7 @@ impl Draft<'_> {
                 let previous = self.previous(key, *wants_previous)?;
                 let lease = lease.unwrap_or(0);
                 if lease != 0 {
-                    // As if none of them had been attached: a little strict, and cheap.
+                    // Count every changed key as newly attached: slightly strict, but cheap.
                     self.leases.check(lease, self.changes.len() + 1)?;
                 }
                 self.put(key, Some(NewValue { value: value.clone(), lease }));
@@ -150,7 +150,7 @@ impl Draft<'_> {
         StepResult::ClearedRange { cleared, has_more }
     }
 
-    /// The keys of a range that have a value, as far as they are needed.
+    /// The existing keys in a range, in order. Stored keys beyond the deletion limit are omitted.
     fn keys(&self, range: &KeyRange) -> Vec<Bytes> {
         let untouched = self.store.range(range).map(|version| version.key());
         let untouched = untouched.filter(|key| !self.changes.contains_key(*key));
@@ -162,7 +162,7 @@ impl Draft<'_> {
         keys
     }
 
-    /// A page of the store with what the transaction did so far.
+    /// Reads a page that includes the transaction's changes so far.
     fn list(&mut self, selection: &Selection) -> Result<Page, Failure> {
         let mut page = self.store.page(selection)?;
         let seen = match (&page.next, selection.is_reverse) {
@@ -213,7 +213,7 @@ impl Draft<'_> {
         self.changes.get(key).map_or_else(|| self.store.get(key).is_some(), Option::is_some)
     }
 
-    /// What the key has, as it will be when the transaction is done.
+    /// The key's entry as it would be after committing the changes so far.
     fn entry(&self, key: &Bytes) -> Option<Entry> {
         let present = self.store.get(key);
         let Some(changed) = self.changes.get(key) else {
@@ -231,21 +231,20 @@ impl Draft<'_> {
         })
     }
 
-    fn check_room(&self) -> Result<(), Failure> {
+    fn check_quota(&self) -> Result<(), Failure> {
         let (mut added, mut removed) = (0, 0);
         for (key, new) in &self.changes {
             removed += self.store.get(key).map_or(0, |version| version.cost());
             added += new.as_ref().map_or(0, |new| cost(key.len(), new.value.len()));
         }
-        match self.store.has_room(added, removed) {
+        match self.store.fits_quota(added, removed) {
             true => Ok(()),
             false => Err(Failure::Quota { bytes_max: self.store.limits.bytes_max }),
         }
     }
 }
 
-/// The number that a value is. What `add` writes is read back; so is what people write, but not more
-/// than one spelling of a number would need.
+/// Parses a counter. Accepts what `add` writes and hand-written forms, up to the length of the longest canonical number.
 fn counter(value: &[u8]) -> Result<i64, Failure> {
     let text = std::str::from_utf8(value).ok().filter(|text| text.len() <= COUNTER_BYTES_MAX);
     text.and_then(|text| text.parse().ok()).ok_or(Failure::NotNumber)

@@ -1,4 +1,4 @@
-//! One version of one key, shared by everything that refers to it.
+//! One version of one key, shared by reference count.
 //!
 //! Pure.
 
@@ -11,23 +11,21 @@ use triomphe::ThinArc;
 use super::super::command::Entry;
 use super::key::Key;
 
-/// What a version counts besides its bytes: about what it takes in memory.
+/// The bytes charged per version in addition to its key and value; roughly its memory overhead.
 const OVERHEAD: u64 = 100;
 
-/// A value that a key got, or that it was cleared. A clone is the same version: numbers, key and
-/// value are one allocation, counted by reference. The value is a copy, since the command that it
-/// came with is a slice of a frame, which would live as long.
+/// A key's value at one revision, or a tombstone. Metadata, key and value share one reference-counted allocation, so clones are cheap. The value is copied, because a slice of the command would keep a whole frame alive.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Version(ThinArc<Change, u8>);
 
-/// What is known of a version besides its value.
+/// The metadata of a version.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Change {
     /// The revision of the change.
     pub(super) revision: u64,
-    /// Revision at which the key was created; 0 if it was cleared.
+    /// The key's creation revision; 0 for a tombstone.
     pub(super) created: u64,
-    /// Changes since then; 0 if it was cleared.
+    /// The number of writes since creation; 0 for a tombstone.
     pub(super) version: u64,
     /// The lease; 0 for none.
     pub(super) lease: u64,
@@ -41,7 +39,7 @@ impl Version {
         Self(ThinArc::from_header_and_slice(change, value))
     }
 
-    /// That the key was cleared.
+    /// Creates a tombstone.
     pub(super) fn cleared(key: Key, revision: u64) -> Self {
         Self::new(key, &[], Numbers { revision, created: 0, version: 0, lease: 0 })
     }
@@ -54,7 +52,7 @@ impl Version {
         &self.0.slice
     }
 
-    /// Loads its numbers and the beginning of its value into the processor's cache.
+    /// Prefetches the metadata and the start of the value into the CPU cache.
     pub(super) fn prefetch(&self) {
         const LINE: usize = 64;
         let lines = self.value().iter().step_by(LINE).take(3).chain(self.value().last());
@@ -65,7 +63,7 @@ impl Version {
         self.version == 0
     }
 
-    /// What it counts against the limits of the store.
+    /// The size charged against the store's limits.
     pub(super) fn cost(&self) -> u64 {
         cost(self.key().len(), self.value().len())
     }
@@ -94,12 +92,12 @@ impl Deref for Version {
     }
 }
 
-/// What a key and its value count against the limits of the store.
+/// The size that a key and value are charged against the store's limits.
 pub(super) fn cost(key_bytes: usize, value_bytes: usize) -> u64 {
     (key_bytes + value_bytes) as u64 + OVERHEAD
 }
 
-/// The numbers of a version.
+/// The numeric metadata of a version.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Numbers {
     pub(super) revision: u64,

@@ -1,8 +1,6 @@
-//! Shell: Keeps a lock for as long as its holder works, and notices when it is lost.
+//! Shell: Renews a lock's lease in the background and detects when the lock is lost.
 //!
-//! A lock is held until a point in time: `ttl` after the last renewal that was answered had been sent. It also
-//! ends when its key is cleared, which a watch reports at once. What is lost stays lost: a renewal that is
-//! answered too late does not bring it back.
+//! A lock is held until `ttl` after the last acknowledged renewal was sent. It is also lost when its key is deleted, which a watch reports immediately. A lost lock stays lost: a late renewal response does not restore it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +14,17 @@ use crate::kv::command::{Failure, KeyRange, Lease};
 use crate::kv::error::Error;
 use crate::time::{Clock, Time};
 
-/// How often a lease is renewed within its time to live.
-const KEPT_TIMES: u32 = 3;
-/// How long an answer is waited for before the next replica is asked as well: a part of the time to live, and
-/// never longer than this.
-const ASK_AGAIN_PART: u32 = 12;
-const ASK_AGAIN_MAX: Duration = Duration::from_secs(1);
-/// How long a question may be answered.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// How long to wait after a failure that came at once.
+/// Renewals per TTL.
+const RENEWALS_PER_TTL: u32 = 3;
+/// An unanswered renewal is also sent to the next replica after the TTL divided by this, capped at [`HEDGE_DELAY_MAX`].
+const HEDGE_DELAY_DIVISOR: u32 = 12;
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
+/// The maximum timeout of one renewal request.
+const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// Delay before retrying after an immediate failure.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
-/// See the [module](self). Dropping it gives the lock back in the background.
+/// Owns the tasks that renew and monitor a lock. Dropping it releases the lock in the background.
 #[derive(Debug)]
 pub(super) struct Keeper {
     kv: Kv,
@@ -38,20 +35,20 @@ pub(super) struct Keeper {
     is_stopped: bool,
 }
 
-/// Until when the lock is held; [`Time::ZERO`] if it is certain that it is lost.
+/// The time until which the lock is held; [`Time::ZERO`] if it is definitely lost.
 #[derive(Debug)]
 struct Held(watch::Sender<Time>);
 
 impl Keeper {
-    /// `asked`: when the lease was asked for.
-    pub(super) fn start(kv: &Kv, lease: Lease, clock: Clock, asked: Time) -> Self {
-        let held = Arc::new(Held(watch::Sender::new(asked + lease.ttl)));
+    /// Starts renewing `lease`, which was requested at `requested_at`.
+    pub(super) fn start(kv: &Kv, lease: Lease, clock: Clock, requested_at: Time) -> Self {
+        let held = Arc::new(Held(watch::Sender::new(requested_at + lease.ttl)));
         let mut tasks = JoinSet::new();
-        tasks.spawn(keep(kv.clone(), lease, clock, asked, Arc::clone(&held)));
+        tasks.spawn(keep(kv.clone(), lease, clock, requested_at, Arc::clone(&held)));
         Self { kv: kv.clone(), lease, clock, held, tasks, is_stopped: false }
     }
 
-    /// The lock is lost as well when the key of the fence is cleared.
+    /// Starts watching the fence's key, whose deletion also loses the lock.
     pub(super) fn watch(&mut self, fence: &Fence) {
         let (kv, fence, held) = (self.kv.clone(), fence.clone(), Arc::clone(&self.held));
         self.tasks.spawn(async move {
@@ -60,31 +57,32 @@ impl Keeper {
         });
     }
 
-    /// Renews the lease after it was not for a while, and goes on as at the beginning.
+    /// Renews the lease after a gap in renewals, and restarts the background tasks.
     pub(super) async fn renew(&mut self, fence: &Fence) -> Result<(), Error> {
-        let asked = self.clock.now();
+        let requested_at = self.clock.now();
         self.kv.keep_alive(self.lease.id).await?;
         if !self.is_certainly_lost() {
-            self.held.0.send_replace(asked + self.lease.ttl);
+            self.held.0.send_replace(requested_at + self.lease.ttl);
             self.tasks.abort_all();
-            let keeping = keep(self.kv.clone(), self.lease, self.clock, asked, self.held.clone());
+            let keeping =
+                keep(self.kv.clone(), self.lease, self.clock, requested_at, self.held.clone());
             self.tasks.spawn(keeping);
             self.watch(fence);
         }
         Ok(())
     }
 
-    /// How long the lock is held if it is not renewed.
+    /// How long the lock remains held without another renewal.
     pub(super) fn time_left(&self) -> Duration {
         self.held.until().saturating_since(self.clock.now())
     }
 
-    /// Whether it is certain that the lock was lost, and not only likely.
+    /// Whether the lock is definitely lost, rather than possibly lost.
     pub(super) fn is_certainly_lost(&self) -> bool {
         self.held.until() == Time::ZERO
     }
 
-    /// Returns when the lock may have been lost.
+    /// Waits until the lock may have been lost.
     pub(super) async fn lost(&self) {
         let mut until = self.held.0.subscribe();
         loop {
@@ -123,7 +121,7 @@ impl Held {
         *self.0.borrow()
     }
 
-    /// The lock is held until then, unless it was lost before `now`.
+    /// Extends the lock until `to`, unless it was already lost at `now`.
     fn extend(&self, now: Time, to: Time) {
         self.0.send_if_modified(|until| {
             let is_held = now < *until;
@@ -133,42 +131,41 @@ impl Held {
     }
 }
 
-/// Renews a lease until it has ended, or may have.
+/// Renews a lease until it has expired or may have.
 ///
-/// Renewing twice does no harm. So if an answer is late, the next replica is asked as well: a leader that hangs
-/// would otherwise take all the time in which another one could renew the lease.
-async fn keep(kv: Kv, lease: Lease, clock: Clock, asked: Time, held: Arc<Held>) {
-    let pause = lease.ttl / KEPT_TIMES;
-    let ask_again = (lease.ttl / ASK_AGAIN_PART).min(ASK_AGAIN_MAX);
-    let mut questions = JoinSet::new();
-    let mut next = asked + pause;
+/// Renewals are idempotent, so a slow request is hedged with another to the next replica. Otherwise a hung leader could use up all the time in which a new leader could renew the lease.
+async fn keep(kv: Kv, lease: Lease, clock: Clock, requested_at: Time, held: Arc<Held>) {
+    let pause = lease.ttl / RENEWALS_PER_TTL;
+    let hedge_delay = (lease.ttl / HEDGE_DELAY_DIVISOR).min(HEDGE_DELAY_MAX);
+    let mut requests = JoinSet::new();
+    let mut next = requested_at + pause;
     loop {
         let until = held.until();
         tokio::select! {
             biased;
-            Some(Ok((asked, kept))) = questions.join_next() => match kept {
+            Some(Ok((requested_at, kept))) = requests.join_next() => match kept {
                 Ok(_) => {
-                    held.extend(clock.now(), asked + lease.ttl);
-                    next = next.max(asked + pause);
+                    held.extend(clock.now(), requested_at + lease.ttl);
+                    next = next.max(requested_at + pause);
                 }
                 Err(error) if is_gone(&error) => break,
-                // The next question is asked soon.
+                // Another request follows shortly.
                 Err(_) => {}
             },
             () = tokio::time::sleep_until(clock.instant(until)) => return,
             () = tokio::time::sleep_until(clock.instant(next)) => {
-                let asked = clock.now();
-                let within = until.saturating_since(asked).min(ANSWER_MAX);
+                let requested_at = clock.now();
+                let within = until.saturating_since(requested_at).min(REQUEST_TIMEOUT_MAX);
                 let kv = kv.clone().with_timeout(within).at_most_once();
-                questions.spawn(async move { (asked, kv.keep_alive(lease.id).await) });
-                next = asked + ask_again;
+                requests.spawn(async move { (requested_at, kv.keep_alive(lease.id).await) });
+                next = requested_at + hedge_delay;
             }
         }
     }
     held.0.send_replace(Time::ZERO);
 }
 
-/// Returns when the key of a holder has been cleared, or its cluster is gone.
+/// Waits until the holder's key is deleted or its cluster is replaced.
 async fn key_gone(kv: &Kv, fence: &Fence) {
     let range = || KeyRange::key(fence.key.clone());
     let mut seen = fence.token;
@@ -182,7 +179,7 @@ async fn key_gone(kv: &Kv, fence: &Fence) {
             Err(error) if is_gone(&error) => return,
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
-        // Changes were forgotten before they were seen.
+        // The watch may have missed compacted changes, so check the key directly.
         match kv.list(range()).keys_only().await {
             Ok(page) if page.entries.iter().all(|entry| entry.created != fence.token) => return,
             Ok(page) => seen = page.revision,
@@ -191,11 +188,11 @@ async fn key_gone(kv: &Kv, fence: &Fence) {
     }
 }
 
-/// Waits until a key is cleared.
+/// Waits until the watched key is deleted.
 ///
 /// # Errors
 ///
-/// [`Failure::Compacted`] if that may have happened unseen; [`Error`] if the watch is over.
+/// [`Failure::Compacted`] if the deletion may have been missed; any other [`Error`] if the watch failed permanently.
 pub(super) async fn cleared(watch: &mut Watch) -> Result<(), Error> {
     loop {
         match watch.next().await {
@@ -212,14 +209,14 @@ pub(super) async fn cleared(watch: &mut Watch) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// Who was told that the lock is lost must not find it held again.
+    /// Once a lock is reported as lost, it must not appear held again.
     #[test]
-    fn lost_lock_is_not_brought_back_by_a_late_answer() {
+    fn late_response_does_not_restore_lost_lock() {
         let at = |seconds| Time::from_start(Duration::from_secs(seconds));
         let held = Held(watch::Sender::new(at(10)));
         held.extend(at(9), at(15));
         held.extend(at(9), at(12));
-        assert_eq!(held.until(), at(15), "answers may come in any order");
+        assert_eq!(held.until(), at(15), "responses may arrive in any order");
         held.extend(at(15), at(20));
         assert_eq!(held.until(), at(15));
         held.0.send_replace(Time::ZERO);

@@ -1,6 +1,6 @@
-//! Shell: Locks for callers that keep their lease alive themselves, and remember nothing but that lease.
+//! Shell: Stateless locks, for callers that renew their own lease and store only its id.
 //!
-//! The key in the queue follows from the lease, so every call may be repeated, on any node.
+//! The queue key is derived from the lease, so every call is idempotent and may run on any node.
 
 use std::time::Duration;
 
@@ -14,8 +14,7 @@ use crate::kv::error::Error;
 use crate::time::Clock;
 
 impl Kv {
-    /// Takes a lock for as long as a lease lasts. If another still has it after `wait`, there is none, and the
-    /// place in the queue is given up.
+    /// Acquires a lock for the lifetime of a lease. If another client still holds it after `wait`, leaves the queue and returns `None`.
     #[doc(hidden)]
     pub async fn lock_by(
         &self,
@@ -24,7 +23,7 @@ impl Kv {
         wait: Duration,
     ) -> Result<Option<Fence>, Error> {
         let clock = Clock::start();
-        let (kv, key) = self.place(name, lease).await?;
+        let (kv, key) = self.queue_key(name, lease).await?;
         match kv.set(key.clone(), Bytes::new()).lease(lease).if_absent().await {
             Ok(_) | Err(Error::Conflict { .. }) => {}
             Err(error) => return Err(error),
@@ -44,7 +43,7 @@ impl Kv {
                 Ok(Err(error)) => return Err(error),
                 Err(_late) => {}
             }
-            // If the one before has gone, a repetition of this call may have been told that it has the lock.
+            // Leave only if the predecessor is unchanged. Otherwise a retry of this call may already have reported the lock as acquired.
             match kv.clear(key.clone()).when(Condition::revision(before.key, before.revision)).await
             {
                 Err(Error::Conflict { .. }) => {}
@@ -53,15 +52,15 @@ impl Kv {
         }
     }
 
-    /// Gives up a lock, or the place in its queue. The lease goes on.
+    /// Releases a lock or leaves its queue, without revoking the lease.
     #[doc(hidden)]
     pub async fn unlock_by(&self, name: &str, lease: u64) -> Result<u64, Error> {
-        let (kv, key) = self.place(name, lease).await?;
+        let (kv, key) = self.queue_key(name, lease).await?;
         Ok(kv.clear(key).await?.revision)
     }
 
-    /// The key of a lease in a queue. In another cluster the same number has another key.
-    async fn place(&self, name: &str, lease: u64) -> Result<(Self, Bytes), Error> {
+    /// Derives a lease's queue key. The same lease id gives a different key in another cluster.
+    async fn queue_key(&self, name: &str, lease: u64) -> Result<(Self, Bytes), Error> {
         let kv = self.pinned().await?;
         let (high, low) = kv.client.cluster().unwrap_or_default().as_u64_pair();
         Ok((kv, key_of(name, high ^ low ^ lease)))

@@ -1,4 +1,4 @@
-//! The arguments of a command, read from the front.
+//! A parser for the arguments of a Redis command.
 //!
 //! Pure.
 
@@ -10,7 +10,7 @@ use super::reply::{Answer, Error, require, shown};
 
 const NOT_INTEGER: Error = Error::new("ERR value is not an integer or out of range");
 
-/// The words of a command, and which of them are not read yet.
+/// All words of a command, and those not yet consumed.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct Args<'a> {
@@ -29,7 +29,7 @@ impl<'a> Args<'a> {
         self.all.first().map(|name| shown(name).to_ascii_lowercase()).unwrap_or_default()
     }
 
-    /// Checks the number of words, the name included. A negative `arity` is a minimum.
+    /// Checks the number of words, including the name. A negative `arity` is a minimum.
     #[doc(hidden)]
     pub fn check_arity(&self, arity: i8) -> Answer<()> {
         let wanted = usize::from(arity.unsigned_abs());
@@ -60,7 +60,7 @@ impl<'a> Args<'a> {
         self.rest.len()
     }
 
-    /// Nothing may be left.
+    /// Fails if any arguments remain.
     #[doc(hidden)]
     pub fn end(&self) -> Answer<()> {
         require(self.is_empty(), Error::SYNTAX)
@@ -81,7 +81,7 @@ impl<'a> Args<'a> {
         std::mem::take(&mut self.rest)
     }
 
-    /// The rest, as one pair or more.
+    /// Consumes the remaining arguments as one or more pairs.
     #[doc(hidden)]
     pub fn pairs(&mut self) -> Answer<&'a [[Bytes; 2]]> {
         match self.rest().as_chunks() {
@@ -90,7 +90,7 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// Reads the next word if it is one of these, in any case.
+    /// Consumes the next word if it matches one of `names`, ignoring case.
     #[doc(hidden)]
     pub fn option(&mut self, names: &[&'static str]) -> Option<&'static str> {
         let (next, rest) = self.rest.split_first()?;
@@ -99,13 +99,13 @@ impl<'a> Args<'a> {
         Some(name)
     }
 
-    /// Reads the next word if it is this one.
+    /// Consumes the next word if it matches `name`, ignoring case.
     #[doc(hidden)]
     pub fn flag(&mut self, name: &'static str) -> bool {
         self.option(&[name]).is_some()
     }
 
-    /// Reads something unless nothing is left.
+    /// Parses an optional trailing argument.
     #[doc(hidden)]
     pub fn optional<T>(
         &mut self,
@@ -119,7 +119,7 @@ impl<'a> Args<'a> {
         integer(self.word()?)
     }
 
-    /// An integer that is at least `least`.
+    /// Parses an integer that must be at least `least`.
     pub(crate) fn at_least(&mut self, least: usize, error: &'static str) -> Answer<usize> {
         let number = integer(self.word()?).ok().and_then(|it| usize::try_from(it).ok());
         number.filter(|it| *it >= least).ok_or_else(|| error.into())
@@ -130,13 +130,13 @@ impl<'a> Args<'a> {
         self.at_least(0, "ERR value is out of range, must be positive")
     }
 
-    /// A number of keys, and as many keys.
+    /// Parses a key count followed by that many keys.
     pub(crate) fn keys(&mut self) -> Answer<&'a [Bytes]> {
         let count = self.at_least(1, "ERR numkeys should be greater than 0")?;
         self.words(count)
     }
 
-    /// A timeout in seconds, as milliseconds.
+    /// Parses a timeout in seconds and returns it in milliseconds.
     #[allow(clippy::cast_possible_truncation, reason = "the range is checked")]
     pub(crate) fn timeout(&mut self) -> Answer<u64> {
         let seconds =
@@ -147,13 +147,13 @@ impl<'a> Args<'a> {
     }
 }
 
-/// A number in any form that Rust reads.
+/// Parses a number in any form that `FromStr` accepts.
 #[doc(hidden)]
 pub fn parsed<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
     str::from_utf8(word).ok()?.parse().ok()
 }
 
-/// An integer in its only spelling: without a plus, spaces or leading zeros.
+/// Parses an integer in canonical form: no plus sign, spaces or leading zeros.
 #[doc(hidden)]
 pub fn integer(word: &[u8]) -> Answer<i64> {
     let is_plain = matches!(word, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
@@ -166,7 +166,7 @@ pub(super) fn float(word: &[u8]) -> Answer<f64> {
         .ok_or_else(|| "ERR value is not a valid float".into())
 }
 
-/// The positions from `first` to `last` among `length` items. Negative ones count from the end.
+/// Converts the inclusive indexes `first` and `last` to a range within `length` items. Negative indexes count from the end.
 pub(super) fn positions(first: i64, last: i64, length: usize) -> Range<usize> {
     let place = |at: i64, beyond: i128| {
         let at = i128::from(at) + beyond + if at < 0 { length as i128 } else { 0 };

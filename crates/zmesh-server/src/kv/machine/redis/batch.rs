@@ -1,4 +1,4 @@
-//! Batches of commands, and their outcomes, as bytes.
+//! Redis command batches, their outcomes, and their encoding.
 //!
 //! ```text
 //! batch     10 | now u64 | seed u64 | RESP3 u8 | transaction u8 | if so: numbered | list of words
@@ -19,67 +19,67 @@ use crate::codec::{Malformed, Reader, Writer};
 pub(crate) const BATCH: u8 = 10;
 const OUTCOME: u8 = 11;
 
-/// Commands of one connection, in their order.
+/// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct Batch {
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     #[doc(hidden)]
     pub now: u64,
     #[doc(hidden)]
     pub seed: u64,
     #[doc(hidden)]
     pub is_resp3: bool,
-    /// In a transaction, the versions that keys must still have.
+    /// For a transaction, the versions that the watched keys must still have.
     #[doc(hidden)]
     pub watched: Option<Vec<(u64, Bytes)>>,
     #[doc(hidden)]
     pub commands: Vec<Vec<Bytes>>,
 }
 
-/// What came of a batch.
+/// The result of running a batch.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct Outcome {
-    /// The replies to its first commands, in RESP. The others are still to be done.
+    /// The RESP replies to the leading commands. The remaining commands have not run.
     #[doc(hidden)]
     pub replies: Vec<Bytes>,
-    /// What the port has to remember: the versions of `WATCH`, or the cursors of `SCAN`, each with its key.
+    /// State for the Redis port to keep: `WATCH` versions or `SCAN` cursors, each with its key.
     #[doc(hidden)]
     pub numbered: Vec<(u64, Bytes)>,
     #[doc(hidden)]
     pub end: End,
 }
 
-/// Why a batch has ended.
+/// Why a batch stopped.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[doc(hidden)]
 pub enum End {
-    /// All commands are done, or enough for one batch.
+    /// All commands ran, or the batch reached its work limit.
     #[default]
     Done,
-    /// The batch was a query, and the next command changes something.
+    /// The batch ran as a query, and the next command writes.
     Writes,
-    /// The next command is done in part, and goes on when it is sent again.
+    /// The next command ran partially and continues when it is resent.
     Again,
     /// A watched key has changed.
     Conflict,
-    /// The transaction has reached a limit, and nothing was done.
+    /// The transaction reached a limit and had no effect.
     Failed(Error),
-    /// The last command has found nothing. Its reply is the one for a timeout.
+    /// The last command is blocked. Its reply is the one to send on timeout.
     Blocked(Blocked),
 }
 
-/// What a command waits for.
+/// What a blocked command waits for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct Blocked {
-    /// For how many milliseconds; 0 has no end.
+    /// The timeout in milliseconds; 0 waits forever.
     #[doc(hidden)]
     pub millis: u64,
     #[doc(hidden)]
     pub keys: Vec<Bytes>,
-    /// The command to try when one of the keys has changed.
+    /// The command to retry when one of the keys changes.
     #[doc(hidden)]
     pub words: Vec<Bytes>,
 }
@@ -156,7 +156,7 @@ impl Outcome {
     }
 }
 
-/// The bytes that words take in a batch.
+/// The encoded size of `words` in a batch.
 #[doc(hidden)]
 pub fn size(words: &[Bytes]) -> usize {
     4 + words.iter().map(|word| 4 + word.len()).sum::<usize>()

@@ -1,4 +1,4 @@
-//! The commands, one file for each type, and how one is found by its name.
+//! The Redis commands, one file per data type, and lookup by name.
 //!
 //! Pure.
 
@@ -29,7 +29,7 @@ use super::args::Args;
 use super::reply::{Answer, Error, shown};
 pub use command::Command;
 
-/// Every command. Those whose name begins with `_` are the port's own.
+/// All commands. Those whose names start with `_` are internal to the Redis port.
 #[doc(hidden)]
 pub fn all() -> impl Iterator<Item = &'static Command> {
     [
@@ -49,7 +49,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
     .flatten()
 }
 
-/// The command of a name, in any case.
+/// Looks up a command by name, ignoring case.
 pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
     static BY_NAME: LazyLock<HashMap<&[u8], &Command>> =
         LazyLock::new(|| all().map(|it| (it.name.as_bytes(), it)).collect());
@@ -60,7 +60,7 @@ pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
     BY_NAME.get(&*lower).copied()
 }
 
-/// The command that the words call, if their number suits it.
+/// Looks up the command that `words` invoke, and checks its arity.
 #[doc(hidden)]
 pub fn find(words: &[Bytes]) -> Answer<&'static Command> {
     let command = words.first().and_then(|name| named(name)).ok_or_else(|| unknown(words))?;

@@ -1,7 +1,6 @@
-//! The store with the changes of a batch so far, and the limits that a batch has to keep.
+//! A view of the store overlaid with a batch's uncommitted changes, and the batch's limits.
 //!
-//! Every access counts as work. Once a limit is reached, reads find nothing and writes do nothing, so the
-//! command soon ends; [`Draft::check`] then tells why it has to be undone.
+//! Every access counts as work. Once a limit is reached, reads find nothing and writes are ignored, so the command ends quickly. [`Draft::check`] then reports why it must be rolled back.
 //!
 //! Pure.
 
@@ -17,11 +16,11 @@ use super::super::version::cost;
 use super::reply::{Answer, Error};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, VALUE_BYTES_MAX};
 
-/// The work that a batch may do, since the replica does nothing else meanwhile. A byte counts as one.
+/// The work budget of a batch, which blocks the replica while it runs. One byte counts as one unit.
 const WORK_MAX: usize = 64 << 20;
-/// The work after which a batch begins nothing new.
+/// The amount of work after which a batch starts no further commands.
 const WORK_ENOUGH: usize = WORK_MAX / 8;
-/// The work of going from one key to the next, of looking one up, and of changing one.
+/// The work costs of advancing to the next key, looking up a key, and changing a key.
 pub(super) const STEP: usize = 64;
 const LOOKUP: usize = 2 * STEP;
 const CHANGE: usize = 8 * STEP;
@@ -33,19 +32,19 @@ pub(super) const TOO_LONG: Error = Error::new("ERR string exceeds maximum allowe
 const FULL: Error =
     Error::new("OOM the store has reached its limit: delete keys, or see `zmesh kv limits`");
 
-/// Keys with their new values; none if they are cleared.
+/// New values by key; `None` deletes the key.
 pub(in crate::kv::machine) type Changes = BTreeMap<Bytes, Option<Bytes>>;
 
-/// See the module.
+/// The store with a batch's uncommitted changes, an undo log and a work budget.
 pub(in crate::kv::machine) struct Draft<'a> {
     pub(super) store: &'a Store,
     has_mirrors: bool,
     /// The number of [inner](super::keyspace::is_inner) keys in the store.
     pub(super) inner_keys: usize,
     pub(super) changes: Changes,
-    /// What `changes` had before each change.
+    /// The previous state of `changes` for each change.
     undo: Vec<(Bytes, Option<Option<Bytes>>)>,
-    /// The size of all that was written, whatever it replaced.
+    /// The total size written, not counting what was replaced.
     written: u64,
     work: Cell<usize>,
     limit: OnceCell<Error>,
@@ -61,7 +60,7 @@ impl<'a> Draft<'a> {
         Self { store, has_mirrors, inner_keys, changes, undo, written: 0, work, limit }
     }
 
-    /// Counts work, and says whether the command may go on.
+    /// Charges work to the budget, and returns whether the command may continue.
     pub(super) fn spend(&self, work: usize) -> bool {
         self.work.set(self.work.get().saturating_add(work));
         if self.work.get() > WORK_MAX {
@@ -80,13 +79,13 @@ impl<'a> Draft<'a> {
 
     /// Fails if a limit was reached.
     pub(super) fn check(&self) -> Answer<()> {
-        if !self.store.has_room(self.written, 0) && self.spend(self.changes.len() * LOOKUP) {
+        if !self.store.fits_quota(self.written, 0) && self.spend(self.changes.len() * LOOKUP) {
             let added = self
                 .changes
                 .iter()
                 .filter_map(|(key, new)| Some(cost(key.len(), new.as_ref()?.len())));
             let removed = self.changes.keys().filter_map(|key| Some(self.store.get(key)?.cost()));
-            if !self.store.has_room(added.sum(), removed.sum()) {
+            if !self.store.fits_quota(added.sum(), removed.sum()) {
                 self.fail(FULL);
             }
         }
@@ -108,7 +107,7 @@ impl<'a> Draft<'a> {
         self.look_up(key).filter(|value| self.spend(value.len()))
     }
 
-    /// The keys of a range with their values. The bytes of the values are not counted as work.
+    /// Iterates over the keys and values in a range. Value bytes are not charged as work.
     pub(super) fn range(
         &self,
         range: &KeyRange,
@@ -139,7 +138,7 @@ impl<'a> Draft<'a> {
         self.change(key, Some(value));
     }
 
-    /// Returns whether the key was there.
+    /// Deletes a key. Returns whether it existed.
     pub(super) fn remove(&mut self, key: Bytes) -> bool {
         self.has(&key).then(|| self.change(key, None)).is_some()
     }
@@ -160,7 +159,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The number of changes so far.
+    /// A savepoint for [`roll_back`](Self::roll_back): the number of changes so far.
     pub(super) fn mark(&self) -> usize {
         self.undo.len()
     }
@@ -186,7 +185,7 @@ fn directed<T>(
     std::iter::from_fn(move || if is_reverse { items.next_back() } else { items.next() })
 }
 
-/// Two sorted sequences as one. Where both have a key, the item of `upper` counts.
+/// Merges two sorted sequences. For equal keys, `upper` wins.
 pub(super) fn merged<'k, T>(
     upper: impl Iterator<Item = (&'k [u8], T)>,
     lower: impl Iterator<Item = (&'k [u8], T)>,

@@ -1,4 +1,4 @@
-//! The patterns of `KEYS`, `SCAN` and `PSUBSCRIBE`: `*`, `?`, `[a-z]`, `[^a]` and `\`.
+//! Glob patterns for `KEYS`, `SCAN` and `PSUBSCRIBE`: `*`, `?`, `[a-z]`, `[^a]` and `\`.
 //!
 //! Pure. A match takes at most as many steps as the product of the two lengths.
 
@@ -21,17 +21,17 @@ impl Glob {
         Ok(Self(Bytes::copy_from_slice(pattern)))
     }
 
-    /// What everything that matches begins with.
+    /// The literal prefix shared by all matches.
     #[doc(hidden)]
     pub fn prefix(&self) -> Bytes {
         self.0.slice(..self.0.iter().take_while(|byte| !br"*?[\".contains(byte)).count())
     }
 
-    /// Whether the text matches. Adds the steps that it took to `steps`.
+    /// Whether `text` matches. Adds the number of steps taken to `steps`.
     #[doc(hidden)]
     pub fn matches(&self, mut text: &[u8], steps: &mut usize) -> bool {
         let mut pattern = &self.0[..];
-        // Only the last star ever has to take more.
+        // Only the most recent star needs backtracking.
         let mut star: Option<(&[u8], &[u8])> = None;
         loop {
             *steps += 1;
@@ -55,7 +55,7 @@ impl Glob {
     }
 }
 
-/// Whether the first part of a pattern matches a byte, and what follows that part.
+/// Matches the pattern's first element against a byte. Returns the result and the rest of the pattern.
 fn first(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     match pattern {
         [] => (false, pattern),

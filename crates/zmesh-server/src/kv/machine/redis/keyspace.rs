@@ -1,21 +1,18 @@
-//! The keys of Redis, their types and their deadlines, as keys of the store.
+//! Maps Redis keys, their types and their expiry onto store keys.
 //!
-//! A string is the key of the same name. Everything else is behind the prefix `\xffredis/`:
+//! A string is stored under its own name. Everything else is under the prefix `\xffredis/`:
 //!
 //! ```text
 //! e | id | part | ...     an element of a collection
 //! g | id                  a deleted collection whose elements are still to be removed
 //! h | key                 the header of a collection, or of a string that expires:
-//!                         kind u8 | deadline u64, 0 none | id u64 | length u64 | head u64
-//! t | deadline | key      the keys by their deadlines
+//!                         kind u8 | expiry u64, 0 none | id u64 | length u64 | head u64
+//! t | expiry | key        the index of keys by expiry time
 //! ```
 //!
-//! Numbers in keys are big endian, so that they sort. A restore writes keys in their order, and so a header
-//! after all that belongs to it. Any client of the store can write these keys: damaged ones may give wrong
-//! replies, but no panic and no more work.
+//! Numbers in keys are big endian, so that they sort numerically. A restore writes keys in order, and therefore writes each header after its elements. Any store client can write these keys: corrupt ones may cause wrong replies, but never a panic or extra work.
 //!
-//! Pure. Invariant: every change of a collection, except deliveries to a consumer group, writes its header.
-//! That is what `WATCH` and blocked clients look at.
+//! Pure. Invariant: every change to a collection, except a delivery to a consumer group, rewrites its header, which is what `WATCH` and blocked clients observe.
 
 use bytes::{BufMut, Bytes};
 
@@ -33,10 +30,10 @@ const ELEMENTS: &[u8] = b"\xffredis/e";
 const GARBAGE: &[u8] = b"\xffredis/g";
 #[doc(hidden)]
 pub const HEADERS: &[u8] = b"\xffredis/h";
-const DEADLINES: &[u8] = b"\xffredis/t";
-/// Elements that go together with their collection. [`Db::sweep`] removes the others.
+const EXPIRIES: &[u8] = b"\xffredis/t";
+/// Maximum elements deleted together with their collection. [`Db::sweep`] deletes the rest.
 const REMOVED_MAX: usize = 256;
-/// Bytes of a command that waits. It travels back in the outcome, with its keys.
+/// Maximum size of a blocking command, which is returned in the outcome along with its keys.
 const BLOCKED_BYTES_MAX: usize = 1 << 20;
 
 pub(super) const WRONG_TYPE: Error =
@@ -69,8 +66,8 @@ impl Kind {
 pub(super) struct Object {
     pub(super) key: Bytes,
     pub(super) kind: Kind,
-    /// In milliseconds since 1970.
-    pub(super) deadline: Option<u64>,
+    /// The expiry time, in milliseconds since the Unix epoch.
+    pub(super) expiry: Option<u64>,
     id: u64,
     pub(super) length: usize,
     /// The number of the first element of a list.
@@ -80,20 +77,20 @@ pub(super) struct Object {
 impl Object {
     fn decode(key: Bytes, mut header: &[u8]) -> Result<Self, Malformed> {
         let kind = *Kind::ALL.get(usize::from(header.u8()?)).ok_or(Malformed)?;
-        let (deadline, id) = (Some(header.u64()?).filter(|it| *it > 0), header.u64()?);
+        let (expiry, id) = (Some(header.u64()?).filter(|it| *it > 0), header.u64()?);
         let length = u32::try_from(header.u64()?).map_err(|_| Malformed)? as usize;
-        Ok(Self { key, kind, deadline, id, length, head: header.u64()? })
+        Ok(Self { key, kind, expiry, id, length, head: header.u64()? })
     }
 
     fn encode(&self) -> Bytes {
         let mut out = vec![self.kind as u8];
-        for number in [self.deadline.unwrap_or(0), self.id, self.length as u64, self.head] {
+        for number in [self.expiry.unwrap_or(0), self.id, self.length as u64, self.head] {
             out.put_u64_le(number);
         }
         out.into()
     }
 
-    /// The key of an element in the store.
+    /// The store key of an element.
     pub(super) fn element(&self, parts: &[&[u8]]) -> Bytes {
         joined(&[ELEMENTS, &self.id.to_be_bytes(), &parts.concat()])
     }
@@ -102,15 +99,15 @@ impl Object {
         self.length = self.length.saturating_sub(by);
     }
 
-    fn by_deadline(&self) -> Option<Bytes> {
-        Some(joined(&[DEADLINES, &self.deadline?.to_be_bytes(), &self.key]))
+    fn expiry_index_key(&self) -> Option<Bytes> {
+        Some(joined(&[EXPIRIES, &self.expiry?.to_be_bytes(), &self.key]))
     }
 }
 
-/// What a command works on.
+/// The execution context of a command.
 pub(crate) struct Db<'a> {
     pub(super) draft: Draft<'a>,
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub(super) now: u64,
     seed: u64,
     pub(super) numbered: Vec<(u64, Bytes)>,
@@ -122,7 +119,7 @@ impl<'a> Db<'a> {
         Self { draft, now, seed, numbered: Vec::new(), end: End::Done }
     }
 
-    /// SplitMix64. The generator of a library may change, and replicas of all builds must draw the same.
+    /// SplitMix64, implemented here because a library's generator may change and all releases must produce the same sequence.
     pub(super) fn random(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mixed(self.seed)
@@ -137,7 +134,7 @@ impl<'a> Db<'a> {
         glob.matches(text, &mut steps) & self.draft.spend(steps)
     }
 
-    /// Lets the client wait until one of the keys changes, and then try `words`.
+    /// Blocks the client until one of the keys changes, and then retries `words`.
     pub(super) fn block(&mut self, millis: u64, keys: &[Bytes], words: &[Bytes]) {
         if size(words) > BLOCKED_BYTES_MAX {
             return self
@@ -147,21 +144,21 @@ impl<'a> Db<'a> {
         self.end = End::Blocked(Blocked { millis, keys: keys.to_vec(), words: words.to_vec() });
     }
 
-    /// The header of a key. A key whose time is over is deleted here, so that no slower clock finds it again.
+    /// Reads a key's header. An expired key is deleted here, so that a client with a slower clock cannot see it again.
     pub(super) fn header(&mut self, key: &Bytes) -> Option<Object> {
         if is_reserved(key) {
             self.draft.fail("ERR keys with this prefix belong to zmesh".into());
         }
         let object = Object::decode(key.clone(), self.draft.get(&[HEADERS, key].concat())?).ok()?;
-        if self.is_over(&object) {
+        if self.is_expired(&object) {
             self.remove(&object);
             return None;
         }
         Some(object)
     }
 
-    fn is_over(&self, object: &Object) -> bool {
-        object.deadline.is_some_and(|deadline| deadline < self.now)
+    fn is_expired(&self, object: &Object) -> bool {
+        object.expiry.is_some_and(|expiry| expiry < self.now)
     }
 
     pub(super) fn find(&mut self, key: &Bytes) -> Option<Object> {
@@ -176,27 +173,20 @@ impl<'a> Db<'a> {
             .transpose()
     }
 
-    /// The collection of this name, or an empty one.
+    /// Returns the collection with this name, or a new empty one.
     pub(super) fn open(&mut self, key: &Bytes, kind: Kind) -> Answer<Object> {
         Ok(self.existing(key, kind)?.unwrap_or_else(|| self.empty(key, kind)))
     }
 
-    /// A collection that exists once it is [saved](Self::save).
+    /// Creates an empty collection, which exists once it is [saved](Self::save).
     pub(super) fn empty(&mut self, key: &Bytes, kind: Kind) -> Object {
-        Object {
-            key: key.clone(),
-            kind,
-            deadline: None,
-            id: self.random(),
-            length: 0,
-            head: 1 << 63,
-        }
+        Object { key: key.clone(), kind, expiry: None, id: self.random(), length: 0, head: 1 << 63 }
     }
 
-    /// Writes a header. A collection without elements ends, unless it is a stream.
+    /// Writes a header. An empty collection is deleted, unless it is a stream.
     pub(super) fn save(&mut self, object: &Object) {
         let is_needed = match object.kind {
-            Kind::String => object.deadline.is_some(),
+            Kind::String => object.expiry.is_some(),
             Kind::Stream => true,
             Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => object.length > 0,
         };
@@ -211,29 +201,29 @@ impl<'a> Db<'a> {
         Ok(self.draft.get(key))
     }
 
-    /// Replaces whatever a key has.
-    pub(super) fn set(&mut self, key: &Bytes, value: Bytes, deadline: Option<u64>) {
+    /// Sets a string, replacing any existing value of any type.
+    pub(super) fn set(&mut self, key: &Bytes, value: Bytes, expiry: Option<u64>) {
         self.header(key).inspect(|former| self.remove(former));
         self.draft.put(key.clone(), value);
-        if deadline.is_some() {
-            self.expire(Object { key: key.clone(), ..Object::default() }, deadline);
+        if expiry.is_some() {
+            self.expire(Object { key: key.clone(), ..Object::default() }, expiry);
         }
     }
 
-    /// Saves an object with another deadline.
-    pub(super) fn expire(&mut self, mut object: Object, deadline: Option<u64>) {
-        if deadline.is_some_and(|deadline| deadline <= self.now) {
+    /// Saves an object with a new expiry.
+    pub(super) fn expire(&mut self, mut object: Object, expiry: Option<u64>) {
+        if expiry.is_some_and(|expiry| expiry <= self.now) {
             return self.remove(&object);
         }
-        object.by_deadline().map(|key| self.draft.remove(key));
-        object.deadline = deadline;
-        if let Some(key) = object.by_deadline() {
+        object.expiry_index_key().map(|key| self.draft.remove(key));
+        object.expiry = expiry;
+        if let Some(key) = object.expiry_index_key() {
             self.draft.put(key, Bytes::new());
         }
         self.save(&object);
     }
 
-    /// Returns whether the key was there.
+    /// Deletes a key. Returns whether it existed.
     pub(super) fn delete(&mut self, key: &Bytes) -> bool {
         self.find(key).inspect(|object| self.remove(object)).is_some()
     }
@@ -249,10 +239,10 @@ impl<'a> Db<'a> {
 
     pub(super) fn remove_header(&mut self, object: &Object) {
         self.draft.remove(joined(&[HEADERS, &object.key]));
-        object.by_deadline().map(|key| self.draft.remove(key));
+        object.expiry_index_key().map(|key| self.draft.remove(key));
     }
 
-    /// Removes up to `max` keys of the store, and returns their number.
+    /// Deletes up to `max` store keys with this prefix, and returns their number.
     pub(super) fn remove_all(&mut self, prefix: Bytes, max: usize) -> usize {
         let keys = self.first_keys(&KeyRange::prefix(prefix), max);
         keys.into_iter().filter(|key| self.draft.remove(key.clone())).count()
@@ -266,7 +256,7 @@ impl<'a> Db<'a> {
             .collect()
     }
 
-    /// The elements whose keys begin with `prefix`, and go on with something in `range`; without the prefix.
+    /// Iterates over the elements whose keys are `prefix` followed by a suffix in `range`. Yields keys without the prefix.
     pub(super) fn elements(
         &self,
         prefix: Bytes,
@@ -282,19 +272,19 @@ impl<'a> Db<'a> {
         found.map(move |(key, value)| (key.get(prefix.len()..).unwrap_or_default(), value))
     }
 
-    /// A copy of what [`elements`](Self::elements) has found, which counts as work.
+    /// Copies bytes returned by [`elements`](Self::elements), charging them as work.
     pub(super) fn copy(&self, bytes: &[u8]) -> Bytes {
         if self.draft.spend(bytes.len()) { Bytes::copy_from_slice(bytes) } else { Bytes::new() }
     }
 
-    /// The keys of a range in their order, each with its type; none if clients do not see it.
+    /// Iterates over the keys in a range with their types. The type is `None` for keys hidden from clients.
     pub(super) fn keys(
         &self,
         range: &KeyRange,
     ) -> impl Iterator<Item = (&[u8], Option<Kind>)> + use<'_, 'a> {
         let headers = self.elements(HEADERS.into(), range, false).map(|(key, header)| {
             let object = Object::decode(Bytes::new(), header).ok();
-            (key, object.filter(|it| !self.is_over(it)).map(|it| it.kind))
+            (key, object.filter(|it| !self.is_expired(it)).map(|it| it.kind))
         });
         let before = self.draft.range(range, false).take_while(|(key, _)| *key < PREFIX);
         let start = KeyRange::prefix(PREFIX).end.max(range.start.clone());
@@ -307,7 +297,7 @@ impl<'a> Db<'a> {
         )
     }
 
-    /// The number of keys, with those that are over and not swept yet.
+    /// The number of keys, including expired ones that have not been swept.
     pub(super) fn size(&self) -> usize {
         let Draft { store, changes, inner_keys, .. } = &self.draft;
         self.draft.spend(changes.len() * super::draft::STEP);
@@ -323,22 +313,22 @@ impl<'a> Db<'a> {
             .saturating_sub(inner_keys + removed.count() + system.count())
     }
 
-    /// A number that differs after every change of a key; 0 if there is no such key.
+    /// A number that changes with every modification of a key, or 0 if the key does not exist.
     pub(super) fn version(&mut self, key: &Bytes) -> u64 {
         let store = self.draft.store;
         let revision = |key: &[u8]| store.get(key).map_or(0, |version| version.revision);
         self.find(key).map_or(0, |_| revision(key) ^ mixed(revision(&[HEADERS, key].concat())))
     }
 
-    /// Deletes some keys whose time is over, and elements of deleted collections. Returns whether there were any.
+    /// Deletes a bounded number of expired keys and elements of deleted collections. Returns whether there were any.
     pub(super) fn sweep(&mut self) -> bool {
         let mark = self.draft.mark();
-        let due = KeyRange::between(DEADLINES, joined(&[DEADLINES, &self.now.to_be_bytes()]));
+        let due = KeyRange::between(EXPIRIES, joined(&[EXPIRIES, &self.now.to_be_bytes()]));
         for entry in self.first_keys(&due, 2_048) {
             if self.draft.has_done_enough() {
                 return true;
             }
-            let key = entry.slice(entry.len().min(DEADLINES.len() + size_of::<u64>())..);
+            let key = entry.slice(entry.len().min(EXPIRIES.len() + size_of::<u64>())..);
             if !is_reserved(&key) && !self.draft.is_mirrored(&key) {
                 self.header(&key);
             }
@@ -357,7 +347,7 @@ fn joined(parts: &[&[u8]]) -> Bytes {
     parts.concat().into()
 }
 
-/// Spreads the bits of a number; 0 stays 0.
+/// A bit mixer that maps 0 to 0.
 pub(super) fn mixed(number: u64) -> u64 {
     let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -368,7 +358,7 @@ fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(PREFIX) || mirror::is_of_system(key)
 }
 
-/// Whether a key of the store is only a part of a key of Redis. A collection is counted by its header.
+/// Whether a store key is internal to a Redis key and so is not counted. A collection is counted by its header.
 pub(in crate::kv::machine) fn is_inner(key: &[u8], value: &[u8]) -> bool {
     key.starts_with(PREFIX)
         && (!key.starts_with(HEADERS) || value.first() == Some(&(Kind::String as u8)))
@@ -379,8 +369,8 @@ pub(in crate::kv::machine) fn count_inner(store: &Store) -> usize {
     store.range(&KeyRange::prefix(PREFIX)).filter(|it| is_inner(it.key(), it.value())).count()
 }
 
-/// The key that has the deadline of a string, if the string exists and has one.
-pub(in crate::kv::machine) fn deadline_key(store: &Store, key: &[u8]) -> Option<Bytes> {
+/// The store key that holds a string's expiry, if the string exists and has one.
+pub(in crate::kv::machine) fn expiry_key(store: &Store, key: &[u8]) -> Option<Bytes> {
     let header = joined(&[HEADERS, key]);
     (is_inner(&header, store.get(&header)?.value()) && store.get(key).is_some()).then_some(header)
 }

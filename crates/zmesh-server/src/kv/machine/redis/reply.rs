@@ -1,6 +1,6 @@
-//! Replies and errors, and their bytes in RESP2 and RESP3.
+//! Replies and errors, and their RESP2 and RESP3 encodings.
 //!
-//! Errors have the words of Redis, because client libraries match them. Pure.
+//! Errors use Redis's wording, because client libraries match on it. Pure.
 
 use std::borrow::Cow;
 use std::fmt::{Display, Write};
@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 #[doc(hidden)]
 pub const OK: Reply = Reply::Status("OK");
 
-/// What a command returns.
+/// The result of a command.
 #[doc(hidden)]
 pub type Answer<T = Reply> = Result<T, Error>;
 
@@ -28,17 +28,17 @@ pub enum Reply {
     Array(Vec<Self>),
     Set(Vec<Self>),
     Push(Vec<Self>),
-    /// In RESP2 a flat array.
+    /// A map; in RESP2 a flat array.
     Map(Vec<(Self, Self)>),
     /// An array of pairs; in RESP2 a flat array.
     Pairs(Vec<(Self, Self)>),
     /// A map; in RESP2 an array of pairs.
     Streams(Vec<(Self, Self)>),
-    /// A reply that is in RESP already.
+    /// A reply that is already RESP-encoded.
     Encoded(Bytes),
 }
 
-/// An error: its kind in capitals, and a message.
+/// An error reply: an uppercase error code followed by a message.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct Error(Cow<'static, str>);
@@ -65,7 +65,7 @@ pub fn require(holds: bool, error: impl Into<Error>) -> Answer<()> {
     if holds { Ok(()) } else { Err(error.into()) }
 }
 
-/// The beginning of a client's word, for an error.
+/// Truncates a client-supplied word for use in an error message.
 #[doc(hidden)]
 pub fn shown(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(128)])
@@ -105,7 +105,7 @@ impl Reply {
             };
         match (self, is_resp3) {
             (Self::Status(text), _) => line(out, b'+', text),
-            // What a client has sent must not begin another reply.
+            // Prevent client input from injecting another reply.
             (Self::Error(error), _) => line(out, b'-', error.0.replace(['\r', '\n'], " ")),
             (Self::Integer(number), _) => line(out, b':', number),
             (Self::Double(number), true) => line(out, b',', double(*number)),
@@ -137,7 +137,7 @@ fn line(out: &mut BytesMut, kind: u8, text: impl Display) {
     let _never_full = write!(out, "{text}\r\n");
 }
 
-/// The shortest text that is read as this number again.
+/// Formats a double as the shortest text that round-trips.
 pub(super) fn double(number: f64) -> String {
     match number.abs() {
         0.0 | 1e-6..1e21 => number.to_string(),

@@ -1,4 +1,4 @@
-//! What comparing with Valkey (tests/redis) cannot show: time, limits, feature levels and damaged input.
+//! Tests for what the comparison with Valkey (tests/redis) cannot cover: time, limits, feature levels and corrupt input.
 
 use proptest::prelude::*;
 
@@ -14,7 +14,7 @@ struct World {
 }
 
 impl World {
-    /// Commands are separated by `;`.
+    /// Builds a batch from commands separated by `;`.
     fn batch(&self, text: &str) -> Batch {
         let words = |line: &str| line.split_whitespace().map(|it| it.to_owned().into()).collect();
         Batch {
@@ -60,7 +60,7 @@ fn expired_key_does_not_come_back_for_a_slower_clock() {
 }
 
 #[test]
-fn large_collection_ends_at_once_and_is_swept_later() {
+fn large_collection_expires_immediately_and_is_swept_later() {
     let mut world = World::default();
     world.run(&format!("sadd s {}; pexpire s 5", numbers(5_000)));
     world.now = 6;
@@ -71,7 +71,7 @@ fn large_collection_ends_at_once_and_is_swept_later() {
 }
 
 #[test]
-fn flush_goes_in_steps_and_leaves_locks_alone() {
+fn flush_runs_in_steps_and_keeps_locks() {
     let mut world = World::default();
     world.apply(&Command::Set { key: "_lock/a/1".into(), value: "ada".into() }.encode().unwrap());
     assert_eq!(world.run(&format!("mset {}; dbsize", numbers(10_000))), "+OK :5000");
@@ -94,7 +94,7 @@ fn limit_undoes_its_command_or_its_transaction() {
 }
 
 #[test]
-fn batches_are_refused_until_all_members_know_them() {
+fn batches_are_refused_until_all_members_support_them() {
     let (batch, mut machine) = (World::default().batch("set k v").encode(), KvMachine::new());
     let response = machine.apply(1, &batch, &mut Effects::at_level(LEVEL - 1));
     assert!(Outcome::decode(response).is_err() && machine.is_empty());
@@ -103,16 +103,16 @@ fn batches_are_refused_until_all_members_know_them() {
 const EVERY_TYPE: &str = "set k 1 px 9; hset h a 1; rpush l a 1 a; sadd s a 1; zadd z 1 a 2 1; xadd x 1 a 1; \
                           xgroup create x a 0; xreadgroup group a a streams x >";
 
-/// Members of all builds have to write the same keys. If this changes, a new feature level is due.
+/// All releases must write the same keys. Changing the layout requires a new feature level.
 #[test]
-fn layout_stays() {
+fn key_layout_is_stable() {
     let mut world = World::default();
     world.run(EVERY_TYPE);
     let all = world.machine.store.range(&KeyRange::all()).flat_map(|it| [it.key(), it.value()]);
     assert_eq!(all.fold(0, crc32c::crc32c_append), 3_161_839_286);
 }
 
-/// A command with words that are likely to mean something to it.
+/// Generates a random command with plausible arguments.
 fn any_command(rng: &mut fastrand::Rng) -> String {
     const WORDS: &str = "k h l s z x a a a 0 0 1 1 1 2 -1 -1 9223372036854775807 -9223372036854775808 \
         18446744073709551615 inf -inf 1e308 - + * $ > (1 [a left min count limit rank px bit i64 incrby streams";
@@ -127,7 +127,7 @@ fn any_command(rng: &mut fastrand::Rng) -> String {
 }
 
 proptest! {
-    /// A panic would stop every replica, and again at each restart.
+    /// A panic would crash every replica, and again on every restart.
     #[test]
     fn any_commands_on_any_keys_leave_a_sound_store(seed: u64, is_damaged: bool) {
         let (mut world, mut rng) = (World::default(), fastrand::Rng::with_seed(seed));
@@ -146,6 +146,6 @@ proptest! {
         restored.restore(&mut &image_bytes(world.machine.snapshot())[..]).unwrap();
         prop_assert!(restored == world.machine && restored.inner_keys == world.machine.inner_keys);
         world.run("flushall; _sweep");
-        prop_assert!(is_damaged || world.machine.is_empty(), "something is left behind");
+        prop_assert!(is_damaged || world.machine.is_empty(), "keys remain after the flush");
     }
 }

@@ -1,5 +1,4 @@
-//! What the store is to be, written as plainly as possible: the list of all changes there ever were.
-//! Everything is found by replaying it.
+//! The reference model of the store: a list of all changes, replayed to answer every query.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +8,13 @@ use crate::kv::{
     Condition, Entry, Event, Field, KeyRange, Operation, StepResult, Transaction, Unmet,
 };
 
-/// Every change, and which leases are open.
+/// All changes and the active leases.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     pub(super) changes: Vec<Change>,
-    /// Open leases with the index that kept them last.
+    /// Active leases with the index of their last renewal.
     pub(super) leases: BTreeMap<u64, u64>,
-    /// What is forgotten.
+    /// The oldest uncompacted revision.
     pub(super) first: u64,
 }
 
@@ -46,7 +45,7 @@ impl Model {
         self.at(u64::MAX)
     }
 
-    /// All changes after a revision, with what was before them.
+    /// All changes after a revision, with their previous entries.
     pub(super) fn events(&self, after: u64, range: &KeyRange) -> Vec<Event> {
         let mut keys = Keys::new();
         let mut events = Vec::new();
@@ -62,7 +61,7 @@ impl Model {
         events
     }
 
-    /// Makes changes that belong together. What does not change anything is none.
+    /// Records the changes of one revision. Deleting a missing key is not a change.
     pub(super) fn make(&mut self, revision: u64, new: BTreeMap<Bytes, Option<(Bytes, u64)>>) {
         let keys = self.now();
         let real = new.into_iter().filter(|(key, new)| new.is_some() || keys.contains_key(key));
@@ -75,7 +74,7 @@ impl Model {
         self.make(index, attached.map(|entry| (entry.key, None)).collect());
     }
 
-    /// What a transaction says; none if it is refused.
+    /// Applies a transaction and returns its result, or `None` if it is rejected.
     pub(super) fn transact(
         &mut self,
         index: u64,
@@ -109,7 +108,7 @@ impl Model {
         draft: &mut BTreeMap<Bytes, Option<(Bytes, u64)>>,
         operation: &Operation,
     ) -> Option<StepResult> {
-        // What it would be if the transaction ended here.
+        // The state if the transaction committed at this point.
         let mut so_far = self.clone();
         so_far.make(index, draft.clone());
         let keys = so_far.now();
@@ -139,7 +138,7 @@ impl Model {
                 StepResult::ClearedRange { cleared, has_more: false }
             }
             Operation::Get { key } => StepResult::Got(keys.get(key).cloned()),
-            Operation::List { .. } => unreachable!("the generator makes none"),
+            Operation::List { .. } => unreachable!("never generated"),
             Operation::Set { key, value, lease, wants_previous } => {
                 if lease.is_some_and(|lease| !self.leases.contains_key(&lease)) {
                     return None;

@@ -1,18 +1,18 @@
-//! What is done to a store and its model, at random.
+//! Generators of random operations for the store and its model.
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
 use crate::kv::{Command, Comparison, Condition, Field, KeyRange, Operation, Transaction};
 
-/// What a test does next; leases are chosen among those that were granted.
+/// One test step. Leases are chosen from those already granted.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Do(Command),
     Expire { lease: usize, is_kept: bool },
     Grant,
     Keep { lease: usize },
-    Lend { key: Bytes, lease: usize },
+    Attach { key: Bytes, lease: usize },
     Revoke { lease: usize },
 }
 
@@ -82,7 +82,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         1 => (0_u64..40).prop_map(|revision| Step::Do(Command::Compact { revision })),
         1 => Just(Step::Grant),
         1 => lease.clone().prop_map(|lease| Step::Keep { lease }),
-        3 => (key(), lease.clone()).prop_map(|(key, lease)| Step::Lend { key, lease }),
+        3 => (key(), lease.clone()).prop_map(|(key, lease)| Step::Attach { key, lease }),
         1 => lease.clone().prop_map(|lease| Step::Revoke { lease }),
         1 => (lease, any::<bool>()).prop_map(|(lease, is_kept)| Step::Expire { lease, is_kept }),
     ]

@@ -1,4 +1,4 @@
-//! Strings as bits. The highest bit of the first byte is bit 0.
+//! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 //!
 //! Pure.
 
@@ -54,7 +54,7 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(old.into())
 }
 
-/// Reads `[first [last [BYTE | BIT]]]`, and returns which bits that means in a value of some length.
+/// Parses `[first [last [BYTE | BIT]]]` into a function from a value's length to the selected bit range.
 fn bounds(args: &mut Args<'_>) -> Answer<impl Fn(usize) -> Range<usize> + use<>> {
     let first = args.optional(Args::integer)?.unwrap_or(0);
     let last = args.optional(Args::integer)?.unwrap_or(-1);
@@ -66,7 +66,7 @@ fn bounds(args: &mut Args<'_>) -> Answer<impl Fn(usize) -> Range<usize> + use<>>
     })
 }
 
-/// The bytes that have these bits, each with a mask of them.
+/// The index of each byte that overlaps `bits`, with a mask of the overlap.
 fn masks(bits: &Range<usize>) -> impl Iterator<Item = (usize, u8)> {
     let from = |bit: usize, at: usize| match bit.saturating_sub(at * 8) {
         skipped @ 0..8 => u8::MAX >> skipped,
@@ -96,9 +96,9 @@ fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         let hits = mask & if wanted == 1 { value[at] } else { !value[at] };
         (hits != 0).then(|| at * 8 + hits.leading_zeros() as usize)
     });
-    // Behind a string there are zeros.
-    let behind = (wanted == 0 && !has_end && !bits.is_empty()).then_some(bits.end);
-    Ok(found.or(behind).map_or(Reply::Integer(-1), Reply::from))
+    // A string is treated as padded with zeros.
+    let padding = (wanted == 0 && !has_end && !bits.is_empty()).then_some(bits.end);
+    Ok(found.or(padding).map_or(Reply::Integer(-1), Reply::from))
 }
 
 fn combine(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -133,7 +133,7 @@ fn combine(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(length.into())
 }
 
-/// An integer of some bits in a string.
+/// A `BITFIELD` integer field within a string.
 struct Field {
     bits: Range<usize>,
     values: Range<i128>,

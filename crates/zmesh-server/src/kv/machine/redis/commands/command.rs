@@ -1,4 +1,4 @@
-//! What is known of each command.
+//! The descriptor of a Redis command.
 //!
 //! Pure.
 
@@ -8,16 +8,16 @@ use super::super::reply::Answer;
 
 type Run = fn(&mut Db<'_>, &mut Args<'_>) -> Answer;
 
-/// A command. If it returns an error, its changes are undone.
+/// A command. If it returns an error, its changes are rolled back.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Command {
     #[doc(hidden)]
     pub name: &'static str,
-    /// The number of its words; if negative, their minimum.
+    /// The number of words, including the name; if negative, the minimum.
     #[doc(hidden)]
     pub arity: i8,
-    /// If not, it is tried as a query first.
+    /// Whether the command writes. Other commands are tried as a query first.
     #[doc(hidden)]
     pub is_write: bool,
     pub(crate) run: Run,

@@ -1,4 +1,4 @@
-//! Commands that set and read deadlines.
+//! Commands that set and read key expiry.
 //!
 //! Pure.
 
@@ -22,26 +22,31 @@ pub(super) const COMMANDS: &[Command] = &[
     read("_sweep", 1, |db, _| Ok(db.sweep().into())),
 ];
 
-/// The forms of a time: seconds or milliseconds, from now or since 1970.
+/// The expiry formats: seconds or milliseconds, either relative or since the Unix epoch.
 pub(super) const FORMS: &[&str] = &["EX", "PX", "EXAT", "PXAT"];
 
-/// The unit of a form and the time from which it counts, in milliseconds.
+/// The unit and origin of an expiry format, in milliseconds.
 fn scale(db: &Db<'_>, form: &str) -> (u32, u64) {
     (if form.starts_with('E') { 1_000 } else { 1 }, if form.ends_with("AT") { 0 } else { db.now })
 }
 
-/// Reads a time, which has to be at least `least`, as a deadline.
-pub(super) fn deadline(db: &Db<'_>, args: &mut Args<'_>, form: &str, least: i64) -> Answer<u64> {
+/// Parses a time, which must be at least `least`, into an absolute expiry.
+pub(super) fn parse_expiry(
+    db: &Db<'_>,
+    args: &mut Args<'_>,
+    form: &str,
+    least: i64,
+) -> Answer<u64> {
     let (unit, start) = scale(db, form);
     let time = Some(args.integer()?).filter(|time| *time >= least);
     match time.and_then(|time| time.checked_mul(unit.into())?.checked_add_unsigned(start)) {
-        Some(deadline) => Ok(deadline.try_into().unwrap_or(0)),
+        Some(expiry) => Ok(expiry.try_into().unwrap_or(0)),
         None => Err(format!("ERR invalid expire time in '{}' command", args.name()).into()),
     }
 }
 
 fn expire(db: &mut Db<'_>, args: &mut Args<'_>, form: &str) -> Answer {
-    let (key, new) = (args.word()?, deadline(db, args, form, i64::MIN)?);
+    let (key, new) = (args.word()?, parse_expiry(db, args, form, i64::MIN)?);
     let conditions: BTreeSet<_> =
         std::iter::from_fn(|| args.option(&["NX", "XX", "GT", "LT"])).collect();
     if let Ok(other) = args.word() {
@@ -55,27 +60,27 @@ fn expire(db: &mut Db<'_>, args: &mut Args<'_>, form: &str) -> Answer {
     require(!has("GT") || !has("LT"), "ERR GT and LT options at the same time are not compatible")?;
     let found = db.find(key).filter(|object| {
         conditions.iter().all(|condition| match *condition {
-            "NX" => object.deadline.is_none(),
-            "XX" => object.deadline.is_some(),
-            "GT" => object.deadline.is_some_and(|old| new > old),
-            _ => object.deadline.is_none_or(|old| new < old),
+            "NX" => object.expiry.is_none(),
+            "XX" => object.expiry.is_some(),
+            "GT" => object.expiry.is_some_and(|old| new > old),
+            _ => object.expiry.is_none_or(|old| new < old),
         })
     });
     Ok(found.map(|object| db.expire(object, Some(new))).is_some().into())
 }
 
 fn persist(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let found = db.find(args.word()?).filter(|object| object.deadline.is_some());
+    let found = db.find(args.word()?).filter(|object| object.expiry.is_some());
     Ok(found.map(|object| db.expire(object, None)).is_some().into())
 }
 
 fn time(db: &mut Db<'_>, args: &mut Args<'_>, form: &str) -> Answer {
     let (unit, start) = scale(db, form);
-    Ok(match db.find(args.word()?).map(|object| object.deadline) {
+    Ok(match db.find(args.word()?).map(|object| object.expiry) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),
-        Some(Some(deadline)) => {
-            ((deadline - start).saturating_add((unit / 2).into()) / u64::from(unit)).into()
+        Some(Some(expiry)) => {
+            ((expiry - start).saturating_add((unit / 2).into()) / u64::from(unit)).into()
         }
     })
 }

@@ -1,9 +1,9 @@
-//! Consumer groups of streams. Their elements, with the length (8) of the name before `group`:
+//! Consumer groups of Redis streams. In their element keys, `group` is the name prefixed by its length (8 bytes):
 //!
 //! ```text
-//! g | name                   the last id that was delivered
-//! c | group | consumer       when it was seen | when it last got something
-//! p | group | id             pending: when it was delivered | how often | consumer
+//! g | name                   last delivered id
+//! c | group | consumer       seen time | active time
+//! p | group | id             pending: delivery time | delivery count | consumer
 //! ```
 //!
 //! Pure.
@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
     read("xinfo", -2, info),
 ];
 
-/// A lag is counted up to here, and unknown beyond.
+/// Lag is counted up to this limit, and reported as unknown beyond it.
 const LAG_MAX: usize = 50_000;
 
 struct Group {
@@ -38,7 +38,7 @@ struct Group {
     name: Bytes,
 }
 
-/// An entry that was delivered and not acknowledged.
+/// An entry that was delivered but not yet acknowledged.
 #[derive(Clone)]
 struct Pending {
     id: Id,
@@ -77,8 +77,8 @@ impl Group {
         db.draft.put(self.key(), last.encode().to_vec().into());
     }
 
-    /// Notes that a consumer was here, and whether it got something.
-    fn see(&self, db: &mut Db<'_>, consumer: &[u8], is_active: bool) {
+    /// Updates a consumer's seen time, and its active time if it received entries.
+    fn touch(&self, db: &mut Db<'_>, consumer: &[u8], is_active: bool) {
         let key = self.element(b'c', consumer);
         let [_, active] = numbers(db.draft.get(&key).unwrap_or_default());
         db.draft.put(key, packed(&[db.now, if is_active { db.now } else { active }], &[]));
@@ -120,7 +120,7 @@ impl Group {
         }
     }
 
-    /// Returns whether the entry was pending.
+    /// Removes an entry from the pending list. Returns whether it was pending.
     fn settle(&self, db: &mut Db<'_>, id: Id) -> bool {
         db.draft.remove(self.element(b'p', &id.encode()))
     }
@@ -131,8 +131,8 @@ impl Pending {
         Self { id, time: now, deliveries: 1, consumer: consumer.clone() }
     }
 
-    /// The entry as it is given to a consumer again.
-    fn again(&self, consumer: &Bytes, now: u64, counts: bool) -> Self {
+    /// The pending entry after redelivery to `consumer`.
+    fn redelivered(&self, consumer: &Bytes, now: u64, counts: bool) -> Self {
         Self {
             deliveries: self.deliveries.saturating_add(counts.into()),
             ..Self::new(self.id, consumer, now)
@@ -144,7 +144,7 @@ impl Pending {
     }
 }
 
-/// A number of which negative ones count as 0.
+/// Parses an integer, clamping negative values to 0.
 fn natural(args: &mut Args<'_>) -> Answer<u64> {
     Ok(args.integer()?.try_into().unwrap_or(0))
 }
@@ -190,7 +190,7 @@ fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             db.draft.remove(group.key()).into()
         }
         "CREATECONSUMER" => (!db.draft.has(&group.element(b'c', argument)))
-            .then(|| group.see(db, argument, false))
+            .then(|| group.touch(db, argument, false))
             .is_some()
             .into(),
         _ => {
@@ -214,10 +214,10 @@ fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             let own =
                 group.pending(db, &Id::parse(id)?.later()).filter(|it| it.consumer == consumer);
             own.take(reading.count)
-                .map(|it| it.again(consumer, db.now, group.stream.has(db, it.id)))
+                .map(|it| it.redelivered(consumer, db.now, group.stream.has(db, it.id)))
                 .collect()
         };
-        group.see(db, consumer, wants_new && !given.is_empty());
+        group.touch(db, consumer, wants_new && !given.is_empty());
         if !wants_new || !given.is_empty() {
             found.push((key.into(), group.stream.entries(db, given.iter().map(|it| it.id))));
         }
@@ -265,11 +265,11 @@ fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             .next()
             .or_else(|| forces.then(|| Pending::new(id, consumer, 0)));
         let Some(found) = found.filter(|it| it.idle(db.now) >= idle) else { return false };
-        let again = found.again(consumer, time, !only_ids);
+        let again = found.redelivered(consumer, time, !only_ids);
         group.put(db, Pending { deliveries: deliveries.unwrap_or(again.deliveries), ..again });
         true
     });
-    group.see(db, consumer, !ids.is_empty());
+    group.touch(db, consumer, !ids.is_empty());
     Ok(if only_ids { Reply::array(ids) } else { group.stream.entries(db, ids) })
 }
 
@@ -295,11 +295,11 @@ fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             group.settle(db, pending.id);
             deleted.push(pending.id);
         } else if pending.idle(db.now) >= idle {
-            group.put(db, pending.again(consumer, db.now, !only_ids));
+            group.put(db, pending.redelivered(consumer, db.now, !only_ids));
             claimed.push(pending.id);
         }
     }
-    group.see(db, consumer, !claimed.is_empty());
+    group.touch(db, consumer, !claimed.is_empty());
     let claimed = if only_ids { Reply::array(claimed) } else { group.stream.entries(db, claimed) };
     Ok(Reply::array([next.into(), claimed, Reply::array(deleted)]))
 }
@@ -361,7 +361,7 @@ fn describe_stream(db: &Db<'_>, stream: &Stream, groups: usize) -> Reply {
         [false, true].map(|is_last| stream.ids(db, &KeyRange::all(), is_last).next());
     Reply::map([
         ("length", stream.object.length.into()),
-        // Clients expect these two, although there is no such tree here.
+        // Clients expect these two fields, although there is no radix tree here.
         ("radix-tree-keys", Reply::Integer(0)),
         ("radix-tree-nodes", Reply::Integer(0)),
         ("last-generated-id", stream.last.into()),

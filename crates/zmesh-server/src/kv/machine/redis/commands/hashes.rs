@@ -1,4 +1,4 @@
-//! Hashes: their fields are [members](super::members).
+//! Hash commands. Fields are stored as [members](super::members).
 //!
 //! Pure.
 

@@ -35,7 +35,7 @@ pub(super) const COMMANDS: &[Command] = &[
     read("_watch", -2, watch),
 ];
 
-/// Keys that one step of `FLUSHALL` deletes, and among which `RANDOMKEY` chooses.
+/// Maximum keys that one `FLUSHALL` step deletes, and that `RANDOMKEY` chooses from.
 const KEYS_MAX: usize = 4_096;
 
 fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -59,8 +59,8 @@ fn rename(db: &mut Db<'_>, args: &mut Args<'_>, replaces: bool) -> Answer {
         db.delete(to);
         db.remove_header(&object);
         object.key = to.clone();
-        let deadline = object.deadline;
-        db.expire(object, deadline);
+        let expiry = object.expiry;
+        db.expire(object, expiry);
     }
     Ok(true.into())
 }
@@ -80,7 +80,7 @@ fn copy(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn duplicate(db: &mut Db<'_>, source: &Object, to: &Bytes) {
     if source.kind == Kind::String {
         let value = db.copy(db.draft.get(&source.key).unwrap_or_default());
-        return db.set(to, value, source.deadline);
+        return db.set(to, value, source.expiry);
     }
     db.delete(to);
     let mut target = db.empty(to, source.kind);
@@ -89,7 +89,7 @@ fn duplicate(db: &mut Db<'_>, source: &Object, to: &Bytes) {
     let elements: Vec<_> =
         elements.map(|(key, value)| (target.element(&[key]), db.copy(value))).collect();
     elements.into_iter().for_each(|(key, value)| db.draft.put(key, value));
-    db.expire(target, source.deadline);
+    db.expire(target, source.expiry);
 }
 
 fn keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -100,7 +100,7 @@ fn keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     ))
 }
 
-/// What a key counts towards the limit of the store.
+/// `MEMORY USAGE`: the bytes that a key counts against the store's limit.
 fn memory(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(args.flag("USAGE"), args.unknown_subcommand())?;
     let Some(object) = db.find(args.word()?) else { return Ok(Reply::Null) };
@@ -138,7 +138,7 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(OK)
 }
 
-/// `SCAN` with the next key in the place of the cursor. The port remembers which number stands for it.
+/// `SCAN` with the next key in place of the cursor. The Redis port maps numeric cursors to keys.
 fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (from, scan) = (args.word()?, Scan::read(args, "TYPE")?);
     let mut range = KeyRange::prefix(scan.glob.prefix());
@@ -150,7 +150,7 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     });
     let found = Reply::array(found.map(|(key, _)| key));
     let next = { keys }.next().map(|(key, _)| Bytes::copy_from_slice(key));
-    // Some clients keep a cursor in a double.
+    // Some clients store the cursor in a double, so it must fit in 53 bits.
     let cursor = next.as_ref().map_or(0, |_| (db.random() >> 12) + 1);
     db.numbered.extend(next.map(|key| (cursor, key)));
     Ok(Reply::pair(cursor.to_string(), found))

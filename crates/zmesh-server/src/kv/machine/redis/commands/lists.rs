@@ -1,4 +1,4 @@
-//! Lists. Their elements are `l | number (8)`, numbered without gaps from the head on.
+//! List commands. Element keys are `l | number (8)`, numbered consecutively from the head.
 //!
 //! Pure.
 
@@ -79,7 +79,7 @@ fn values<'a, 'd>(
     db.elements(list.element(&[b"l"]), &range, from == Right).map(|(_, value)| value).take(at.len())
 }
 
-/// Where a value is among the first `max` of a side, counted from that side.
+/// The positions of `value` among the first `max` elements, counted from the side `from`.
 fn find(
     db: &Db<'_>,
     list: &Object,
@@ -186,16 +186,16 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(OK)
 }
 
-/// Changes the elements at some positions. Those between them and the nearer end get new numbers.
+/// Edits the elements in the range `at`, renumbering those between it and the nearer end.
 fn edit(
     db: &mut Db<'_>,
     list: &mut Object,
     at: Range<usize>,
     change: impl FnOnce(&mut Vec<Bytes>),
 ) {
-    let behind = list.length - at.end;
-    let side = Side::right_if(behind < at.start);
-    let outer = take(db, list, side, behind.min(at.start));
+    let after = list.length - at.end;
+    let side = Side::right_if(after < at.start);
+    let outer = take(db, list, side, after.min(at.start));
     let mut inner = take(db, list, side, at.len());
     change(&mut inner);
     put(db, list, side, outer.into_iter().chain(inner).rev());
@@ -213,7 +213,7 @@ fn insert(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(list.length.into())
 }
 
-/// 0 means no limit.
+/// Converts a count in which 0 means unlimited.
 fn limit(count: u64) -> usize {
     usize::try_from(count).ok().filter(|count| *count > 0).unwrap_or(usize::MAX)
 }

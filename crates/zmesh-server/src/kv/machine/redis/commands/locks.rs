@@ -1,6 +1,6 @@
-//! What the scripts of lock libraries do. A lock is a string that has the token of its holder.
+//! Native equivalents of the scripts used by Redis lock libraries. A lock is a string that holds its owner's token.
 //!
-//! Each command has a number of keys, the keys, the token, and what else its script has.
+//! The arguments are a key count, the keys, the token, and any further arguments of the script.
 //!
 //! Pure.
 
@@ -10,7 +10,7 @@ use super::super::args::Args;
 use super::super::keyspace::Db;
 use super::super::reply::{Answer, Error, Reply};
 use super::command::{Command, write};
-use super::expiry::deadline;
+use super::expiry::parse_expiry;
 
 pub(super) const COMMANDS: &[Command] = &[
     write("delifeq", 3, |db, args| release(db, args.words(1)?, args.word()?)),
@@ -21,9 +21,9 @@ pub(super) const COMMANDS: &[Command] = &[
     write("_lock.extend", -5, extend),
 ];
 
-/// Takes all of the locks or none.
+/// Acquires all of the locks or none.
 fn acquire(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (keys, token, until) = (args.keys()?, args.word()?, deadline(db, args, "PX", 1)?);
+    let (keys, token, until) = (args.keys()?, args.word()?, parse_expiry(db, args, "PX", 1)?);
     if keys.iter().any(|key| db.find(key).is_some()) {
         return Ok(false.into());
     }
@@ -39,7 +39,7 @@ fn release(db: &mut Db<'_>, keys: &[Bytes], token: &[u8]) -> Answer {
     Ok(released.into())
 }
 
-/// Answers -1 if nobody has the lock.
+/// Like [`release`], but replies -1 if the lock is not held by anyone.
 fn release_or_gone(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     match args.keys()? {
         [key] if db.find(key).is_none() => Ok(Reply::Integer(-1)),
@@ -47,9 +47,10 @@ fn release_or_gone(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     }
 }
 
-/// Gives all of the locks a new time, or none.
+/// Resets the expiry of all of the locks or none.
 fn renew(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (keys, token, until) = (args.keys()?, args.word()?, deadline(db, args, "PX", i64::MIN)?);
+    let (keys, token, until) =
+        (args.keys()?, args.word()?, parse_expiry(db, args, "PX", i64::MIN)?);
     for key in keys {
         if db.string(key)? != Some(token) {
             return Ok(false.into());
@@ -59,16 +60,16 @@ fn renew(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(keys.len().into())
 }
 
-/// As redis-py: a last `0` adds to the time that is left, and a time that is over changes nothing.
+/// Follows redis-py: a final `0` adds to the remaining TTL, and an expiry in the past changes nothing.
 fn extend(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let ([key], token, millis) = (args.keys()?, args.word()?, args.integer()?) else {
         return Err(Error::SYNTAX);
     };
     let is_held = db.string(key)? == Some(token);
     let Some(lock) = db.find(key).filter(|_| is_held) else { return Ok(false.into()) };
-    let start = match (args.option(&["0", "1"]), lock.deadline) {
+    let start = match (args.option(&["0", "1"]), lock.expiry) {
         (Some(_), None) => return Ok(false.into()),
-        (Some("0"), Some(deadline)) => deadline,
+        (Some("0"), Some(expiry)) => expiry,
         _ => db.now,
     };
     let until = start.saturating_add_signed(millis);

@@ -1,7 +1,6 @@
-//! What hashes, sets and sorted sets have in common: members with a value each.
+//! Member storage shared by hashes, sets and sorted sets. Each member has a value.
 //!
-//! The element of a member is `m | hash (4) | member`. The order of the hashes gives a scan a number as its
-//! cursor, and a random member in one lookup.
+//! A member's element key is `m | hash (4) | member`. Ordering by hash gives scans a numeric cursor and finds a random member in one lookup.
 //!
 //! Pure.
 
@@ -16,9 +15,9 @@ use super::super::keyspace::{Db, Kind, Object, mixed};
 use super::super::reply::{Answer, Reply, require};
 use crate::kv::command::{KeyRange, VALUE_BYTES_MAX};
 
-/// Up to so many members, a scan returns all at once and a random choice is uniform.
+/// Up to this many members, a scan returns them all in one step and random selection is uniform.
 const FEW: usize = 512;
-/// What one step of a scan looks at, at most.
+/// Maximum items examined per scan step.
 const SCANNED_MAX: usize = 10_000;
 
 fn element(object: &Object, member: &[u8]) -> Bytes {
@@ -29,7 +28,7 @@ pub(super) fn get<'a>(db: &'a Db<'_>, object: &Object, member: &[u8]) -> Option<
     db.draft.get(&element(object, member))
 }
 
-/// Returns whether the member is new.
+/// Sets a member's value. Returns whether the member is new.
 pub(super) fn put(db: &mut Db<'_>, object: &mut Object, member: &[u8], value: Bytes) -> bool {
     let key = element(object, member);
     let is_new = !db.draft.has(&key);
@@ -38,12 +37,12 @@ pub(super) fn put(db: &mut Db<'_>, object: &mut Object, member: &[u8], value: By
     is_new
 }
 
-/// Returns whether the member was there.
+/// Removes a member. Returns whether it existed.
 pub(super) fn remove(db: &mut Db<'_>, object: &mut Object, member: &[u8]) -> bool {
     db.draft.remove(element(object, member)).then(|| object.shrink(1)).is_some()
 }
 
-/// Changes a collection once for each item, and returns how many of them made a difference.
+/// Applies `change` for each item, and replies with the number that changed the collection.
 pub(super) fn change_each(
     db: &mut Db<'_>,
     mut object: Object,
@@ -57,7 +56,7 @@ pub(super) fn change_each(
     changed.into()
 }
 
-/// The members from a hash on, each behind its hash and before its value.
+/// Iterates over `(hash, member, value)`, starting at `hash`.
 fn from<'a, 'd>(
     db: &'a Db<'d>,
     object: &Object,
@@ -76,7 +75,7 @@ pub(super) fn all(db: &Db<'_>, object: &Object) -> BTreeMap<Bytes, Bytes> {
     all.map(|(_, member, value)| (db.copy(member), db.copy(value))).collect()
 }
 
-/// Up to `count` different members; if it is negative, so many of which some may be the same.
+/// Picks up to `count` distinct members. A negative `count` picks that many, with repetition.
 pub(super) fn sample(db: &mut Db<'_>, object: &Object, count: i64) -> Answer<Vec<(Bytes, Bytes)>> {
     require(count > i64::MIN / 2, "ERR value is out of range")?;
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
@@ -89,7 +88,7 @@ pub(super) fn sample(db: &mut Db<'_>, object: &Object, count: i64) -> Answer<Vec
         let (member, value) = match (is_loaded, count < 0) {
             (true, true) => pool[at].clone(),
             (true, false) => pool.swap_remove(at),
-            // The gaps between hashes differ. Going on a few members evens that out.
+            // Gaps between hashes vary. Skipping a few members reduces the bias.
             (false, _) => {
                 match from(db, object, hash).chain(from(db, object, 0)).nth(hash as usize % 8) {
                     Some((_, member, value)) => (db.copy(member), db.copy(value)),
@@ -107,7 +106,7 @@ pub(super) fn sample(db: &mut Db<'_>, object: &Object, count: i64) -> Answer<Vec
     Ok(chosen)
 }
 
-/// `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. The option `with` asks for the values too.
+/// `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. The option named by `with` includes the values.
 pub(super) fn random(
     db: &mut Db<'_>,
     args: &mut Args<'_>,
@@ -137,7 +136,7 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// `own` is the option that only this command has.
+    /// Parses the options. `own` names the option that is specific to this command.
     pub(super) fn read(args: &mut Args<'_>, own: &'static str) -> Answer<Self> {
         let mut scan = Self { glob: Glob::ALL, count: 100, kind: None, wants_values: true };
         while let Some(name) = args.option(&["MATCH", "COUNT", own]) {
@@ -154,7 +153,7 @@ impl Scan {
     }
 }
 
-/// `SSCAN`, `HSCAN` and `ZSCAN`. The option `without` leaves the values out.
+/// `SSCAN`, `HSCAN` and `ZSCAN`. The option named by `without` omits the values.
 pub(super) fn scan(
     db: &mut Db<'_>,
     args: &mut Args<'_>,
@@ -167,7 +166,7 @@ pub(super) fn scan(
     let (mut found, mut last, mut next, mut bytes) = (BTreeMap::new(), None, 0, 0);
     for (number, (hash, member, value)) in from(db, &object, cursor).enumerate() {
         let is_enough = number >= scan.count && object.length > FEW || bytes > VALUE_BYTES_MAX / 8;
-        // A cursor cannot stand between members of the same hash.
+        // A cursor cannot point between members with the same hash.
         if last.replace(hash) != Some(hash) && is_enough {
             next = hash;
             break;

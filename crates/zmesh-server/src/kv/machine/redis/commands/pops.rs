@@ -1,4 +1,4 @@
-//! Taking from the first of several lists or sorted sets that has something, or waiting for one.
+//! Popping from the first non-empty list or sorted set of several, optionally blocking.
 //!
 //! Pure.
 
@@ -8,7 +8,7 @@ use super::super::args::Args;
 use super::super::keyspace::{Db, Kind, Object};
 use super::super::reply::{Answer, Error};
 
-/// Which collections to take from, and how.
+/// The arguments of a multi-key pop.
 pub(super) struct Pop<'a> {
     keys: &'a [Bytes],
     timeout: Option<u64>,
@@ -24,7 +24,7 @@ impl<'a> Pop<'a> {
         Ok(Self { keys, timeout: Some(args.timeout()?), is_last, count: 1, words: args.all })
     }
 
-    /// Reads `[timeout] number key... end [COUNT count]`. `ends` are the names of the first and the last.
+    /// Reads `[timeout] number key... end [COUNT count]`. `ends` holds the keywords for the first and last end.
     pub(super) fn many(args: &mut Args<'a>, blocks: bool, ends: [&'static str; 2]) -> Answer<Self> {
         let (timeout, keys) = (blocks.then(|| args.timeout()).transpose()?, args.keys()?);
         let is_last = args.option(&ends).ok_or(Error::SYNTAX)? == ends[1];
@@ -36,7 +36,7 @@ impl<'a> Pop<'a> {
         args.end().map(|()| Self { keys, timeout, is_last, count, words: args.all })
     }
 
-    /// The first collection that exists.
+    /// Returns the first collection that exists. If none does and there is a timeout, blocks the client.
     pub(super) fn source(&self, db: &mut Db<'_>, kind: Kind) -> Answer<Option<Object>> {
         let found =
             self.keys.iter().find_map(|key| db.existing(key, kind).transpose()).transpose()?;

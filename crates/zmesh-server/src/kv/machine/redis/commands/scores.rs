@@ -1,7 +1,6 @@
-//! The order of a sorted set, and ranges of it.
+//! The score index of a sorted set, and range queries over it.
 //!
-//! The value of a [member](super::members) is its score, and the element `s | score (8) | member` gives the
-//! order. A rank is found by counting from the nearer end.
+//! A [member's](super::members) value is its score, and the element `s | score (8) | member` provides the order. A rank is found by counting from the nearer end.
 //!
 //! Pure.
 
@@ -15,21 +14,21 @@ use crate::kv::command::KeyRange;
 
 const SIGN: u64 = 1 << 63;
 
-/// A number that sorts as the score does.
+/// Maps a score to an integer with the same ordering.
 fn sortable(score: f64) -> u64 {
-    // Adding zero takes the sign off a negative zero.
+    // Adding zero normalizes negative zero.
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }
 
-/// The score at the beginning of some bytes. A member of a plain set has none, which counts as 1.
+/// Decodes a score from the start of `bytes`. Members of a plain set have no score and count as 1.
 pub(super) fn decode(bytes: &[u8]) -> f64 {
     let bits = bytes.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
     let score = bits.map(|bits| f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN }));
     score.filter(|score| !score.is_nan()).unwrap_or(1.0)
 }
 
-fn place(score: f64, member: &[u8]) -> Vec<u8> {
+fn sort_key(score: f64, member: &[u8]) -> Vec<u8> {
     [&sortable(score).to_be_bytes(), member].concat()
 }
 
@@ -39,14 +38,14 @@ pub(super) fn get(db: &Db<'_>, set: &Object, member: &[u8]) -> Option<f64> {
 
 pub(super) fn put(db: &mut Db<'_>, set: &mut Object, member: &[u8], score: f64) {
     remove(db, set, member);
-    members::put(db, set, member, place(score, &[]).into());
-    db.draft.put(set.element(&[b"s", &place(score, member)]), Bytes::new());
+    members::put(db, set, member, sort_key(score, &[]).into());
+    db.draft.put(set.element(&[b"s", &sort_key(score, member)]), Bytes::new());
 }
 
-/// Returns whether the member was there.
+/// Removes a member. Returns whether it existed.
 pub(super) fn remove(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
     let Some(score) = get(db, set, member) else { return false };
-    db.draft.remove(set.element(&[b"s", &place(score, member)]));
+    db.draft.remove(set.element(&[b"s", &sort_key(score, member)]));
     members::remove(db, set, member)
 }
 
@@ -70,7 +69,7 @@ pub(super) fn rank(db: &Db<'_>, set: &Object, member: &[u8], is_reverse: bool) -
     })
 }
 
-/// What the ends of a range are.
+/// How the bounds of a range are interpreted.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum By {
     Member,
@@ -78,13 +77,13 @@ pub(super) enum By {
     Score,
 }
 
-/// Some members, in their order or against it.
+/// A range of members, in ascending or descending order.
 pub(super) struct Selection {
     range: KeyRange,
     is_reverse: bool,
     pub(super) skip: usize,
     pub(super) count: usize,
-    /// Whether the members are read from the other end than they are returned.
+    /// Whether the members are read from the opposite end and then reversed.
     is_turned: bool,
 }
 
@@ -148,8 +147,10 @@ fn member_bound(db: &Db<'_>, set: &Object, word: &[u8], is_high: bool) -> Answer
     };
     let all = |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse);
     Ok(match all(false).next().zip(all(true).next()) {
-        Some(((_, lowest), (_, highest))) if lowest == highest => place(lowest, &least),
-        // These ranges are meant for equal scores, but work in Redis wherever both orders agree.
-        _ => all(false).find(|(it, _)| **it >= *least).map_or(end, |(it, score)| place(score, it)),
+        Some(((_, lowest), (_, highest))) if lowest == highest => sort_key(lowest, &least),
+        // Lexicographic ranges assume equal scores, but work in Redis wherever both orders agree.
+        _ => {
+            all(false).find(|(it, _)| **it >= *least).map_or(end, |(it, score)| sort_key(score, it))
+        }
     })
 }

@@ -1,4 +1,4 @@
-//! Sets: [members](super::members) with empty values. Also unions and the like, which sorted sets share.
+//! Set commands. A set stores [members](super::members) with empty values. Sorted sets share the union, intersection and difference code.
 //!
 //! Pure.
 
@@ -66,7 +66,7 @@ impl Combination {
     }
 }
 
-/// A count, but no more than the option `LIMIT` says.
+/// Replies with `count`, capped by the `LIMIT` option.
 pub(super) fn limited(count: usize, args: &mut Args<'_>) -> Answer {
     let limit =
         if args.flag("LIMIT") { args.at_least(0, "ERR LIMIT can't be negative")? } else { 0 };

@@ -1,4 +1,4 @@
-//! Sorted sets. [`scores`] keeps their order.
+//! Sorted set commands. [`scores`] maintains the order.
 //!
 //! Pure.
 
@@ -67,7 +67,7 @@ pub(super) const COMMANDS: &[Command] = &[
 const ENDS: [&str; 2] = ["MIN", "MAX"];
 
 type Scored = Vec<(Bytes, f64)>;
-/// Members, and whether their scores were asked for.
+/// Members, and whether scores were requested.
 type Found = (Scored, bool);
 
 fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
@@ -139,7 +139,7 @@ fn rank(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
     Ok(if with_score { Reply::pair(rank, score) } else { rank.into() })
 }
 
-/// `fixed` is the kind of range and its direction, where the name of the command says them.
+/// Selects a range. `fixed` is its kind and direction, for commands whose name implies them.
 fn range(db: &mut Db<'_>, args: &mut Args<'_>, fixed: Option<(By, bool)>) -> Answer<Found> {
     let (set, ends) = (open(db, args)?, [args.word()?, args.word()?]);
     let ((mut by, mut is_reverse), mut limit, mut with_scores) =
@@ -195,7 +195,7 @@ fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, shape: fn(Scored) -> Vec<Reply>) -> A
     Ok(Reply::Array(reply))
 }
 
-/// Sorted sets, or plain ones.
+/// Parses and opens the source keys, which may be sorted or plain sets.
 fn sources(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Vec<Object>> {
     if args.clone().integer()? < 1 {
         return Err(

@@ -1,4 +1,4 @@
-//! The ids of stream entries, and the arguments with which streams are read.
+//! Stream entry ids, and the arguments of stream reads.
 //!
 //! Pure.
 
@@ -24,7 +24,7 @@ impl Id {
     pub(crate) const MIN: Self = Self { time: 0, sequence: 0 };
     pub(crate) const MAX: Self = Self { time: u64::MAX, sequence: u64::MAX };
 
-    /// An id whose sequence may be left out, and is `sequence` then.
+    /// Parses an id, using `sequence` if the sequence part is omitted.
     fn parse_or(word: &[u8], sequence: u64) -> Answer<Self> {
         let mut parts =
             word.splitn(2, |byte| *byte == b'-').map(|part| parsed(part).ok_or(INVALID));
@@ -39,7 +39,7 @@ impl Id {
         Self::parse_or(word, 0)
     }
 
-    /// The first or the last id of a range.
+    /// Parses the start or end bound of a range.
     pub(crate) fn bound(word: &[u8], is_last: bool) -> Answer<Self> {
         let parse = |word| Self::parse_or(word, if is_last { u64::MAX } else { 0 });
         match word {
@@ -71,12 +71,12 @@ impl Id {
         Self { time, sequence }
     }
 
-    /// The keys from this id to `last`.
+    /// The key range from this id to `last`, inclusive.
     pub(super) fn to(self, last: Self) -> KeyRange {
         KeyRange::between(self.encode().to_vec(), [&last.encode()[..], &[0]].concat())
     }
 
-    /// The keys behind this id.
+    /// The key range after this id.
     pub(super) fn later(self) -> KeyRange {
         KeyRange::between(self.to(self).end, Bytes::new())
     }
@@ -92,14 +92,14 @@ impl From<Id> for Reply {
     }
 }
 
-/// The big-endian numbers at the beginning of some bytes; 0 for those that are missing.
+/// Decodes big-endian numbers from the start of `bytes`. Missing numbers are 0.
 pub(super) fn numbers<const COUNT: usize>(bytes: &[u8]) -> [u64; COUNT] {
     std::array::from_fn(|at| {
         bytes.as_chunks().0.get(at).map_or(0, |bytes| u64::from_be_bytes(*bytes))
     })
 }
 
-/// Numbers as [`numbers`] reads them, and then `rest`.
+/// Encodes numbers in the format that [`numbers`] reads, followed by `rest`.
 pub(super) fn packed(numbers: &[u64], rest: &[u8]) -> Bytes {
     numbers.iter().flat_map(|number| number.to_be_bytes()).chain(rest.iter().copied()).collect()
 }
@@ -117,12 +117,12 @@ pub fn interval(args: &mut Args<'_>, is_reverse: bool) -> Answer<(Id, Id, usize)
 #[derive(Default)]
 #[doc(hidden)]
 pub struct Reading<'a> {
-    /// The group and the consumer.
+    /// The consumer group and the consumer.
     #[doc(hidden)]
     pub group: Option<(&'a Bytes, &'a Bytes)>,
     #[doc(hidden)]
     pub count: usize,
-    /// In milliseconds; 0 has no end.
+    /// In milliseconds; 0 waits forever.
     #[doc(hidden)]
     pub timeout: Option<u64>,
     #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! Streams. An entry is the element `x | id (16)`; the element `i` has the ids that a stream remembers.
+//! Stream commands. An entry is the element `x | id (16)`; the element `i` holds the stream's id metadata.
 //!
 //! Pure.
 
@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[Command] = &[
     read("xread", -4, follow),
 ];
 
-/// Entries that one command trims, where it may leave some.
+/// Maximum entries that one approximate trim removes by default.
 const TRIMMED_MAX: usize = 10_000;
 
 /// A stream.
@@ -32,7 +32,7 @@ pub(super) struct Stream {
     pub(super) object: Object,
     pub(super) last: Id,
     pub(super) last_deleted: Id,
-    /// Entries that were ever added.
+    /// The number of entries ever added.
     pub(super) added: u64,
 }
 
@@ -74,7 +74,7 @@ impl Stream {
         db.elements(self.object.element(&[b"x"]), range, is_reverse).map(|(id, _)| Id::decode(id))
     }
 
-    /// The next entries for a reader, who has to come again for more than a MiB.
+    /// The ids of up to `count` entries after `id`, limited to 1 MiB but including at least one.
     pub(super) fn after(&self, db: &Db<'_>, id: Id, count: usize) -> Vec<Id> {
         let mut bytes = 0;
         let entries =
@@ -86,7 +86,7 @@ impl Stream {
         entries.map(|(_, (id, _))| Id::decode(id)).collect()
     }
 
-    /// An id with its fields, or with none if it was deleted.
+    /// An id with its fields, which are null if the entry was deleted.
     pub(super) fn entry(&self, db: &Db<'_>, id: Id) -> Reply {
         let fields =
             db.draft.get(&self.key(id)).and_then(|fields| batch::words(&mut db.copy(fields)).ok());
@@ -102,7 +102,7 @@ impl Stream {
         db.draft.remove(self.key(id)).then(|| self.object.shrink(1)).is_some()
     }
 
-    /// The id that `XADD` is given, or is asked to make.
+    /// Parses or generates the id for `XADD`.
     fn next_id(&self, word: &[u8], now: u64) -> Answer<Id> {
         let least = self
             .last
@@ -125,7 +125,7 @@ impl Stream {
     }
 }
 
-/// Which entries go: those before `least` as long as there are more than `length`, but at most `limit`.
+/// A trim request: removes entries before `least` while more than `length` remain, up to `limit` entries.
 struct Trim {
     length: usize,
     least: Option<Id>,
@@ -135,19 +135,19 @@ struct Trim {
 impl Trim {
     fn read(args: &mut Args<'_>) -> Answer<Option<Self>> {
         let Some(by) = args.option(&["MAXLEN", "MINID"]) else { return Ok(None) };
-        let is_rough = args.option(&["~", "="]) == Some("~");
+        let is_approximate = args.option(&["~", "="]) == Some("~");
         let (length, least) = match by {
             "MAXLEN" => (args.at_least(0, "ERR The MAXLEN argument must be >= 0.")?, None),
             _ => (0, Some(Id::parse(args.word()?)?)),
         };
-        let limit = match (args.flag("LIMIT"), is_rough) {
+        let limit = match (args.flag("LIMIT"), is_approximate) {
             (true, false) => {
                 return Err(
                     "ERR syntax error, LIMIT cannot be used without the special ~ option".into()
                 );
             }
             (true, true) => Some(args.count()?).filter(|limit| *limit > 0),
-            (false, _) => is_rough.then_some(TRIMMED_MAX),
+            (false, _) => is_approximate.then_some(TRIMMED_MAX),
         };
         Ok(Some(Self { length, least, limit: limit.unwrap_or(usize::MAX) }))
     }
@@ -236,7 +236,7 @@ fn range(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
 
 fn follow(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let reading = Reading::read(args)?;
-    // A later try has to begin where `$` is now.
+    // Resolve `$` now, so that a retry starts at the same id.
     let (mut found, mut again) =
         (Vec::new(), args.all[..args.all.len() - reading.ids.len()].to_vec());
     for (key, id) in reading.keys.iter().zip(reading.ids) {
@@ -259,7 +259,7 @@ fn follow(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(found_or_wait(db, &reading, found, &again))
 }
 
-/// The reply to a read, which blocks if it has found nothing and may wait.
+/// Replies to a read, blocking the client if nothing was found and it has a timeout.
 pub(super) fn found_or_wait(
     db: &mut Db<'_>,
     reading: &Reading<'_>,

@@ -11,7 +11,7 @@ use super::super::draft::TOO_LONG;
 use super::super::keyspace::Db;
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, write};
-use super::expiry::{FORMS, deadline};
+use super::expiry::{FORMS, parse_expiry};
 use crate::kv::command::VALUE_BYTES_MAX;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -51,7 +51,7 @@ fn get_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(value[part(first, last, value.len())].into())
 }
 
-/// As [`positions`], but in a string an end before the beginning means the first position.
+/// Like [`positions`], but for strings, where an end index before the start of the string means position 0.
 pub(super) fn part(first: i64, last: i64, length: usize) -> Range<usize> {
     match first < 0 && first > last {
         true => 0..0,
@@ -71,10 +71,10 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             expected = name.starts_with("IF").then(|| args.word()).transpose()?.map(|it| &it[..]);
         } else if let Some(name) = args.option(FORMS) {
             once(&mut form, name)?;
-            until = Some(deadline(db, args, name, 1)?);
+            until = Some(parse_expiry(db, args, name, 1)?);
         } else if args.flag("KEEPTTL") {
             once(&mut form, "KEEPTTL")?;
-            until = db.header(key).and_then(|object| object.deadline);
+            until = db.header(key).and_then(|object| object.expiry);
         } else {
             require(args.flag("GET"), Error::SYNTAX)?;
             wants_old = true;
@@ -94,7 +94,7 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set_for(db: &mut Db<'_>, args: &mut Args<'_>, form: &str) -> Answer {
-    let (key, until) = (args.word()?, deadline(db, args, form, 1)?);
+    let (key, until) = (args.word()?, parse_expiry(db, args, form, 1)?);
     db.set(key, args.word()?.clone(), Some(until));
     Ok(OK)
 }
@@ -108,7 +108,7 @@ fn set_many_for(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let count = args.at_least(1, "ERR invalid numkeys value or out of range")?;
     let (pairs, _) = args.words(count.saturating_mul(2))?.as_chunks();
     let condition = args.option(&["NX", "XX"]);
-    let until = args.option(FORMS).map(|form| deadline(db, args, form, 1)).transpose()?;
+    let until = args.option(FORMS).map(|form| parse_expiry(db, args, form, 1)).transpose()?;
     let keeps = until.is_none() && args.flag("KEEPTTL");
     let must_exist = condition.or_else(|| args.option(&["NX", "XX"])).map(|name| name == "XX");
     args.end()?;
@@ -116,7 +116,7 @@ fn set_many_for(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         return Ok(false.into());
     }
     for [key, value] in pairs {
-        let until = if keeps { db.header(key).and_then(|object| object.deadline) } else { until };
+        let until = if keeps { db.header(key).and_then(|object| object.expiry) } else { until };
         db.set(key, value.clone(), until);
     }
     Ok(true.into())
@@ -143,7 +143,7 @@ fn get_and_delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 fn get_and_expire(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let key = args.word()?;
-    let until = args.option(FORMS).map(|form| deadline(db, args, form, 1)).transpose()?;
+    let until = args.option(FORMS).map(|form| parse_expiry(db, args, form, 1)).transpose()?;
     let changes = until.is_some() || args.flag("PERSIST");
     args.end()?;
     let value = db.string(key)?.into();
@@ -161,7 +161,7 @@ fn set_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     }
 }
 
-/// Writes bytes at a position, or at the end.
+/// Overwrites bytes at position `at`, or appends them.
 fn splice(db: &mut Db<'_>, key: &Bytes, at: Option<usize>, bytes: &[u8]) -> Answer {
     let mut value = db.string(key)?.unwrap_or_default().to_vec();
     let start = at.unwrap_or(value.len());
@@ -190,12 +190,12 @@ pub(super) fn sum(old: i64, delta: i64) -> Answer<i64> {
     Ok(old.checked_add(delta).ok_or("ERR increment or decrement would overflow")?)
 }
 
-/// A sum with no more decimals than its parts: 0.1 and 0.2 are 0.3, as with the longer floats of Redis.
+/// Adds two floats and rounds to the operands' decimal places, so that 0.1 + 0.2 is 0.3, as with Redis's long doubles.
 pub(super) fn decimal_sum(old: f64, delta: f64) -> Answer<Bytes> {
     require((old + delta).is_finite(), "ERR increment would produce NaN or Infinity")?;
     let decimals =
         |it: f64| it.to_string().split_once('.').map_or(0, |(_, decimals)| decimals.len());
     let rounded = format!("{:.*}", decimals(old).max(decimals(delta)).min(17), old + delta);
-    // Adding zero takes the sign off a negative zero.
+    // Adding zero normalizes negative zero.
     Ok((float(rounded.as_bytes())? + 0.0).to_string().into())
 }

@@ -1,10 +1,10 @@
-//! A store that goes on above the numbers of another history: what was there before keeps its own.
+//! Revisions that jump ahead to continue another store's history. Earlier changes keep their revisions.
 
 use super::*;
 use crate::replica::Sessions;
 use crate::replica::session::{Outcome, Submission};
 
-/// The machine as replicas run it, in a cluster of the second feature level.
+/// The state machine wrapped in sessions, as replicas run it, at feature level 2.
 struct World {
     sessions: Sessions<KvMachine>,
     index: u64,
@@ -53,9 +53,9 @@ fn events(from: u64) -> Query {
     Query::Events(EventQuery { range, from, limit: 10, bytes_max: 1_000, wants_previous: false })
 }
 
-/// Who watches, reads or waits before goes on afterwards, and misses nothing.
+/// Watches, reads and waiting queries continue across the jump without missing changes.
 #[test]
-fn history_goes_on_across_a_lift() {
+fn history_continues_across_a_jump() {
     let mut world = World::new();
     let first = world.set("a");
     let (waits, since) = (events(first + 1), world.index);
@@ -64,9 +64,9 @@ fn history_goes_on_across_a_lift() {
     assert!(!world.may_answer(&waits, since), "nothing has changed");
     let second = world.set("a");
     assert!(second > 1_000_000, "{second}");
-    assert!(world.may_answer(&waits, since), "before and after the lift");
+    assert!(world.may_answer(&waits, since), "across the jump");
     assert!(world.may_answer(&waits, world.index - 1));
-    assert!(!world.may_answer(&waits, world.index), "asked for every command since the beginning");
+    assert!(!world.may_answer(&waits, world.index), "already seen changes count as new");
     let Some(Response::Events(found)) = world.poll(&waits) else { panic!("no events") };
     assert_eq!(found.events.len(), 1);
     let read = |world: &World, revision| {
@@ -78,7 +78,7 @@ fn history_goes_on_across_a_lift() {
     };
     assert_eq!(read(&world, first), Some((first, first, 1)));
     assert_eq!(read(&world, second), Some((second, first, 2)));
-    assert_eq!(read(&world, second + 1), None, "it has not come there");
+    assert_eq!(read(&world, second + 1), None, "the revision is not reached yet");
 
     let bytes = image_bytes(world.sessions.snapshot());
     let mut other = World::new();
@@ -89,9 +89,9 @@ fn history_goes_on_across_a_lift() {
     assert!(other.may_answer(&events(second + 1), other.index - 1));
 }
 
-/// The end of a lease names who kept it alive last, by a number from before or after.
+/// An expiry command names the last renewal, whose number may be from before or after the jump.
 #[test]
-fn leases_live_on_across_a_lift() {
+fn leases_survive_a_jump() {
     let mut world = World::new();
     let grant = Command::Grant { ttl: Duration::from_secs(3) };
     let Response::Leases { leases, .. } = world.apply(&grant) else { panic!("no lease") };
@@ -100,7 +100,7 @@ fn leases_live_on_across_a_lift() {
     world.submit(&Submission::Above { number: 1_000_000 });
     world.apply(&Command::Keep { lease });
     world.submit(&Submission::Once { command: early });
-    assert_eq!(world.sessions.inner().alarms().len(), 1, "it ended although it was kept alive");
+    assert_eq!(world.sessions.inner().alarms().len(), 1, "the lease expired despite its renewal");
     let late = world.sessions.inner().alarms()[0].command.clone();
     world.submit(&Submission::Once { command: late });
     assert!(world.sessions.inner().alarms().is_empty());
