@@ -1,16 +1,14 @@
-//! The write-ahead log: what a replica must not forget.
+//! The write-ahead log (WAL): a replica's durable Raft state.
 //!
-//! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records, a lock and
-//! a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back and drops them after a
-//! snapshot. It never repairs what may have been acknowledged. Only a torn tail is cut, since the order of
-//! syncs ensures that it was not acknowledged; with any other damage the log does not open.
+//! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records, a lock file and a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back and drops them after a snapshot. It never repairs data that may have been acknowledged. It truncates only a torn tail, which the sync order proves was not acknowledged; with any other damage the WAL does not open.
 //!
-//! It uses the disk only through [`Disk`], so a simulation runs this very code.
+//! All disk access goes through [`Disk`], so simulations run the production code.
 //!
-//! Invariants: records of a segment are written once, front to back (an entry replaces entries of its index
-//! and above by being written after them), and zeros only where there are zeros; whatever lies before the
-//! position in the metadata was synced; after a failed write or sync nothing is written again, unless the
-//! write found no room.
+//! Invariants:
+//!
+//! - The records of a segment are written once, sequentially. An entry replaces the entries at its index and above by being written after them. Zeros are written only over zeros.
+//! - Everything before the tail position in the metadata is synced.
+//! - After a failed write or sync nothing more is written, unless the cause was a full disk.
 
 mod chunks;
 mod disk;
@@ -22,9 +20,9 @@ mod read;
 mod read_only;
 mod record;
 mod recovery;
-mod room;
 mod scrub;
 mod segment;
+mod space;
 mod sync;
 mod table;
 mod uptime;
@@ -54,63 +52,58 @@ pub use verify::{FileKind, FileReport, LogReport, Verdict, verify};
 use self::lock::DirectoryLock;
 #[doc(hidden)]
 pub use self::metadata::FORMAT_VERSION;
-use self::metadata::{BLOB_BYTES_MAX, Facts, Metadata, Tail};
+use self::metadata::{BLOB_BYTES_MAX, Contents, Metadata, Tail};
 use self::record::{PAYLOAD_BYTES_MAX, Record, encoded_bytes};
 use self::segment::{START, Segment};
 use self::table::{Position, Table};
 use self::window::Window;
 use crate::id::NodeId;
 
-/// The most bytes of one batch; the segment that holds it must stay below 4 GiB.
+/// Maximum size of one batch. The segment that holds it must stay below 4 GiB.
 const BATCH_BYTES_MAX: u64 = 2 << 30;
 
 /// One entry of the replicated log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Entry {
-    /// The term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// Its position, from 1, without gaps.
+    /// The position in the log; contiguous, starting at 1.
     pub index: u64,
-    /// What the data is.
+    /// The type of `data`.
     pub kind: EntryKind,
-    /// Opaque to the log.
+    /// The payload, which is opaque to the WAL.
     pub data: Bytes,
 }
 
-/// What the data of an entry is.
+/// The type of an entry's data.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
 pub enum EntryKind {
     /// A submission for the state machine; empty for a new leader's first entry.
     Normal = 0,
-    /// A change of the membership.
+    /// A membership change.
     Membership = 1,
 }
 
-/// What a replica must remember besides its entries. Raft's hard state.
+/// Raft's hard state: what a replica must persist in addition to its entries.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct HardState {
-    /// The newest term it has seen.
+    /// The highest term the replica has seen.
     pub term: u64,
-    /// The raft id that it voted for in that term; 0 for none.
+    /// The raft id it voted for in that term; 0 for none.
     pub vote: u64,
-    /// The highest index it knows to be committed. A hint: it may lag.
+    /// The highest index known to be committed. Only a hint: it may lag.
     pub commit: u64,
 }
 
-/// Sizes of the log on disk and in memory.
+/// Size limits of the WAL on disk and in memory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Bytes of a new segment, allocated at once; default 64 MiB, and down to an eighth of it when the disk
-    /// is nearly full. Larger: fewer files, but space is freed later. Smaller: more rotations, each of which
-    /// costs four syncs. A larger batch gets a segment of its own size.
+    /// Size of a new segment, which is preallocated. Default 64 MiB; as little as an eighth of this when the disk is nearly full. Larger segments mean fewer files, but space is freed later. Smaller ones mean more rotations, each costing four syncs. A batch that exceeds this size gets a segment sized to fit it.
     pub segment_bytes: u64,
-    /// Bytes of the file `reserve`, which holds space that an operator can free by deleting it
-    /// when the disk is full; default 16 MiB, zero for none.
+    /// Size of the file `reserve`, which an operator can delete to free space when the disk is full. Default 16 MiB; zero disables it.
     pub reserve_bytes: u64,
-    /// Bytes of the newest entries kept in memory, so that followers that keep up cause no disk reads;
-    /// default 4 MiB, and about twice that with the overhead of small entries. Larger: followers that lag a
-    /// little are served from memory. Smaller: less memory.
+    /// Bytes of recent entries cached in memory, so that up-to-date followers cause no disk reads. Default 4 MiB, or about twice that including the overhead of small entries. A larger cache also serves slightly lagging followers from memory.
     pub window_bytes_max: usize,
 }
 
@@ -120,14 +113,14 @@ impl Default for Options {
     }
 }
 
-/// The owner of a directory. It is written into every file; files of another owner are refused.
+/// The owner of a directory. It is written into every file; files with another owner are rejected.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: Uuid,
-    /// The node.
+    /// The node name.
     pub node: NodeId,
-    /// The data directory: drawn at random when it is created, never used again. Raft's node id.
+    /// Raft's node id. It identifies the data directory: chosen at random at creation and never reused.
     pub raft_id: u64,
 }
 
@@ -137,21 +130,21 @@ impl fmt::Display for Identity {
     }
 }
 
-/// An index and the term of the entry there.
+/// The index and term of an entry.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Point {
     /// The index.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry at that index.
     pub term: u64,
 }
 
-/// What opening found.
+/// The state found when the WAL was opened.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Recovered {
     /// First index that [`Wal::entries`] can read; `last_index + 1` if there are no entries.
     pub first_index: u64,
-    /// Last index; the compaction point's when there are no entries.
+    /// Last index; that of the compaction point if there are no entries.
     pub last_index: u64,
     /// The term at `last_index`; 0 for an empty new log.
     pub last_term: u64,
@@ -159,11 +152,11 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// Whether the directory was new.
     pub created: bool,
-    /// Bytes of a torn tail that were cut. No entry in them was ever synced.
+    /// Size of the torn tail that was truncated. No entry in it was ever synced.
     pub torn_bytes: u64,
 }
 
-/// The log of one replica. Dropping it releases the directory without syncing.
+/// The WAL of one replica. Dropping it unlocks the directory without syncing.
 ///
 /// # Examples
 ///
@@ -189,43 +182,39 @@ pub struct Wal {
     dir: PathBuf,
     options: Options,
     metadata: Metadata,
-    /// In the order of their sequence, without gaps; the last is the one written to. Never empty.
+    /// Ordered by sequence number, without gaps; the last is the active segment. Never empty.
     segments: VecDeque<Segment>,
     table: Table,
     window: Window,
-    /// Where the next record is written, and up to where the active segment is synced.
+    /// The write offset and the synced offset in the active segment.
     offset: u32,
     synced_offset: u32,
-    /// The last index that is synced and was not replaced since.
+    /// The last index that is synced and has not been replaced since.
     synced_index: u64,
-    /// Records of one append; kept for its allocation.
+    /// Encode buffer for one append, reused to avoid allocation.
     buffer: Vec<u8>,
-    /// Up to where a write that found no room may have left something behind the last record.
+    /// End of the partial data that a write to a full disk may have left after the last record.
     unfinished: u32,
-    /// The segment of a [reset](Self::reset_to) that is to come.
+    /// The segment preallocated for an upcoming [reset](Self::reset_to).
     prepared: Option<Segment>,
-    room: bool,
-    /// What new segments leave free on the disk.
+    has_space: bool,
+    /// Disk space that allocating a new segment must leave free.
     free_bytes_min: u64,
     poison: Option<String>,
     _lock: DirectoryLock,
 }
 
 impl Wal {
-    /// Opens the log in `dir`, creating both when they do not exist.
+    /// Opens the WAL in `dir`, creating both if they do not exist.
     ///
-    /// A torn tail is cut: records that a crash left incomplete, that no sync covered and that lie
-    /// above the stored commit. What is left is synced before this returns.
+    /// A torn tail is truncated: records above the stored commit index that a crash left incomplete and that no sync covered. The remainder is synced before this returns.
     ///
     /// # Errors
     ///
-    /// - [`WalError::Locked`]: somebody else has it open.
-    /// - [`WalError::Corrupt`], [`WalError::Foreign`], [`WalError::NewerFormat`],
-    ///   [`WalError::MissingSegment`], [`WalError::MisnamedSegment`],
-    ///   [`WalError::DuplicateSegment`]: the directory is not as it was left; no byte of the log
-    ///   was changed.
-    /// - [`WalError::NoSpace`]: there is no room for a first segment.
-    /// - [`WalError::Io`]: the system refused; opening again is safe.
+    /// - [`WalError::Locked`]: the WAL is already open elsewhere.
+    /// - [`WalError::Corrupt`], [`WalError::Foreign`], [`WalError::NewerFormat`], [`WalError::MissingSegment`], [`WalError::MisnamedSegment`], [`WalError::DuplicateSegment`]: the directory is not in the expected state; the WAL was not modified.
+    /// - [`WalError::NoSpace`]: there is no space for the first segment.
+    /// - [`WalError::Io`]: a system call failed; retrying is safe.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -235,39 +224,37 @@ impl Wal {
         recovery::open(disk, dir, options, identity)
     }
 
-    /// Reads whose directory `dir` is; `None` when it has no log yet. Needs no lock.
+    /// Reads the identity of the owner of `dir`; `None` if it has no WAL yet. Takes no lock.
     ///
     /// # Errors
     ///
-    /// As for [`Self::open`], as far as the metadata shows it.
+    /// The errors of [`Self::open`] that can be detected from the metadata.
     pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, WalError> {
         let metadata = Metadata::load(disk, dir)?;
-        let facts = metadata.as_ref().map(Metadata::facts).filter(|facts| facts.is_finished());
-        Ok(facts.map(|facts| facts.identity.clone()))
+        let contents =
+            metadata.as_ref().map(Metadata::contents).filter(|contents| contents.is_finished());
+        Ok(contents.map(|contents| contents.identity.clone()))
     }
 
-    /// Reads what [`Self::store_bootstrap`] has stored in `dir`; empty if there is nothing. Needs no lock.
+    /// Reads the blob that [`Self::store_bootstrap`] stored in `dir`; empty if there is none. Takes no lock.
     ///
     /// # Errors
     ///
     /// As for [`Self::identity`].
     pub fn bootstrap_in(disk: &dyn Disk, dir: &Path) -> Result<Bytes, WalError> {
         let metadata = Metadata::load(disk, dir)?;
-        Ok(metadata.map(|metadata| metadata.facts().bootstrap.clone()).unwrap_or_default())
+        Ok(metadata.map(|metadata| metadata.contents().bootstrap.clone()).unwrap_or_default())
     }
 
-    /// Writes entries, replacing what the log has from the first one's index on. They can be read
-    /// at once, and are durable after [`Self::sync`]. A batch is never split between segments.
+    /// Writes entries, replacing any existing entries from the first one's index onwards. They are readable immediately, and durable after [`Self::sync`]. A batch is never split between segments.
     ///
     /// # Errors
     ///
-    /// - [`WalError::BelowCommit`], [`WalError::Gap`], [`WalError::TooLarge`]: the batch was
-    ///   refused, the log is as it was.
-    /// - [`WalError::NoSpace`]: likewise; it may be tried again when there is room. Whoever opens the
-    ///   log before that may find the first entries of the batch.
-    /// - [`WalError::Poisoned`]: a write or sync failed; this log accepts nothing more.
+    /// - [`WalError::BelowCommit`], [`WalError::Gap`], [`WalError::TooLarge`]: the batch was rejected and the WAL is unchanged.
+    /// - [`WalError::NoSpace`]: the batch was rejected and may be retried once space is available. If the WAL is reopened before then, it may contain a prefix of the batch.
+    /// - [`WalError::Poisoned`]: a write or sync failed; the WAL accepts no more writes.
     pub fn append(&mut self, entries: &[Entry]) -> Result<(), WalError> {
-        self.check_alive()?;
+        self.check_not_poisoned()?;
         let Some(first) = entries.first() else {
             return Ok(());
         };
@@ -283,12 +270,11 @@ impl Wal {
         }
         self.write_buffer()?;
         self.synced_index = self.synced_index.min(first.index - 1);
-        entries.iter().for_each(|entry| self.remember(entry));
+        entries.iter().for_each(|entry| self.index_entry(entry));
         Ok(())
     }
 
-    /// The term of the entry at `index`, also at the compaction point (0 before the first entry);
-    /// `None` outside.
+    /// The term of the entry at `index`, which may be the compaction point (0 before the first entry); `None` if out of range.
     pub fn term(&self, index: u64) -> Option<u64> {
         self.table.term(index)
     }
@@ -298,12 +284,12 @@ impl Wal {
         self.table.base().index + 1
     }
 
-    /// Last index, synced or not; the compaction point's when there are no entries.
+    /// Last index, synced or not; that of the compaction point if there are no entries.
     pub fn last_index(&self) -> u64 {
         self.table.last().index
     }
 
-    /// The last index that is synced and was not replaced since.
+    /// The last index that is synced and has not been replaced since.
     pub const fn synced_index(&self) -> u64 {
         self.synced_index
     }
@@ -315,98 +301,93 @@ impl Wal {
 
     /// The stored hard state.
     pub const fn hard_state(&self) -> HardState {
-        self.metadata.facts().hard_state
+        self.metadata.contents().hard_state
     }
 
     /// Stores term, vote and commit index durably; does nothing if they are unchanged.
     ///
-    /// A commit index above [`Self::synced_index`] is lowered to it, since a log that ends before its commit
-    /// index would count as corrupt; one below the stored one is raised to that.
+    /// The commit index is capped at [`Self::synced_index`], because a log that ends before its commit index is treated as corrupt. It never drops below the stored commit index.
     ///
     /// # Errors
     ///
-    /// It is unknown which of the two hard states is on disk.
+    /// After an error it is unknown whether the old or the new hard state is on disk.
     ///
-    /// - [`WalError::NoSpace`]: the same may be stored again when there is room.
+    /// - [`WalError::NoSpace`]: the same call may be retried once space is available.
     /// - [`WalError::Poisoned`]: a write or sync failed.
     pub fn store_hard_state(&mut self, hard_state: HardState) -> Result<(), WalError> {
-        self.check_alive()?;
+        self.check_not_poisoned()?;
         let stored = self.hard_state();
-        // When the log is opened again, it may contain the beginning of the refused entries in place of
-        // others. Until that is cut, none of them may count as committed.
-        self.finish_segment().or_else(|_| self.check_alive())?;
+        // After reopening, the WAL may contain a prefix of a rejected batch in place of other entries. Until that prefix is erased, none of them may be recorded as committed.
+        self.finish_segment().or_else(|_| self.check_not_poisoned())?;
         let known = if self.is_finished() { hard_state.commit.min(self.synced_index) } else { 0 };
         let commit = known.max(stored.commit);
         let hard_state = HardState { commit, ..hard_state };
         if hard_state == stored {
             return Ok(());
         }
-        self.store(|facts| facts.hard_state = hard_state)
+        self.store(|contents| contents.hard_state = hard_state)
     }
 
     /// The bootstrap blob; empty until one is stored.
     pub const fn bootstrap(&self) -> &Bytes {
-        &self.metadata.facts().bootstrap
+        &self.metadata.contents().bootstrap
     }
 
-    /// Stores up to 64 KiB that belong to the directory (its first configuration) durably.
+    /// Durably stores a blob of up to 64 KiB with the directory, such as its initial configuration.
     ///
     /// # Errors
     ///
     /// - [`WalError::TooLarge`]: nothing was written.
-    /// - [`WalError::NoSpace`]: the same may be stored again when there is room.
+    /// - [`WalError::NoSpace`]: the same call may be retried once space is available.
     /// - [`WalError::Poisoned`]: a write or sync failed.
     pub fn store_bootstrap(&mut self, blob: Bytes) -> Result<(), WalError> {
-        self.check_alive()?;
+        self.check_not_poisoned()?;
         if blob.len() > BLOB_BYTES_MAX {
             let bytes = blob.len() as u64;
             return Err(WalError::TooLarge { bytes, bytes_max: BLOB_BYTES_MAX as u64 });
         }
-        self.store(|facts| facts.bootstrap = blob)
+        self.store(|contents| contents.bootstrap = blob)
     }
 
-    /// Gives up a log to which nothing was ever appended, durably: [`Self::open`] then creates a new one in
-    /// its place, with any identity.
+    /// Durably discards a WAL that was never appended to. [`Self::open`] then creates a new one in its place, with any identity.
     #[doc(hidden)]
     pub fn discard(mut self) -> Result<(), WalError> {
-        self.check_alive()?;
-        self.store(|facts| *facts = Facts::new(facts.identity.clone()))
+        self.check_not_poisoned()?;
+        self.store(|contents| *contents = Contents::new(contents.identity.clone()))
     }
 
-    /// Has builds that do not know this format refuse the directory from here on, durably: to be
-    /// called before anything is written that they would misunderstand.
+    /// Durably raises the format version, so that builds that do not support it reject the directory. Call this before writing anything those builds would misinterpret.
     ///
     /// # Errors
     ///
     /// As for [`Self::store_hard_state`].
     #[doc(hidden)]
     pub fn require_format(&mut self, version: u32) -> Result<(), WalError> {
-        debug_assert!(version <= FORMAT_VERSION, "this build would refuse the directory itself");
-        self.check_alive()?;
-        if version <= self.metadata.facts().version {
+        debug_assert!(version <= FORMAT_VERSION, "this build does not support that format");
+        self.check_not_poisoned()?;
+        if version <= self.metadata.contents().version {
             return Ok(());
         }
-        self.store(|facts| facts.version = version)
+        self.store(|contents| contents.version = version)
     }
 
-    /// The newest forgotten entry; zeros when nothing was forgotten.
+    /// The last compacted entry; zeros if nothing was compacted.
     pub const fn compaction(&self) -> Point {
         self.table.base()
     }
 
-    /// Forgets entries up to and including `index`, which a snapshot holds, and deletes the
-    /// segments that held nothing else. Does nothing if they are forgotten already.
+    /// Drops entries up to and including `index`, which a snapshot covers, and deletes the segments that held only those. Does nothing if they are already compacted.
     ///
-    /// The caller promises that `index` is committed; the stored commit is raised to it.
+    /// `index` must be committed; the stored commit index is raised to it.
     ///
     /// # Errors
     ///
     /// - [`WalError::OutOfRange`]: the entry is not synced; nothing was done.
-    /// - [`WalError::NoSpace`]: nothing was forgotten; it may be tried again.
-    /// - [`WalError::Io`]: a segment could not be deleted; opening the log deletes it.
+    /// - [`WalError::NoSpace`]: nothing was compacted; the call may be retried.
+    /// - [`WalError::Io`]: a segment could not be deleted; the next open deletes it.
     /// - [`WalError::Poisoned`]: a write or sync failed.
     pub fn compact(&mut self, index: u64) -> Result<(), WalError> {
-        self.check_alive()?;
+        self.check_not_poisoned()?;
         if index < self.first_index() {
             return Ok(());
         }
@@ -419,38 +400,37 @@ impl Wal {
             Some(position) => position.sequence,
             None => self.active().name.sequence,
         };
-        self.store(|facts| {
-            facts.compaction = point;
-            facts.first_sequence = first_sequence;
-            facts.hard_state.commit = facts.hard_state.commit.max(index);
+        self.store(|contents| {
+            contents.compaction = point;
+            contents.first_sequence = first_sequence;
+            contents.hard_state.commit = contents.hard_state.commit.max(index);
         })?;
-        self.table.forget(point);
-        self.window.forget(index);
+        self.table.compact(point);
+        self.window.compact(index);
         self.delete_segments_before(first_sequence)
     }
 
-    /// Forgets everything; the log continues after `point`, which a snapshot has reached. The
-    /// stored commit is raised to it.
+    /// Drops all entries; the log continues after `point`, the last entry of a snapshot. The stored commit index is raised to it.
     ///
     /// # Errors
     ///
-    /// - [`WalError::BelowCommit`]: the snapshot is older than what is committed here.
-    /// - [`WalError::NoSpace`]: there is no room; nothing but the same reset may be tried.
-    /// - [`WalError::Io`]: a segment could not be deleted; opening the log deletes it.
+    /// - [`WalError::BelowCommit`]: the snapshot is older than the local commit index.
+    /// - [`WalError::NoSpace`]: the disk is full; the only operation allowed next is the same reset.
+    /// - [`WalError::Io`]: a segment could not be deleted; the next open deletes it.
     /// - [`WalError::Poisoned`]: a write or sync failed.
     pub fn reset_to(&mut self, point: Point) -> Result<(), WalError> {
-        self.check_alive()?;
+        self.check_not_poisoned()?;
         let commit = self.hard_state().commit.max(self.compaction().index);
         if point.index < commit {
             return Err(WalError::BelowCommit { index: point.index, commit });
         }
         let segment = self.segment_after(point)?;
         let sequence = segment.name.sequence;
-        let stored = self.store(|facts| {
-            facts.tail = Tail { sequence, offset: START };
-            facts.compaction = point;
-            facts.first_sequence = sequence;
-            facts.hard_state.commit = facts.hard_state.commit.max(point.index);
+        let stored = self.store(|contents| {
+            contents.tail = Tail { sequence, offset: START };
+            contents.compaction = point;
+            contents.first_sequence = sequence;
+            contents.hard_state.commit = contents.hard_state.commit.max(point.index);
         });
         if let Err(error) = stored {
             self.prepared = Some(segment);
@@ -464,7 +444,7 @@ impl Wal {
     }
 }
 
-/// What the public methods are made of.
+/// Private helpers.
 impl Wal {
     fn active(&self) -> &Segment {
         self.segments.back().expect("there is always an active segment")
@@ -476,9 +456,9 @@ impl Wal {
             let error = self.failed(error);
             let bytes = u32::try_from(self.buffer.len()).expect("`check_batch` bounds the sizes");
             self.unfinished = self.offset + bytes;
-            self.check_alive()?;
-            // If that finds no room either, it is done before the next write.
-            self.finish_segment().or_else(|_| self.check_alive())?;
+            self.check_not_poisoned()?;
+            // If this also fails for lack of space, it is retried before the next write.
+            self.finish_segment().or_else(|_| self.check_not_poisoned())?;
             return Err(error);
         }
         Ok(())
@@ -488,14 +468,14 @@ impl Wal {
         u64::from(self.active().allocated - self.offset)
     }
 
-    fn check_alive(&self) -> Result<(), WalError> {
+    fn check_not_poisoned(&self) -> Result<(), WalError> {
         match &self.poison {
             Some(reason) => Err(WalError::Poisoned { reason: reason.clone() }),
             None => Ok(()),
         }
     }
 
-    /// Whether the batch fits the log, and how many bytes it takes.
+    /// Validates a batch against the log and returns its encoded size.
     fn check_batch(&self, first: &Entry, entries: &[Entry]) -> Result<u64, WalError> {
         let commit = self.hard_state().commit.max(self.compaction().index);
         if first.index <= commit {
@@ -526,8 +506,8 @@ impl Wal {
         Ok(bytes)
     }
 
-    /// Adds an entry that was written at the current offset.
-    fn remember(&mut self, entry: &Entry) {
+    /// Indexes and caches an entry that was written at the current offset.
+    fn index_entry(&mut self, entry: &Entry) {
         let fits = |bytes: usize| u32::try_from(bytes).expect("`check_batch` bounds the sizes");
         let position = Position {
             sequence: self.active().name.sequence,
@@ -539,7 +519,7 @@ impl Wal {
         self.offset += fits(encoded_bytes(entry.data.len()));
     }
 
-    /// Seals the active segment and begins one with at least `bytes` of room.
+    /// Seals the active segment and starts a new one with at least `bytes` of free space.
     fn rotate(&mut self, bytes: u64) -> Result<(), WalError> {
         self.sync()?;
         self.finish_segment()?;
@@ -555,15 +535,15 @@ impl Wal {
         self.unfinished = START;
     }
 
-    /// Changes the metadata durably, and with it the end of the log that it knows to be synced.
-    fn store(&mut self, change: impl FnOnce(&mut Facts)) -> Result<(), WalError> {
-        let mut facts = self.metadata.facts().clone();
-        facts.tail = Tail { sequence: self.active().name.sequence, offset: self.synced_offset };
-        change(&mut facts);
-        self.metadata.store(facts).map_err(|error| self.failed(error))
+    /// Durably updates the metadata, including the synced tail position.
+    fn store(&mut self, change: impl FnOnce(&mut Contents)) -> Result<(), WalError> {
+        let mut contents = self.metadata.contents().clone();
+        contents.tail = Tail { sequence: self.active().name.sequence, offset: self.synced_offset };
+        change(&mut contents);
+        self.metadata.store(contents).map_err(|error| self.failed(error))
     }
 
-    /// Deletes segments that the metadata does not count any more, oldest first.
+    /// Deletes the segments that the metadata no longer references, oldest first.
     fn delete_segments_before(&mut self, sequence: u32) -> Result<(), WalError> {
         let mut result = Ok(());
         let mut deleted = false;

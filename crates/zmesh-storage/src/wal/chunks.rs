@@ -1,58 +1,59 @@
-//! Reads a segment from front to end with little memory.
+//! Reads a segment sequentially through a small buffer.
 //!
-//! Pure but for the file, which it only reads.
+//! Pure, except that it reads the file.
 
 use super::error::WalError;
 use super::record::{self, HEADER_BYTES, Record, is_zero};
 use super::segment::Segment;
 
-/// Bytes that are read at once: few enough to stay in a cache of the processor.
+/// Bytes per read: small enough to stay in the CPU cache.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// A part of a segment.
+/// A buffered record reader over one segment.
 #[derive(Debug)]
 pub(super) struct Chunks<'a> {
     segment: &'a Segment,
-    /// Bytes of the file from `begin` on; as long as nothing larger was needed, a chunk of them.
+    /// File contents starting at `begin`: one chunk, unless a larger record required more.
     bytes: Vec<u8>,
     begin: usize,
-    /// Where in `bytes` the next record lies.
+    /// Position of the next record in `bytes`.
     at: usize,
-    /// Bytes of the file.
+    /// File size in bytes.
     end: usize,
 }
 
 impl<'a> Chunks<'a> {
-    /// Begins at an offset of the file.
+    /// Starts reading at `offset` in the file.
     pub(super) fn new(segment: &'a Segment, offset: usize) -> Self {
         let end = usize::try_from(segment.allocated).unwrap_or(usize::MAX);
         Self { segment, bytes: Vec::new(), begin: offset, at: 0, end }
     }
 
-    /// The offset of the next record, or of what is there instead.
+    /// The file offset at which the next record is expected.
     pub(super) fn offset(&self) -> usize {
         self.begin + self.at
     }
 
-    /// The next record, and where it lies; none if there is something else.
+    /// The next record and its offset; `None` if no valid record follows.
     pub(super) fn record(&mut self) -> Result<Option<(usize, Record<'_>)>, WalError> {
         let (offset, seed) = (self.offset(), self.segment.seed);
         self.fill(HEADER_BYTES)?;
         let rest = &self.bytes[self.at..];
         // Checking a header costs as much as a small record, so it is done only once.
-        if record::claims(rest) > rest.len()
-            && let Some(taken) = record::taken(rest, seed)
+        if record::declared_bytes(rest) > rest.len()
+            && let Some(padded_bytes) = record::padded_bytes(rest, seed)
         {
-            self.fill(taken)?;
+            self.fill(padded_bytes)?;
         }
         let at = self.at;
-        let Ok((record, taken)) = record::parse(&self.bytes[at..], seed) else { return Ok(None) };
-        self.at += taken;
+        let Ok((record, padded_bytes)) = record::parse(&self.bytes[at..], seed) else {
+            return Ok(None);
+        };
+        self.at += padded_bytes;
         Ok(Some((offset, record)))
     }
 
-    /// Whether everything from here to the end of the file is zero, as in a segment that was never
-    /// written so far.
+    /// Whether the rest of the file is all zeros, that is, was never written.
     pub(super) fn ends_in_zeros(mut self) -> Result<bool, WalError> {
         loop {
             if !is_zero(&self.bytes[self.at..]) {
@@ -67,7 +68,7 @@ impl<'a> Chunks<'a> {
         }
     }
 
-    /// Has so many bytes from here on, if the file has them.
+    /// Buffers `wanted` bytes from the current offset, or up to the end of the file.
     fn fill(&mut self, wanted: usize) -> Result<(), WalError> {
         let present = self.bytes.len() - self.at;
         let wanted = wanted.min(self.end.saturating_sub(self.offset()));
@@ -99,10 +100,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// Wherever a chunk ends, and whatever became of the bytes, it finds what a look at all of
-        /// them finds.
+        /// Chunked reading matches reading the whole file, for any chunk boundary and any bit flip.
         #[test]
-        fn chunks_show_what_the_whole_shows(
+        fn chunked_read_matches_whole_read(
             sizes in prop::collection::vec(prop_oneof![0_usize..300, 100_000_usize..400_000], 1..12),
             flipped in prop::option::of((any::<prop::sample::Index>(), 0_u8..8)),
         ) {

@@ -1,7 +1,6 @@
-//! Shell: The disk operations that the log needs, and the real disk.
+//! Shell: The disk operations that the WAL needs, and their implementation on a real disk.
 //!
-//! The log never uses `std::fs`, only [`Disk`]. So a simulation can crash, tear and fill
-//! [`MemoryDisk`](super::MemoryDisk) while it runs the very code that runs in production.
+//! The WAL uses only [`Disk`], never `std::fs`. A simulation can therefore crash, tear and fill a [`MemoryDisk`](super::MemoryDisk) while running the production code.
 //!
 //! Shell: [`RealDisk`] is the only part of `wal` that makes system calls. Both implementations pass
 //! one conformance suite (`tests/storage.rs`).
@@ -23,101 +22,92 @@ pub enum OpenMode {
     CreateEmpty,
     /// The file must not exist.
     CreateNew,
-    /// The file must exist, and is only read: no right to write is needed.
+    /// The file must exist and is opened read-only, so no write permission is needed.
     Reading,
 }
 
-/// A place for files.
+/// A file system.
 ///
-/// What is promised, and no more: written bytes survive a crash once [`DiskFile::sync_data`]
-/// returned; a created, removed or renamed name survives once [`Disk::sync_dir`] of its directory
-/// returned. Until then each may survive wholly, partly or not at all.
+/// It guarantees only this: written bytes survive a crash once [`DiskFile::sync_data`] has returned, and a created, removed or renamed directory entry survives once [`Disk::sync_dir`] has returned for its directory. Until then each may survive entirely, partly or not at all.
 pub trait Disk: Send + Sync + std::fmt::Debug {
-    /// Creates a directory and its parents; it is no error that it exists. The names are durable
-    /// when this returns.
+    /// Durably creates a directory and its parents. Succeeds if the directory already exists.
     ///
     /// # Errors
     ///
-    /// What the system says.
+    /// Any I/O error.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Paths of the files in `dir`, sorted; directories are left out.
     ///
     /// # Errors
     ///
-    /// What the system says; `NotFound` when there is no such directory.
+    /// Any I/O error; `NotFound` when there is no such directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
 
     /// Opens a file for reading and writing.
     ///
     /// # Errors
     ///
-    /// What the system says; `NotFound` or `AlreadyExists` according to `mode`.
+    /// Any I/O error; `NotFound` or `AlreadyExists` according to `mode`.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
     /// Removes a file.
     ///
     /// # Errors
     ///
-    /// What the system says.
+    /// Any I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Renames a file within one directory, replacing `to`, at once for every observer.
+    /// Atomically renames a file within one directory, replacing `to`.
     ///
     /// # Errors
     ///
-    /// What the system says.
+    /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Makes the names in `dir` durable.
+    /// Makes the directory entries of `dir` durable.
     ///
     /// # Errors
     ///
-    /// What the system says. After an error it is unknown which names are durable.
+    /// Any I/O error. After an error it is unknown which directory entries are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes an exclusive lock on the file `path`, which is created if necessary, and on its directory, so
-    /// that deleting the file releases nothing; `None` if another process holds either. Never waits. Dropping
-    /// the guard releases both, and so does the end of the process.
+    /// Takes an exclusive lock on the file `path`, creating it if necessary, and on its directory, so that deleting the file does not release the lock. Returns `None` if another process holds either. Never blocks. Both are released when the guard is dropped or the process exits.
     ///
     /// # Errors
     ///
-    /// The error of the system.
+    /// Any I/O error.
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>>;
 
-    /// Identifies the time since this disk's system was started: as long as it is the same, every written
-    /// byte is there, synced or not. None if that is not known.
+    /// The boot id of the system that holds this disk, or `None` if unknown. While it is unchanged, every written byte is still present, synced or not.
     fn boot(&self) -> Option<String> {
         None
     }
 
-    /// Names the time for which the system has had in its memory what was written in `dir`; that of
-    /// the [boot](Self::boot) unless the disk knows better.
+    /// Identifies the period during which the OS has cached the writes to `dir`. Defaults to the [boot id](Self::boot).
     fn uptime(&self, _dir: &Path) -> Uptime {
         Uptime { boot: self.boot(), ..Uptime::default() }
     }
 
-    /// Bytes that can still be written into files of `dir`; `None` if the disk cannot tell.
+    /// Free bytes available to files in `dir`; `None` if unknown.
     ///
     /// # Errors
     ///
-    /// The error of the system.
+    /// Any I/O error.
     fn free_bytes(&self, _dir: &Path) -> io::Result<Option<u64>> {
         Ok(None)
     }
 
-    /// Whether an operation may take long enough that others should not wait for it meanwhile.
+    /// Whether operations may block long enough that other work should not wait for them.
     fn blocks(&self) -> bool {
         true
     }
 
-    /// Takes a shared lock on the file `path`, if it exists, and on its directory: there may be several, but
-    /// no exclusive one at the same time. None if there is an exclusive one. A disk without shared locks
-    /// takes the exclusive one.
+    /// Takes a shared lock on the file `path`, if it exists, and on its directory. Returns `None` if an exclusive lock is held. A disk without shared locks takes the exclusive lock instead.
     ///
     /// # Errors
     ///
-    /// The error of the system.
+    /// Any I/O error.
     fn try_lock_shared(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>> {
         self.try_lock(path)
     }
@@ -126,63 +116,61 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
 /// A held lock; dropping it releases it.
 pub trait DiskLock: Send + Sync + std::fmt::Debug {}
 
-/// An open file. Every method takes its position, so one handle may serve several readers.
+/// An open file. All I/O is positional, so several readers can share one handle.
 pub trait DiskFile: Send + Sync + std::fmt::Debug {
     /// Fills `buffer` from `offset`.
     ///
     /// # Errors
     ///
-    /// `UnexpectedEof` when the file ends first, else what the system says.
+    /// `UnexpectedEof` if the file is too short, or any other I/O error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
     /// Writes all of `bytes` at `offset`, growing the file when needed.
     ///
     /// # Errors
     ///
-    /// What the system says. After an error any part of `bytes` may have been written.
+    /// Any I/O error. After an error any part of `bytes` may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Bytes in the file.
+    /// The file size in bytes.
     ///
     /// # Errors
     ///
-    /// What the system says.
+    /// Any I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether the file has no bytes.
+    /// Whether the file is empty.
     ///
     /// # Errors
     ///
-    /// What the system says.
+    /// Any I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Cuts the file to `bytes`, or grows it with zeros that take no space.
+    /// Truncates the file to `bytes`, or extends it with sparse zeros.
     ///
     /// # Errors
     ///
-    /// What the system says.
+    /// Any I/O error.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
-    /// Makes the file at least `bytes` long and takes the space for it; new bytes are zero.
-    /// Writing inside an allocated file does not run out of space.
+    /// Extends the file to at least `bytes` and allocates disk space for it; new bytes are zero. Writes within an allocated file do not run out of space.
     ///
     /// # Errors
     ///
-    /// `StorageFull` when there is no room, else what the system says.
+    /// `StorageFull` if the disk is full, or any other I/O error.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
 
     /// Makes written bytes and the length durable.
     ///
     /// # Errors
     ///
-    /// What the system says. After an error nothing is known about any byte written since the last
-    /// success, and calling it again would prove nothing: the system may have forgotten them.
+    /// Any I/O error. After an error, the state of all bytes written since the last successful sync is unknown. A retry proves nothing, because the OS may have discarded them.
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// The file system of this machine.
+/// The local file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -190,17 +178,17 @@ impl Disk for RealDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let missing: Vec<&Path> =
             dir.ancestors().take_while(|p| !p.as_os_str().is_empty() && !p.exists()).collect();
-        repeated(|| fs::create_dir_all(dir))?;
-        // A directory is durable when its parent is synced, from the outermost new one inwards.
+        retry_on_intr(|| fs::create_dir_all(dir))?;
+        // A directory is durable once its parent is synced. Sync from the outermost new one inwards.
         for created in missing.iter().rev() {
-            write_in_place(created);
+            disable_cow(created);
             self.sync_dir(parent(created))?;
         }
         Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        repeated(|| {
+        retry_on_intr(|| {
             let mut paths = Vec::new();
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
@@ -225,24 +213,23 @@ impl Disk for RealDisk {
                 options.create_new(true);
             }
         }
-        Ok(Box::new(RealFile(repeated(|| options.open(path))?)))
+        Ok(Box::new(RealFile(retry_on_intr(|| options.open(path))?)))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        repeated(|| fs::remove_file(path))
+        retry_on_intr(|| fs::remove_file(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        repeated(|| fs::rename(from, to))
+        retry_on_intr(|| fs::rename(from, to))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        let dir = repeated(|| File::open(dir))?;
-        repeated(|| dir.sync_all())
+        let dir = retry_on_intr(|| File::open(dir))?;
+        retry_on_intr(|| dir.sync_all())
     }
 
-    /// Linux draws an id at every boot. It is valid for file systems of this machine; a file server may lose
-    /// written bytes when it goes down itself.
+    /// Linux generates a new id at every boot. The id covers only local file systems: a file server may lose written bytes when the server itself crashes.
     fn boot(&self) -> Option<String> {
         platform::fs::boot_id()
     }
@@ -258,12 +245,12 @@ impl Disk for RealDisk {
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
-        let file = repeated(|| options.open(path))?;
+        let file = retry_on_intr(|| options.open(path))?;
         lock(Some(file), parent(path), File::try_lock)
     }
 
     fn try_lock_shared(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>> {
-        let file = match repeated(|| File::open(path)) {
+        let file = match retry_on_intr(|| File::open(path)) {
             Ok(file) => Some(file),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(error),
@@ -272,19 +259,16 @@ impl Disk for RealDisk {
     }
 }
 
-/// Makes a file system that writes every change to a new place (btrfs) write the files of a new directory in
-/// place; otherwise allocated space would only serve for the first write. These files have no checksums of
-/// the file system then, but still ours.
-fn write_in_place(dir: &Path) {
-    // Others refuse the flag, or need none.
-    if let Err(error) = repeated(|| platform::fs::disable_copy_on_write(dir)) {
-        tracing::trace!(dir = %dir.display(), %error, "files are written as the system does it");
+/// Disables copy-on-write (btrfs) for the files of a new directory. Otherwise preallocated space would serve only the first write. The files lose the file system's checksums but keep the WAL's.
+fn disable_cow(dir: &Path) {
+    // Other file systems reject the flag or do not need it.
+    if let Err(error) = retry_on_intr(|| platform::fs::disable_copy_on_write(dir)) {
+        tracing::trace!(dir = %dir.display(), %error, "cannot disable copy-on-write");
     }
 }
 
-/// Calls again as long as a signal interrupts the call. Most of the standard library does so, but not
-/// everywhere.
-fn repeated<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+/// Retries `call` while it fails with `EINTR`. The standard library does this for most calls, but not all.
+fn retry_on_intr<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -293,33 +277,33 @@ fn repeated<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// Locks a file and its directory, unless either is locked.
+/// Locks a file and its directory; returns `None` if either is already locked.
 fn lock(
     file: Option<File>,
     dir: &Path,
     try_lock: impl Fn(&File) -> Result<(), TryLockError>,
 ) -> io::Result<Option<Box<dyn DiskLock>>> {
-    let is_taken = |file: &File| {
-        repeated(|| match try_lock(file) {
+    let acquire = |file: &File| {
+        retry_on_intr(|| match try_lock(file) {
             Ok(()) => Ok(true),
             Err(TryLockError::WouldBlock) => Ok(false),
             Err(TryLockError::Error(error)) => Err(error),
         })
     };
     if let Some(file) = &file
-        && !is_taken(file)?
+        && !acquire(file)?
     {
         return Ok(None);
     }
-    let dir = repeated(|| File::open(dir))?;
+    let dir = retry_on_intr(|| File::open(dir))?;
     // Some file systems, such as NFS, lock files only.
-    if !is_taken(&dir).unwrap_or(true) {
+    if !acquire(&dir).unwrap_or(true) {
         return Ok(None);
     }
     Ok(Some(Box::new(RealLock { _file: file, _dir: dir })))
 }
 
-/// The directory that holds `path`; the current one for a bare name.
+/// The directory that contains `path`; the current directory for a bare file name.
 pub(super) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -327,7 +311,7 @@ pub(super) fn parent(path: &Path) -> &Path {
     }
 }
 
-/// The system releases the locks with the descriptors.
+/// The OS releases the locks when the descriptors are closed.
 #[derive(Debug)]
 struct RealLock {
     _file: Option<File>,
@@ -340,7 +324,7 @@ impl DiskLock for RealLock {}
 struct RealFile(File);
 
 impl RealFile {
-    /// Takes space by writing zeros, for file systems that cannot preallocate.
+    /// Allocates space by writing zeros, for file systems that cannot preallocate.
     fn fill(&self, bytes: u64) -> io::Result<()> {
         static CHUNK: [u8; 65_536] = [0; 65_536];
         let mut offset = self.len()?;
@@ -355,7 +339,7 @@ impl RealFile {
 
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        // These two go on by themselves when they are interrupted.
+        // `read_exact_at` and `write_all_at` already retry on `EINTR`.
         std::os::unix::fs::FileExt::read_exact_at(&self.0, buffer, offset)
     }
 
@@ -364,11 +348,11 @@ impl DiskFile for RealFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        repeated(|| Ok(self.0.metadata()?.len()))
+        retry_on_intr(|| Ok(self.0.metadata()?.len()))
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        repeated(|| self.0.set_len(bytes))
+        retry_on_intr(|| self.0.set_len(bytes))
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
@@ -376,7 +360,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        repeated(|| self.0.sync_data())
+        retry_on_intr(|| self.0.sync_data())
     }
 }
 
@@ -384,13 +368,13 @@ impl DiskFile for RealFile {
 mod tests {
     use super::*;
 
-    /// A signal at the wrong moment is no failure of the disk; everything else is.
+    /// `EINTR` is retried; every other error is returned.
     #[test]
-    fn interrupted_calls_are_repeated() {
+    fn interrupted_calls_are_retried() {
         let mut answers = vec![Ok(7), Err(ErrorKind::Interrupted), Err(ErrorKind::Interrupted)];
-        assert_eq!(repeated(|| Ok(answers.pop().unwrap()?)).unwrap(), 7);
+        assert_eq!(retry_on_intr(|| Ok(answers.pop().unwrap()?)).unwrap(), 7);
         let mut answers = vec![Ok(7), Err(ErrorKind::StorageFull)];
-        let result = repeated(|| Ok(answers.pop().unwrap()?));
+        let result = retry_on_intr(|| Ok(answers.pop().unwrap()?));
         assert_eq!(result.unwrap_err().kind(), ErrorKind::StorageFull);
     }
 }

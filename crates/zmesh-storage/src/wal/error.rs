@@ -1,44 +1,41 @@
-//! Errors of the log, and what is known afterwards.
+//! WAL errors, and the state that each leaves behind.
 //!
-//! Every error about damage names the file and says what to do next: the log itself never repairs what may
-//! have been acknowledged.
+//! Every corruption error names the file and the next step: the WAL never repairs data that may have been acknowledged.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What an operator can do about damage that the log must not repair by itself. Not to restore the file
-/// from a copy: the replica would vote without what it has confirmed since.
-const REMEDY: &str = "do not restore it from a copy; `zmesh repair` says what can be done";
+/// Operator advice for corruption that the WAL must not repair automatically. Restoring the file from a copy is unsafe: the replica would vote without the entries it has acknowledged since.
+const REMEDY: &str = "do not restore it from a copy; `zmesh repair` shows the recovery options";
 
-/// Why the log did not do what it was asked.
+/// Why a WAL operation failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WalError {
-    /// Entries would replace committed ones. Nothing was written; the caller has a bug, or a leader broke the
-    /// rules.
+    /// The entries would replace committed ones. Nothing was written. The caller has a bug, or a leader violated the protocol.
     #[error("entry {index} would replace committed entries (committed up to {commit})")]
     BelowCommit {
-        /// First index of the refused batch.
+        /// First index of the rejected batch.
         index: u64,
         /// The highest committed or compacted index.
         commit: u64,
     },
-    /// The index was compacted away; a snapshot has what it held.
+    /// The entry was compacted; its effect is in a snapshot.
     #[error("entry {index} was compacted; the first is {first}")]
     Compacted {
-        /// The index that was asked for.
+        /// The requested index.
         index: u64,
-        /// The first index the log still has.
+        /// The first index still in the WAL.
         first: u64,
     },
-    /// Bytes on disk are not what was synced. Nothing was changed on disk.
+    /// The bytes on disk differ from what was synced. Nothing was changed on disk.
     #[error("{} is corrupt at byte {offset}: {reason}; {REMEDY}", file.display())]
     Corrupt {
         /// The damaged file.
         file: PathBuf,
-        /// Where in it the damage begins.
+        /// The byte offset at which the corruption starts.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         reason: String,
     },
     /// Two files claim to be the same segment. Nothing was changed on disk.
@@ -47,9 +44,9 @@ pub enum WalError {
         file.display(), other.display()
     )]
     DuplicateSegment {
-        /// One of them.
+        /// One of the two files.
         file: PathBuf,
-        /// The other.
+        /// The other file.
         other: PathBuf,
     },
     /// The file belongs to another cluster, node or data directory. Nothing was changed on disk.
@@ -57,35 +54,34 @@ pub enum WalError {
     Foreign {
         /// The foreign file.
         file: PathBuf,
-        /// Whose it is.
+        /// The identity stored in the file.
         found: String,
         /// The identity that was given when the directory was opened.
         expected: String,
     },
-    /// Entries of one batch do not follow each other, or not the log. Nothing was written.
+    /// The entries of a batch are not contiguous with each other or with the log. Nothing was written.
     #[error("entry {index} of term {term} cannot follow entry {after} of term {after_term}")]
     Gap {
-        /// Index of the entry that does not fit.
+        /// Index of the offending entry.
         index: u64,
-        /// Its term.
+        /// Term of the offending entry.
         term: u64,
-        /// Index before it.
+        /// Index of the preceding entry.
         after: u64,
-        /// Term before it.
+        /// Term of the preceding entry.
         after_term: u64,
     },
-    /// A system call failed while nothing was at stake: reading, or opening the directory. A
-    /// failed write is [`WalError::Poisoned`].
+    /// A system call failed without putting data at risk, such as a read or opening the directory. A failed write is [`WalError::Poisoned`].
     #[error("cannot {operation} {}: {source}", file.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
-        /// On which file.
+        /// The file it was applied to.
         file: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another process, or another log in this one, uses the directory.
+    /// Another process, or another WAL in this process, has locked the directory.
     #[error("{} is in use by another process", dir.display())]
     Locked {
         /// The directory.
@@ -97,12 +93,12 @@ pub enum WalError {
         /// The missing file; `*` stands for an unknown part of its name.
         file: PathBuf,
     },
-    /// The header inside a segment is not the one its name promises. Nothing was changed on disk.
-    #[error("{} was renamed: it is {found}; give it back its name", file.display())]
+    /// A segment's header does not match its file name. Nothing was changed on disk.
+    #[error("{} was renamed: it is {found}; restore that name", file.display())]
     MisnamedSegment {
         /// The file.
         file: PathBuf,
-        /// The name it had.
+        /// The original file name.
         found: String,
     },
     /// A newer zmesh wrote the file. Nothing was changed on disk.
@@ -113,58 +109,54 @@ pub enum WalError {
     NewerFormat {
         /// The file.
         file: PathBuf,
-        /// The version in it.
+        /// The format version of the file.
         found: u32,
         /// The newest version that can be read.
         supported: u32,
     },
-    /// The disk has no room for the write. The log is unchanged, and the call may be repeated when there is
-    /// room.
-    #[error("no space for {bytes} more bytes of log")]
+    /// The disk is full. The WAL is unchanged, and the call may be retried once space is available.
+    #[error("no space for {bytes} more bytes of WAL")]
     NoSpace {
-        /// Bytes that were asked of the disk.
+        /// The number of bytes requested.
         bytes: u64,
     },
-    /// The range reaches beyond the log.
-    #[error("entries up to {high} were asked for, the last is {last}")]
+    /// The range extends past the end of the log.
+    #[error("requested entries up to {high}, but the last index is {last}")]
     OutOfRange {
-        /// Highest index that was asked for.
+        /// The highest requested index.
         high: u64,
-        /// The last index there is.
+        /// The last index in the log.
         last: u64,
     },
-    /// A write or sync failed, in this call or an earlier one. It is unknown what is on disk of everything
-    /// since the last successful sync, and nothing more is written. The process should stop acknowledging and
-    /// end; opening the log again finds out what has survived.
-    #[error("the log is closed after a failed write: {reason}")]
+    /// A write or sync failed, in this call or an earlier one. The on-disk state of everything since the last successful sync is unknown, and nothing more is written. The process should stop acknowledging and exit; reopening the WAL recovers whatever survived.
+    #[error("the WAL is closed after a failed write: {reason}")]
     Poisoned {
         /// The first failure.
         reason: String,
     },
     /// An entry, batch or blob is larger than the format can hold. Nothing was written.
-    #[error("{bytes} bytes are more than the {bytes_max} that fit")]
+    #[error("{bytes} bytes exceed the limit of {bytes_max}")]
     TooLarge {
-        /// Bytes there are.
+        /// The actual size in bytes.
         bytes: u64,
         /// The limit.
         bytes_max: u64,
     },
 }
 
-/// Whether the disk, or our share of it, is full.
+/// Whether the disk is full or the quota is exceeded.
 #[doc(hidden)]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 impl WalError {
-    /// Adds the operation and the file to an error of the system.
+    /// Adds the operation and the file to an I/O error.
     pub(super) fn io(operation: &'static str, file: &Path) -> impl Fn(io::Error) -> Self {
         move |source| Self::Io { operation, file: file.to_path_buf(), source }
     }
 
-    /// Adds the file to a failed write. Without room, the write may be repeated; after any other failure it
-    /// is unknown what is on disk.
+    /// Converts a write error. If the disk is full, the write may be retried; after any other failure the on-disk state is unknown.
     pub(super) fn write(file: &Path, bytes: usize) -> impl Fn(io::Error) -> Self {
         move |source| match is_full(&source) {
             true => Self::NoSpace { bytes: bytes as u64 },
@@ -172,7 +164,7 @@ impl WalError {
         }
     }
 
-    /// Whether the files are not what was synced. Nothing was changed on disk.
+    /// Whether the files differ from what was synced. Nothing was changed on disk.
     pub const fn is_damage(&self) -> bool {
         matches!(
             self,
@@ -183,13 +175,12 @@ impl WalError {
         )
     }
 
-    /// Whether the directory is not ours to use: it is another node's, in use by another process,
-    /// or of a newer version.
+    /// Whether the directory belongs to another node, is locked by another process, or has a newer format.
     pub const fn is_of_others(&self) -> bool {
         matches!(self, Self::Foreign { .. } | Self::Locked { .. } | Self::NewerFormat { .. })
     }
 
-    /// Whether the same call can succeed later, without opening the log again.
+    /// Whether the same call can succeed later without reopening the WAL.
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::NoSpace { .. } | Self::Locked { .. })
     }

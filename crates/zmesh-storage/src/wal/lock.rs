@@ -1,21 +1,20 @@
-//! One log per directory: a lock on the file `lock`, and on the directory itself.
+//! Ensures one WAL per directory by locking the file `lock` and the directory itself.
 //!
-//! The file shows that the directory is in use. Somebody may delete it, so the directory is locked as well.
-//! The system releases both when the process dies, so a crash leaves no stale lock behind.
+//! The file shows that the directory is in use. It can be deleted, so the directory is locked as well. The OS releases both when the process exits, so a crash leaves no stale lock.
 
 use std::path::Path;
 
 use super::disk::{Disk, DiskLock};
 use super::error::WalError;
 
-/// The directory is ours while this lives.
+/// Holds the directory exclusively until dropped.
 #[derive(Debug)]
 pub(super) struct DirectoryLock {
     _lock: Box<dyn DiskLock>,
 }
 
 impl DirectoryLock {
-    /// Takes the lock, or fails at once if another process has it.
+    /// Acquires the lock, or fails immediately if another process holds it.
     pub(super) fn take(disk: &dyn Disk, dir: &Path) -> Result<Self, WalError> {
         let path = dir.join("lock");
         let lock = disk.try_lock(&path).map_err(WalError::io("lock", &path))?;

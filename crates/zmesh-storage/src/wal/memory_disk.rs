@@ -1,11 +1,9 @@
-//! A disk in memory that can crash, tear writes, fill up and fail as a real one may.
+//! An in-memory disk that can crash, tear writes, fill up and fail like a real one.
 //!
-//! It keeps what was synced apart from what was only written. After a crash, an unsynced write may survive
-//! wholly, in part, or not at all, and the creation, removal or renaming of a file may be undone unless its
-//! directory was synced.
+//! It tracks synced and unsynced data separately. After a crash, an unsynced write may survive entirely, partly or not at all, and the creation, removal or renaming of a file may be undone unless its directory was synced.
 //!
 //! Pure and deterministic: randomness is passed to [`MemoryDisk::crash`].
-//! Invariant: nothing that was synced changes unless a test damages it by name.
+//! Invariant: synced data changes only if a test corrupts it explicitly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -16,22 +14,21 @@ use parking_lot::Mutex;
 
 use super::disk::{Disk, DiskFile, DiskLock, OpenMode, parent};
 
-/// Writes tear between sectors of this many bytes.
+/// Sector size in bytes. Writes tear at sector boundaries.
 const SECTOR: usize = 512;
 
-/// What of the unsynced state survives a crash.
+/// How much unsynced state survives a crash.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Keep {
     /// Everything unsynced is lost.
     Nothing,
     /// Everything reached the disk in time.
     All,
-    /// Every unsynced write and every unsynced name may survive, be lost, or (writes only)
-    /// survive in part: in order up to a byte, or any subset of its sectors.
+    /// Each unsynced write or directory change may survive or be lost. A write may also survive partly: as a prefix, or as any subset of its sectors.
     Torn,
 }
 
-/// What can be made to fail.
+/// An operation into which a fault can be injected.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Operation {
     /// [`DiskFile::read_at`].
@@ -49,7 +46,7 @@ pub enum Operation {
     Remove,
     /// [`Disk::rename`].
     Rename,
-    /// [`Disk::sync_dir`]; the names that it covered will not survive a crash.
+    /// [`Disk::sync_dir`]; the directory changes that it covered will not survive a crash.
     SyncDir,
 }
 
@@ -71,7 +68,7 @@ impl Fault {
     }
 }
 
-/// A disk in memory. Clones share it.
+/// An in-memory disk. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
@@ -79,21 +76,21 @@ pub struct MemoryDisk {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Counts crashes; handles of an earlier life are dead.
-    life: u64,
+    /// Incremented by each crash, which invalidates all earlier handles.
+    incarnation: u64,
     directories: BTreeSet<PathBuf>,
     files: BTreeMap<u64, FileState>,
     next_file: u64,
-    /// Names as programs see them, and as they are on the platter.
+    /// Directory entries as programs see them, and as they are on disk.
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
-    /// What leads from the durable names to the seen ones.
+    /// The unsynced changes from `durable_names` to `names`.
     pending_names: Vec<NameChange>,
     locks: BTreeSet<PathBuf>,
     capacity: Option<u64>,
     faults: BTreeMap<Operation, (u64, Fault)>,
-    /// Operations that fail whenever they are tried.
-    lasting: BTreeMap<Operation, Fault>,
+    /// Operations that fail on every attempt.
+    persistent_faults: BTreeMap<Operation, Fault>,
     counts: BTreeMap<Operation, u64>,
 }
 
@@ -132,7 +129,7 @@ impl NameChange {
 struct FileState {
     current: Vec<u8>,
     durable: Vec<u8>,
-    /// What leads from `durable` to `current`.
+    /// The unsynced changes from `durable` to `current`.
     pending: Vec<Change>,
 }
 
@@ -150,7 +147,7 @@ impl Change {
         }
     }
 
-    /// Applies the bytes before `end` of a write; a change of length is all or nothing.
+    /// Applies a random prefix of a write. A length change is atomic.
     fn apply_prefix(&self, contents: &mut Vec<u8>, rng: &mut fastrand::Rng) {
         match self {
             Self::Write { offset, bytes } => {
@@ -180,7 +177,7 @@ impl Change {
     }
 }
 
-/// Puts `bytes` at `offset`, growing `contents` with zeros when needed.
+/// Writes `bytes` at `offset`, extending `contents` with zeros if needed.
 fn write(contents: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if contents.len() < end {
@@ -228,10 +225,10 @@ impl FileState {
 }
 
 impl State {
-    /// Counts the operation and fails it when a test wants that.
+    /// Counts the operation, and fails it if a fault is due.
     fn attempt(&mut self, operation: Operation) -> io::Result<()> {
         *self.counts.entry(operation).or_default() += 1;
-        if let Some(fault) = self.lasting.get(&operation) {
+        if let Some(fault) = self.persistent_faults.get(&operation) {
             return Err(fault.error());
         }
         match self.faults.get_mut(&operation) {
@@ -257,7 +254,7 @@ impl State {
         self.pending_names.push(change);
     }
 
-    /// Refuses growth beyond the capacity.
+    /// Rejects growth beyond the capacity.
     fn grow(&self, id: u64, len: usize) -> io::Result<()> {
         let Some(capacity) = self.capacity else {
             return Ok(());
@@ -286,11 +283,10 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// Simulates a power failure: locks are released, open handles fail, and of the unsynced data only that
-    /// survives which `keep` says. Clones of this disk see the rest.
+    /// Simulates a power failure: locks are released, open handles become invalid, and `keep` decides which unsynced data survives. Clones of this disk see the surviving state.
     pub fn crash(&self, rng: &mut fastrand::Rng, keep: Keep) {
         let mut state = self.state.lock();
-        state.life += 1;
+        state.incarnation += 1;
         state.locks.clear();
         let pending = std::mem::take(&mut state.pending_names);
         let ordered = rng.bool().then(|| rng.usize(..=pending.len()));
@@ -312,21 +308,21 @@ impl MemoryDisk {
         }
     }
 
-    /// Makes the operation after `before` more of its kind fail, once.
+    /// Lets `before` more operations of this kind succeed, then fails the next one.
     pub fn fail(&self, operation: Operation, before: u64, fault: Fault) {
         self.state.lock().faults.insert(operation, (before, fault));
     }
 
     /// Makes every operation of this kind fail until the disk is [healed](Self::heal).
     pub fn fail_all(&self, operation: Operation, fault: Fault) {
-        self.state.lock().lasting.insert(operation, fault);
+        self.state.lock().persistent_faults.insert(operation, fault);
     }
 
-    /// Forgets faults that have not struck, and those that last.
+    /// Clears all pending and persistent faults.
     pub fn heal(&self) {
         let mut state = self.state.lock();
         state.faults.clear();
-        state.lasting.clear();
+        state.persistent_faults.clear();
     }
 
     /// How often the operation was attempted so far.
@@ -334,7 +330,7 @@ impl MemoryDisk {
         self.state.lock().counts.get(&operation).copied().unwrap_or(0)
     }
 
-    /// Limits the bytes of all files together; `None` for no limit.
+    /// Limits the total size of all files, in bytes; `None` for no limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
     }
@@ -345,7 +341,7 @@ impl MemoryDisk {
         state.names.get(path).map(|id| state.files[id].current.clone())
     }
 
-    /// Replaces a file by `bytes`, durably and at once, as damage or an operator would.
+    /// Atomically and durably replaces a file's contents, to simulate corruption or an operator's edit.
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) {
         let mut state = self.state.lock();
         let id = state.names.get(path).copied().unwrap_or(state.next_file);
@@ -356,11 +352,11 @@ impl MemoryDisk {
         state.files.insert(id, file);
     }
 
-    /// Turns over one bit of a file, durably.
+    /// Durably flips one bit of a file.
     ///
     /// # Panics
     ///
-    /// When there is no such bit.
+    /// If the file does not exist or `bit` is out of range.
     pub fn flip_bit(&self, path: &Path, bit: usize) {
         let mut bytes = self.contents(path).expect("the test names a file that exists");
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -406,7 +402,7 @@ impl Disk for MemoryDisk {
                 id
             }
         };
-        Ok(Box::new(MemoryFile { disk: self.clone(), id, life: state.life }))
+        Ok(Box::new(MemoryFile { disk: self.clone(), id, incarnation: state.incarnation }))
     }
 
     fn free_bytes(&self, _dir: &Path) -> io::Result<Option<u64>> {
@@ -416,7 +412,7 @@ impl Disk for MemoryDisk {
     }
 
     fn boot(&self) -> Option<String> {
-        Some(format!("life-{}", self.state.lock().life))
+        Some(format!("life-{}", self.state.lock().incarnation))
     }
 
     fn blocks(&self) -> bool {
@@ -466,7 +462,11 @@ impl Disk for MemoryDisk {
         if !state.locks.insert(path.to_path_buf()) {
             return Ok(None);
         }
-        let lock = MemoryLock { disk: self.clone(), path: path.to_path_buf(), life: state.life };
+        let lock = MemoryLock {
+            disk: self.clone(),
+            path: path.to_path_buf(),
+            incarnation: state.incarnation,
+        };
         Ok(Some(Box::new(lock)))
     }
 }
@@ -475,7 +475,7 @@ impl Disk for MemoryDisk {
 struct MemoryLock {
     disk: MemoryDisk,
     path: PathBuf,
-    life: u64,
+    incarnation: u64,
 }
 
 impl DiskLock for MemoryLock {}
@@ -483,7 +483,7 @@ impl DiskLock for MemoryLock {}
 impl Drop for MemoryLock {
     fn drop(&mut self) {
         let mut state = self.disk.state.lock();
-        if state.life == self.life {
+        if state.incarnation == self.incarnation {
             state.locks.remove(&self.path);
         }
     }
@@ -493,14 +493,14 @@ impl Drop for MemoryLock {
 struct MemoryFile {
     disk: MemoryDisk,
     id: u64,
-    life: u64,
+    incarnation: u64,
 }
 
 impl MemoryFile {
     /// Runs `f` on the file, unless the handle is from before a crash.
     fn with<R>(&self, f: impl FnOnce(&mut State, u64) -> io::Result<R>) -> io::Result<R> {
         let mut state = self.disk.state.lock();
-        if state.life != self.life || !state.files.contains_key(&self.id) {
+        if state.incarnation != self.incarnation || !state.files.contains_key(&self.id) {
             return Err(io::Error::other("the handle is from before a crash"));
         }
         f(&mut state, self.id)
@@ -511,7 +511,7 @@ impl MemoryFile {
     }
 }
 
-/// An offset or length as an index into memory.
+/// Converts an offset or length to `usize`.
 fn position(bytes: u64) -> io::Result<usize> {
     usize::try_from(bytes).map_err(io::Error::other)
 }

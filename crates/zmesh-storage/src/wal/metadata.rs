@@ -1,9 +1,6 @@
-//! The metadata of a log: whose it is, Raft's persistent state, and where the log begins and ends.
+//! WAL metadata: the owner's identity, Raft's persistent state, and where the log starts and ends.
 //!
-//! The file `meta` has two slots, written in turn. Each has a generation and a checksum; the valid slot of
-//! the higher generation counts. A torn write leaves a bad slot beside the valid one of the generation
-//! before, and was never acknowledged, so the older slot is right. Corruption of the newer slot looks the
-//! same. It is noticed, and refused, only if the log goes on where the older slot does not know of it.
+//! The file `meta` has two slots that are written alternately. Each has a generation and a checksum; the valid slot with the higher generation wins. A torn write leaves one bad slot and the valid slot of the previous generation. That write was never acknowledged, so the older slot is correct. Corruption of the newer slot looks the same: it is detected, and rejected, only if the log continues in a place that the older slot does not record.
 //!
 //! ```text
 //!   0 magic      "zmeshmta"               72 commit      u64
@@ -17,8 +14,7 @@
 //!  56 term u64, vote u64
 //! ```
 //!
-//! Invariant: everything before the tail was synced when the slot was written, so a log that ends or breaks
-//! before it has lost something.
+//! Invariant: everything before the tail was synced when the slot was written, so a log that ends or is damaged before the tail has lost data.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -32,49 +28,48 @@ use super::record::is_zero;
 use super::{HardState, Identity, Point};
 use crate::id::{NODE_ID_BYTES_MAX, NodeId};
 
-/// The newest format of the directory that this build reads. A new directory has the first one; a caller that
-/// writes something that earlier builds do not support [requires a later one](super::Wal::require_format).
+/// The newest directory format that this build reads. A new directory starts at version 1; a caller that writes something earlier builds do not support [raises the version](super::Wal::require_format).
 #[doc(hidden)]
 pub const FORMAT_VERSION: u32 = 3;
 const FORMAT_VERSION_MIN: u32 = 1;
 
-/// The most bytes of the bootstrap blob.
+/// Maximum size of the bootstrap blob.
 pub(super) const BLOB_BYTES_MAX: usize = 65_536;
 
 const MAGIC: [u8; 8] = *b"zmeshmta";
 const FIXED_BYTES: usize = 112 + NODE_ID_BYTES_MAX;
-/// Whole sectors of 4 KiB, so that slots share none.
+/// A multiple of 4 KiB, so that the slots never share a sector.
 const SLOT_BYTES: usize = 69_632;
 const _: () =
     assert!(FIXED_BYTES + BLOB_BYTES_MAX <= SLOT_BYTES && SLOT_BYTES.is_multiple_of(4_096));
 
-/// A place in the log, in the order of writing.
+/// A position in the WAL, ordered by write order.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Tail {
-    /// Which segment; zero before the first.
+    /// Segment sequence number; zero before the first segment exists.
     pub(super) sequence: u32,
-    /// Where in it.
+    /// Byte offset in the segment.
     pub(super) offset: u32,
 }
 
-/// What is stored.
+/// The contents of a metadata slot.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Facts {
-    /// The oldest format that a build has to know to go on with this directory.
+pub(super) struct Contents {
+    /// The format version that a build must support to use this directory.
     pub(super) version: u32,
     pub(super) identity: Identity,
     pub(super) hard_state: HardState,
-    /// The newest entry that was forgotten.
+    /// The last compacted entry.
     pub(super) compaction: Point,
     /// The first segment in use; older ones are leftovers.
     pub(super) first_sequence: u32,
-    /// Up to where the log was synced when this was stored. Segments beyond were never finished.
+    /// The synced end of the WAL when this was stored. Creation of any later segment never completed.
     pub(super) tail: Tail,
     pub(super) bootstrap: Bytes,
 }
 
-impl Facts {
-    /// Those of a log that has no segment yet.
+impl Contents {
+    /// The metadata of a WAL that has no segment yet.
     pub(super) fn new(identity: Identity) -> Self {
         Self {
             version: FORMAT_VERSION_MIN,
@@ -87,7 +82,7 @@ impl Facts {
         }
     }
 
-    /// Whether the log has had a segment; before, its creation was not finished.
+    /// Whether creation of the WAL completed, that is, its first segment was recorded.
     pub(super) const fn is_finished(&self) -> bool {
         self.tail.sequence > 0
     }
@@ -99,19 +94,19 @@ pub(super) struct Metadata {
     file: Box<dyn DiskFile>,
     path: PathBuf,
     generation: u64,
-    facts: Facts,
+    contents: Contents,
 }
 
-/// What a slot holds.
+/// A decoded slot.
 #[derive(Debug)]
 enum Slot {
     Empty,
     Bad,
     Newer(u32),
-    Valid(u64, Facts),
+    Valid(u64, Contents),
 }
 
-/// What a slot is, whatever it holds.
+/// The state of a slot, without its contents.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum SlotState {
     Bad,
@@ -130,8 +125,7 @@ impl SlotState {
 }
 
 impl Metadata {
-    /// Reads the metadata of `dir`; `None` when there is none, or when its creation was never
-    /// finished. Changes nothing.
+    /// Reads the metadata of `dir`; `None` if it is missing or its creation never completed. Writes nothing.
     pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, WalError> {
         let path = dir.join("meta");
         let file = match disk.open(&path, OpenMode::Existing) {
@@ -139,46 +133,46 @@ impl Metadata {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(WalError::io("open", &path)(error)),
         };
-        let (generation, facts) = match (read(&*file, &path, 0)?, read(&*file, &path, 1)?) {
+        let (generation, contents) = match (read(&*file, &path, 0)?, read(&*file, &path, 1)?) {
             (Slot::Newer(found), _) | (_, Slot::Newer(found)) => {
                 return Err(WalError::NewerFormat { file: path, found, supported: FORMAT_VERSION });
             }
-            (Slot::Valid(a, facts_a), Slot::Valid(b, facts_b)) => {
+            (Slot::Valid(a, contents_a), Slot::Valid(b, contents_b)) => {
                 if a > b {
-                    (a, facts_a)
+                    (a, contents_a)
                 } else {
-                    (b, facts_b)
+                    (b, contents_b)
                 }
             }
-            (Slot::Valid(1, facts), Slot::Empty) => (1, facts),
-            (Slot::Valid(generation, facts), Slot::Bad | Slot::Empty)
-            | (Slot::Bad | Slot::Empty, Slot::Valid(generation, facts)) => {
+            (Slot::Valid(1, contents), Slot::Empty) => (1, contents),
+            (Slot::Valid(generation, contents), Slot::Bad | Slot::Empty)
+            | (Slot::Bad | Slot::Empty, Slot::Valid(generation, contents)) => {
                 tracing::warn!(file = %path.display(), generation, "one metadata slot is bad");
-                (generation, facts)
+                (generation, contents)
             }
-            // The second slot is first written when the log exists.
+            // The second slot is first written when creation of the WAL completes.
             (Slot::Bad | Slot::Empty, Slot::Empty) => return Ok(None),
             (Slot::Bad | Slot::Empty, Slot::Bad) => {
                 let reason = "both slots of the metadata are damaged".to_owned();
                 return Err(WalError::Corrupt { file: path, offset: 0, reason });
             }
         };
-        Ok(Some(Self { file, path, generation, facts }))
+        Ok(Some(Self { file, path, generation, contents }))
     }
 
-    /// Where a slot begins.
+    /// The byte offset of a slot.
     pub(super) fn slot_offset(slot: usize) -> u64 {
         slot_offset(slot as u64)
     }
 
-    /// What each of the two slots is, in words; for people.
+    /// The state of both slots, for reports.
     pub(super) fn describe(disk: &dyn Disk, dir: &Path) -> Result<[SlotState; 2], WalError> {
         let path = dir.join("meta");
         let file = disk.open(&path, OpenMode::Existing).map_err(WalError::io("open", &path))?;
         Ok([SlotState::of(&read(&*file, &path, 0)?), SlotState::of(&read(&*file, &path, 1)?)])
     }
 
-    /// Creates the metadata of a new log, durably, in place of what an interrupted creation left.
+    /// Durably creates the metadata of a new WAL, replacing whatever an interrupted creation left.
     pub(super) fn create(
         disk: &dyn Disk,
         dir: &Path,
@@ -197,50 +191,46 @@ impl Metadata {
             true => WalError::NoSpace { bytes },
             false => WalError::io("allocate", &path)(error),
         })?;
-        let facts = Facts::new(identity);
-        let mut metadata = Self { file, path, generation: 0, facts: facts.clone() };
-        metadata.store(facts)?;
+        let contents = Contents::new(identity);
+        let mut metadata = Self { file, path, generation: 0, contents: contents.clone() };
+        metadata.store(contents)?;
         disk.sync_dir(dir).map_err(WalError::io("sync", dir))?;
         Ok(metadata)
     }
 
-    /// What was stored last.
-    pub(super) const fn facts(&self) -> &Facts {
-        &self.facts
+    /// The most recently stored contents.
+    pub(super) const fn contents(&self) -> &Contents {
+        &self.contents
     }
 
-    /// Where it is stored.
+    /// The path of the metadata file.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Makes the metadata durable after it was read: after a killed process or a failed sync, it may be in
-    /// the system's memory only. It is written again because after a failed sync the system considers it
-    /// synced.
-    pub(super) fn settle(&self) -> Result<(), WalError> {
-        self.write(self.generation, &self.facts)
+    /// Makes the loaded metadata durable: after a killed process or a failed sync, it may exist only in the page cache. It is rewritten because the OS marks pages clean after a failed sync.
+    pub(super) fn make_durable(&self) -> Result<(), WalError> {
+        self.write(self.generation, &self.contents)
     }
 
-    /// Stores `facts` durably, in the slot that does not have the present generation. After an error it is
-    /// unknown which of the two the next process will find, and this one must stop. Only if there was no
-    /// room, the same facts may be stored again.
-    pub(super) fn store(&mut self, facts: Facts) -> Result<(), WalError> {
+    /// Durably stores `contents` in the slot that does not hold the current generation. After an error it is unknown which slot the next process will use, so this process must stop. The exception is a full disk, after which the same contents may be stored again.
+    pub(super) fn store(&mut self, contents: Contents) -> Result<(), WalError> {
         let generation = self.generation + 1;
-        self.write(generation, &facts)?;
+        self.write(generation, &contents)?;
         self.generation = generation;
-        self.facts = facts;
+        self.contents = contents;
         Ok(())
     }
 
-    fn write(&self, generation: u64, facts: &Facts) -> Result<(), WalError> {
-        let bytes = encode(generation, facts);
+    fn write(&self, generation: u64, contents: &Contents) -> Result<(), WalError> {
+        let bytes = encode(generation, contents);
         let offset = slot_offset(slot_of(generation));
         self.file.write_at(&bytes, offset).map_err(WalError::write(&self.path, bytes.len()))?;
         self.file.sync_data().map_err(WalError::io("sync", &self.path))
     }
 }
 
-/// The first generation lies in slot 0.
+/// Generation 1 is stored in slot 0.
 const fn slot_of(generation: u64) -> u64 {
     (generation + 1) % 2
 }
@@ -249,46 +239,46 @@ const fn slot_offset(slot: u64) -> u64 {
     slot * SLOT_BYTES as u64
 }
 
-/// Reads a slot; what lies beyond the end of the file reads as zeros.
+/// Reads a slot. Bytes past the end of the file read as zeros.
 fn read(file: &dyn DiskFile, path: &Path, slot: u64) -> Result<Slot, WalError> {
     let len = file.len().map_err(WalError::io("read", path))?;
-    let there = len.saturating_sub(slot_offset(slot)).min(SLOT_BYTES as u64);
+    let available = len.saturating_sub(slot_offset(slot)).min(SLOT_BYTES as u64);
     let mut bytes = vec![0; SLOT_BYTES];
-    let present = &mut bytes[..usize::try_from(there).expect("at most SLOT_BYTES")];
+    let present = &mut bytes[..usize::try_from(available).expect("at most SLOT_BYTES")];
     file.read_at(present, slot_offset(slot)).map_err(WalError::io("read", path))?;
     Ok(decode(&bytes, slot))
 }
 
-fn encode(generation: u64, facts: &Facts) -> Vec<u8> {
-    let node = facts.identity.node.as_str().as_bytes();
-    let length = FIXED_BYTES + facts.bootstrap.len();
+fn encode(generation: u64, contents: &Contents) -> Vec<u8> {
+    let node = contents.identity.node.as_str().as_bytes();
+    let length = FIXED_BYTES + contents.bootstrap.len();
     let mut bytes = Vec::with_capacity(length);
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&[0; 4]);
-    let small = |bytes: usize| u32::try_from(bytes).expect("lengths here are below 64 KiB + 176");
-    for number in [small(length), facts.version, small(node.len())] {
+    let to_u32 = |bytes: usize| u32::try_from(bytes).expect("lengths here are below 64 KiB + 176");
+    for number in [to_u32(length), contents.version, to_u32(node.len())] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
     bytes.extend_from_slice(&generation.to_le_bytes());
-    bytes.extend_from_slice(facts.identity.cluster.as_bytes());
-    let HardState { term, vote, commit } = facts.hard_state;
-    let Point { index, term: compaction_term } = facts.compaction;
-    for number in [facts.identity.raft_id, term, vote, commit, index, compaction_term] {
+    bytes.extend_from_slice(contents.identity.cluster.as_bytes());
+    let HardState { term, vote, commit } = contents.hard_state;
+    let Point { index, term: compaction_term } = contents.compaction;
+    for number in [contents.identity.raft_id, term, vote, commit, index, compaction_term] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
-    let Tail { sequence, offset } = facts.tail;
-    for number in [facts.first_sequence, sequence, offset, small(facts.bootstrap.len())] {
+    let Tail { sequence, offset } = contents.tail;
+    for number in [contents.first_sequence, sequence, offset, to_u32(contents.bootstrap.len())] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
     bytes.extend_from_slice(node);
     bytes.resize(FIXED_BYTES, 0);
-    bytes.extend_from_slice(&facts.bootstrap);
+    bytes.extend_from_slice(&contents.bootstrap);
     let crc = crc32c::crc32c(&bytes[12..]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
 
-/// `bytes` is a whole slot.
+/// Decodes `bytes`, which must be a whole slot.
 fn decode(bytes: &[u8], slot: u64) -> Slot {
     if is_zero(bytes) {
         return Slot::Empty;
@@ -305,23 +295,23 @@ fn decode(bytes: &[u8], slot: u64) -> Slot {
         return Slot::Newer(version);
     }
     let generation = u64_at(bytes, 24);
-    match decode_facts(&bytes[..length]) {
-        Some(facts) if generation > 0 && slot_of(generation) == slot => {
-            Slot::Valid(generation, facts)
+    match decode_contents(&bytes[..length]) {
+        Some(contents) if generation > 0 && slot_of(generation) == slot => {
+            Slot::Valid(generation, contents)
         }
         _ => Slot::Bad,
     }
 }
 
-/// `bytes` is a slot up to its length, at least [`FIXED_BYTES`]; its checksum is right.
-fn decode_facts(bytes: &[u8]) -> Option<Facts> {
+/// Decodes a slot with a verified checksum. `bytes` is cut to the slot's length, at least [`FIXED_BYTES`].
+fn decode_contents(bytes: &[u8]) -> Option<Contents> {
     let node_bytes = usize::try_from(u32_at(bytes, 20)).ok()?;
     let node = bytes[112..FIXED_BYTES].get(..node_bytes)?;
     let node = NodeId::new(std::str::from_utf8(node).ok()?).ok()?;
     let cluster = Uuid::from_slice(&bytes[32..48]).ok()?;
     let blob = &bytes[FIXED_BYTES..];
     (usize::try_from(u32_at(bytes, 108)) == Ok(blob.len())).then_some(())?;
-    Some(Facts {
+    Some(Contents {
         version: u32_at(bytes, 16),
         identity: Identity { cluster, node, raft_id: u64_at(bytes, 48) },
         hard_state: HardState {
@@ -350,8 +340,8 @@ mod tests {
 
     use super::*;
 
-    fn facts() -> Facts {
-        Facts {
+    fn contents() -> Contents {
+        Contents {
             version: FORMAT_VERSION,
             identity: Identity {
                 cluster: Uuid::from_u128(7),
@@ -367,35 +357,35 @@ mod tests {
     }
 
     fn slot(generation: u64) -> Vec<u8> {
-        let mut bytes = encode(generation, &facts());
+        let mut bytes = encode(generation, &contents());
         bytes.resize(SLOT_BYTES, 0);
         bytes
     }
 
-    /// What is stored comes back, from the slot it belongs in and from no other.
+    /// Metadata round-trips through its own slot and is rejected in the other slot.
     #[test]
-    fn stored_facts_come_back_from_their_own_slot() {
+    fn metadata_is_valid_only_in_its_own_slot() {
         let Slot::Valid(9, found) = decode(&slot(9), 0) else { panic!("not valid") };
-        assert_eq!(found, facts());
+        assert_eq!(found, contents());
         assert!(matches!(decode(&slot(9), 1), Slot::Bad), "a copy in the wrong slot");
     }
 
-    /// What earlier builds understand has to look as they wrote it, and they refuse any other version.
+    /// Earlier builds reject any other version, so a directory they can read must keep version 1.
     #[test]
     fn version_is_the_first_until_more_is_required() {
-        let version = |facts: &Facts| u32_at(&encode(1, facts), 16);
-        assert_eq!(version(&Facts { version: FORMAT_VERSION_MIN, ..facts() }), 1);
-        assert_eq!(version(&facts()), FORMAT_VERSION);
-        let newer = encode(1, &Facts { version: FORMAT_VERSION + 1, ..facts() });
+        let version = |contents: &Contents| u32_at(&encode(1, contents), 16);
+        assert_eq!(version(&Contents { version: FORMAT_VERSION_MIN, ..contents() }), 1);
+        assert_eq!(version(&contents()), FORMAT_VERSION);
+        let newer = encode(1, &Contents { version: FORMAT_VERSION + 1, ..contents() });
         let newer = [newer, vec![0; SLOT_BYTES]].concat();
         assert!(matches!(decode(&newer[..SLOT_BYTES], 0), Slot::Newer(_)));
     }
 
-    /// No changed bit passes for valid metadata.
+    /// Every single-bit error is detected.
     #[test]
     fn every_flipped_bit_makes_the_slot_bad() {
         let bytes = slot(2);
-        for bit in 0..encode(2, &facts()).len() * 8 {
+        for bit in 0..encode(2, &contents()).len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert!(matches!(decode(&damaged, 1), Slot::Bad), "bit {bit}");
@@ -403,7 +393,7 @@ mod tests {
     }
 
     proptest! {
-        /// Bytes with a right checksum but wrong contents are refused, not believed.
+        /// Invalid contents with a valid checksum are rejected without a panic.
         #[test]
         fn any_bytes_are_decoded_without_panic(
             tail in proptest::collection::vec(any::<u8>(), 0..300),

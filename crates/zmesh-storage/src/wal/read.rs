@@ -1,7 +1,6 @@
-//! Reads entries: from memory when they are recent, else from disk, verified.
+//! Reads entries: recent ones from memory, older ones from disk with checksum verification.
 //!
-//! Invariant: an entry that is returned has the index and term that the table says, and its
-//! checksum was right when it was read.
+//! Invariant: a returned entry has the index and term recorded in the table, and its checksum was valid when it was read.
 
 use std::ops::Range;
 
@@ -13,12 +12,11 @@ use super::segment::Segment;
 use super::table::Position;
 use super::{Entry, Wal};
 
-/// The most bytes read from disk at once, unless a single entry is larger.
+/// Maximum size of one disk read, unless a single entry is larger.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl Wal {
-    /// Entries with `low <= index < high`: at least the first, and as many as fit into `bytes_max` bytes on
-    /// disk (32 bytes and padding for each besides its data).
+    /// Returns entries with `low <= index < high`: as many as fit into `bytes_max` bytes on disk, but at least one. Each entry counts as its data plus a 32-byte header and padding.
     ///
     /// Recent entries come from memory. Those from disk are verified, and share the allocation of
     /// the block they were read in.
@@ -28,7 +26,7 @@ impl Wal {
     /// - [`WalError::Compacted`], [`WalError::OutOfRange`]: there are no such entries.
     /// - [`WalError::Corrupt`], [`WalError::Io`]: the disk does not return what was written.
     pub fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<Entry>, WalError> {
-        let range = self.affordable(low, high, bytes_max)?;
+        let range = self.limit_range(low, high, bytes_max)?;
         let mut entries = Vec::new();
         let mut index = range.start;
         while index < range.end {
@@ -47,7 +45,7 @@ impl Wal {
     }
 
     /// The part of `low..high` that fits into `bytes_max`, with at least one entry.
-    fn affordable(&self, low: u64, high: u64, bytes_max: u64) -> Result<Range<u64>, WalError> {
+    fn limit_range(&self, low: u64, high: u64, bytes_max: u64) -> Result<Range<u64>, WalError> {
         if low < self.first_index() {
             return Err(WalError::Compacted { index: low, first: self.first_index() });
         }
@@ -74,7 +72,7 @@ impl Wal {
         payload_bytes_of(self.position(index)).map_or(0, encoded_bytes)
     }
 
-    /// Reads the first entries of `range` that lie side by side, in one go.
+    /// Reads the leading entries of `range` that are contiguous on disk, with a single read.
     fn read_block(&self, range: Range<u64>, entries: &mut Vec<Entry>) -> Result<(), WalError> {
         let first = self.position(range.start);
         let mut block_bytes = 0;
@@ -119,7 +117,7 @@ impl Wal {
                 Ok(Entry { term: record.term, index, kind, data })
             }
             Content::Entry(_) | Content::Header => {
-                Err(segment.corrupt(offset, "the record is not the one that was written there"))
+                Err(segment.corrupt(offset, "the record is not the expected entry"))
             }
         }
     }

@@ -1,8 +1,8 @@
-//! A disk that cannot be written.
+//! A read-only wrapper around a disk.
 //!
-//! Verifying a directory must not change a byte of it; through this disk it cannot.
+//! It guarantees that verifying a directory does not modify it.
 //!
-//! Pure: it passes reads on to another disk.
+//! Pure: it forwards reads to another disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::disk::{Disk, DiskFile, DiskLock, OpenMode};
 use super::uptime::Uptime;
 
-/// A disk on which nothing can be changed, whatever is asked of it.
+/// A disk that rejects every modification.
 #[derive(Clone, Debug)]
 pub struct ReadOnlyDisk(pub Arc<dyn Disk>);
 

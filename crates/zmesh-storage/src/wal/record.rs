@@ -1,13 +1,13 @@
-//! The record format; the only file that knows it.
+//! The record format, which no other file depends on.
 //!
-//! A segment is a sequence of records, and zeros up to its end. Numbers are little endian.
+//! A segment is a sequence of records followed by zeros. Numbers are little endian.
 //!
 //! ```text
 //!  0 length  u32  bytes of the record without padding, these four included
-//!  4 crc     u32  CRC32C of the length and of everything from byte 8 on, begun with the seed
+//!  4 crc     u32  CRC32C of the length and of everything from byte 8 on, initialized with the seed
 //!  8 type    u8   1 header, 2 entry
 //!  9 kind    u8   of an entry
-//! 10 check   u16  low half of the CRC32C of the other header fields, begun with the seed
+//! 10 check   u16  low half of the CRC32C of the other header fields, initialized with the seed
 //! 12 synced  u32  bytes of this segment that were synced when the record was written
 //! 16 term    u64
 //! 24 index   u64
@@ -15,31 +15,29 @@
 //!    zeros up to a multiple of 8
 //! ```
 //!
-//! - `seed` is derived from the identity of the segment. So a record of another segment, copied by a
-//!   misdirected write or inside a payload, is not taken for one of this segment.
+//! - `seed` is derived from the segment's identity, so a record from another segment (copied by a misdirected write, or embedded in a payload) is not valid in this one.
 //! - `check` makes the length trustworthy even if the payload is torn.
-//! - `synced` tells a torn write from corruption: damage before the `synced` of any later record hit bytes
-//!   that were safe on disk.
+//! - `synced` distinguishes a torn write from corruption: damage before the `synced` offset of any later record affects bytes that were already durable.
 //!
-//! Pure. Invariant: no bytes make the parser panic, or read or allocate beyond them.
+//! Pure. Invariant: no input makes the parser panic, read out of bounds or allocate more than the input size.
 
 use crate::wal::{Entry, EntryKind};
 
 /// Bytes before the payload.
 pub(super) const HEADER_BYTES: usize = 32;
 
-/// The most bytes of payload, so that the bytes of a segment fit into 32 bits.
+/// Maximum payload size, chosen so that segment sizes fit into 32 bits.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
-/// Disks write sectors of this size as one; a torn write misses whole ones.
+/// Disks write sectors of this size atomically; a torn write loses whole sectors.
 const SECTOR: usize = 512;
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Content {
     /// The first record of a segment.
     Header,
-    /// An entry of the log.
+    /// A log entry.
     Entry(EntryKind),
 }
 
@@ -100,7 +98,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Bytes that a record with this much payload takes.
+/// The encoded size of a record with a payload of this size.
 pub(super) const fn encoded_bytes(payload_bytes: usize) -> usize {
     padded(HEADER_BYTES + payload_bytes)
 }
@@ -109,7 +107,7 @@ const fn padded(bytes: usize) -> usize {
     bytes.next_multiple_of(8)
 }
 
-/// `bytes` has the whole header.
+/// Computes the `check` field. `bytes` must contain the whole header.
 fn header_check(bytes: &[u8], seed: u32) -> [u8; 2] {
     let crc = crc32c::crc32c_append(seed, &bytes[..4]);
     let crc = crc32c::crc32c_append(crc, &bytes[8..10]);
@@ -117,24 +115,24 @@ fn header_check(bytes: &[u8], seed: u32) -> [u8; 2] {
     [low, high]
 }
 
-/// `bytes` is the record without padding.
+/// Computes the `crc` field. `bytes` is the record without padding.
 fn record_crc(bytes: &[u8], seed: u32) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(seed, &bytes[..4]), &bytes[8..])
 }
 
-/// Why there is no valid record.
+/// Why a record is invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(super) enum Damage {
-    /// The header fails its own check.
+    /// The header checksum does not match.
     #[error("the header of a record is damaged")]
     Header,
     /// The record extends beyond the end of the file.
-    #[error("a record reaches beyond the end of the file")]
+    #[error("a record extends beyond the end of the file")]
     Cut,
     /// Length, contents or padding differ from what was written.
     #[error("the checksum of a record does not match")]
     Checksum,
-    /// The checksum is right and the type is not known.
+    /// The checksum is valid but the type is unknown.
     #[error("a record has an unknown type")]
     Type,
 }
@@ -142,8 +140,9 @@ pub(super) enum Damage {
 /// Parses the record at the start of `bytes`; on success, also returns its size.
 pub(super) fn parse(bytes: &[u8], seed: u32) -> Result<(Record<'_>, usize), Damage> {
     let length = intact_length(bytes, seed).ok_or(Damage::Header)?;
-    let taken = padded(length);
-    let (Some(record), Some(padding)) = (bytes.get(..length), bytes.get(length..taken)) else {
+    let padded_bytes = padded(length);
+    let (Some(record), Some(padding)) = (bytes.get(..length), bytes.get(length..padded_bytes))
+    else {
         return Err(Damage::Cut);
     };
     let crc = u32_at(record, 4);
@@ -158,21 +157,21 @@ pub(super) fn parse(bytes: &[u8], seed: u32) -> Result<(Record<'_>, usize), Dama
         index: u64_at(record, 24),
         payload: &record[HEADER_BYTES..],
     };
-    Ok((parsed, taken))
+    Ok((parsed, padded_bytes))
 }
 
-/// Bytes of the record at the start of `bytes` with its padding, if its header passes its check.
-pub(super) fn taken(bytes: &[u8], seed: u32) -> Option<usize> {
+/// The padded size of the record at the start of `bytes`, if its header checksum is valid.
+pub(super) fn padded_bytes(bytes: &[u8], seed: u32) -> Option<usize> {
     intact_length(bytes, seed).map(padded)
 }
 
-/// The size with padding that the record at the start of `bytes` claims, unchecked; 0 if there is no length.
-pub(super) fn claims(bytes: &[u8]) -> usize {
+/// The padded size that the record at the start of `bytes` declares, unverified; 0 if the length field is missing.
+pub(super) fn declared_bytes(bytes: &[u8]) -> usize {
     let length = bytes.first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
     usize::try_from(length).map_or(usize::MAX, padded)
 }
 
-/// The length in a header that passes its own check.
+/// The length field, if the header checksum is valid.
 fn intact_length(bytes: &[u8], seed: u32) -> Option<usize> {
     let header = bytes.get(..HEADER_BYTES)?;
     let length = usize::try_from(u32_at(header, 0)).ok()?;
@@ -188,13 +187,13 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("a slice of eight bytes"))
 }
 
-/// Whether all bytes are zero, eight at a time.
+/// Whether all bytes are zero. Compares eight bytes at a time.
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
     let (chunks, rest) = bytes.as_chunks::<8>();
     chunks.iter().all(|chunk| u64::from_le_bytes(*chunk) == 0) && rest.iter().all(|byte| *byte == 0)
 }
 
-/// Walks the records of a segment from `offset` on.
+/// Iterates over the records of a segment, starting at `offset`.
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
     bytes: &'a [u8],
@@ -205,11 +204,11 @@ pub(super) struct Walk<'a> {
 /// What comes next in a segment.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Step<'a> {
-    /// A valid record, and where it lies.
+    /// A valid record and its offset.
     Record { offset: usize, record: Record<'a> },
     /// Zeros up to the end of the segment.
     End { offset: usize },
-    /// Something else; the walk does not get past it.
+    /// Invalid data; the walk does not advance past it.
     Damaged { offset: usize, damage: Damage },
 }
 
@@ -223,32 +222,30 @@ impl<'a> Walk<'a> {
         let offset = self.offset;
         let rest = self.bytes.get(offset..).unwrap_or_default();
         match parse(rest, self.seed) {
-            Ok((record, taken)) => {
-                self.offset += taken;
+            Ok((record, padded_bytes)) => {
+                self.offset += padded_bytes;
                 Step::Record { offset, record }
             }
-            // Most segments end in megabytes of zeros; looking at them once is enough.
+            // Most segments end in megabytes of zeros; scan them only once.
             Err(_) if is_zero(rest) => Step::End { offset },
             Err(damage) => Step::Damaged { offset, damage },
         }
     }
 }
 
-/// The cause of a damage, according to the bytes from there on.
+/// The cause of damage, inferred from the bytes that follow it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Cause {
     /// A write that never completed, and that no sync ever covered.
     Torn,
-    /// Bytes that were on disk have changed.
+    /// Durable bytes have changed.
     Corrupt,
 }
 
-/// Judges the damage at `offset` of a segment.
+/// Classifies the damage at `offset` of a segment.
 ///
-/// A record can only be torn if none that was written after a later sync follows, and only if bytes
-/// of it are missing. Missing bytes are zero, since segments start as zeros and records are written
-/// once: whole sectors, or everything from some byte on.
-pub(super) fn judge(segment: &[u8], seed: u32, offset: usize) -> Cause {
+/// A record is torn only if no following record was written after a later sync, and only if some of its bytes are missing: whole sectors, or a suffix. Missing bytes are zero, because segments start zeroed and records are written once.
+pub(super) fn classify(segment: &[u8], seed: u32, offset: usize) -> Cause {
     let Some(damaged) = segment.get(offset..) else {
         return Cause::Torn;
     };
@@ -264,9 +261,9 @@ fn synced_later(segment: &[u8], seed: u32, offset: usize) -> usize {
     let mut at = offset + 8;
     while at < segment.len() {
         match parse(&segment[at..], seed) {
-            Ok((record, taken)) => {
+            Ok((record, padded_bytes)) => {
                 highest = highest.max(usize::try_from(record.synced).unwrap_or(usize::MAX));
-                at += taken;
+                at += padded_bytes;
             }
             Err(_) => at += 8,
         }
@@ -286,7 +283,7 @@ fn has_gap(damaged: &[u8], seed: u32, offset: usize) -> bool {
     }
 }
 
-/// Whether `record`, which lies at `offset` of its file, is all zero within some sector.
+/// Whether `record`, located at `offset` in its file, is all zero within some sector.
 fn misses_sector(record: &[u8], offset: usize) -> bool {
     let first = (SECTOR - offset % SECTOR).min(record.len());
     let (head, rest) = record.split_at(first);

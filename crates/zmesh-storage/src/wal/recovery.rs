@@ -1,11 +1,8 @@
-//! Opens a log: what is there, is it intact, and where does it end?
+//! Opens a WAL: finds its files, verifies them and locates the end of the log.
 //!
-//! Nothing is written before everything was read and found intact, except for the files of a new log. Only
-//! then is a torn tail overwritten with zeros, leftovers of an interrupted rotation or compaction are
-//! deleted, and the rest is synced.
+//! Except for the files of a new WAL, nothing is written until everything has been read and verified. Recovery then zeroes a torn tail, deletes the leftovers of an interrupted rotation or compaction, and syncs the rest.
 //!
-//! After a killed process or a failed sync, bytes may be in the system's memory only. They count as our own
-//! writes: they are written again and synced before anybody is told of them.
+//! After a killed process or a failed sync, some bytes may exist only in the page cache. They are treated as new writes: rewritten and synced before they are reported to the caller.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -15,23 +12,23 @@ use super::chunks::Chunks;
 use super::disk::{Disk, OpenMode};
 use super::error::{WalError, is_full};
 use super::lock::DirectoryLock;
-use super::metadata::{Facts, Metadata, Tail};
-use super::record::{Cause, Content, Record, Step, Walk, is_zero, judge};
+use super::metadata::{Contents, Metadata, Tail};
+use super::record::{Cause, Content, Record, Step, Walk, classify, is_zero};
 use super::segment::{self, Name, START, Segment};
 use super::table::{Position, Table};
 use super::window::Window;
 use super::{Identity, Options, Point, Recovered, Wal};
 
-/// Bytes that are written again at once.
+/// Chunk size for rewriting unsynced records.
 const REWRITE_BYTES: usize = 1 << 20;
 
-/// Bytes of a segment, if the format can express them.
+/// Converts a segment size to the 32 bits that the format allows.
 pub(super) fn segment_bytes(bytes: u64) -> Result<u32, WalError> {
     let bytes_max = u64::from(u32::MAX);
     u32::try_from(bytes).map_err(|_| WalError::TooLarge { bytes, bytes_max })
 }
 
-/// See [`Wal::open`].
+/// Implements [`Wal::open`].
 pub(super) fn open(
     disk: Arc<dyn Disk>,
     dir: &Path,
@@ -44,29 +41,29 @@ pub(super) fn open(
     let (mut metadata, created) = load_or_create(&*disk, dir, identity, &files)?;
     let Survey { mut segments, leftovers } = match created {
         true => Survey::default(),
-        false => survey(&*disk, dir, &files, metadata.facts())?,
+        false => survey(&*disk, dir, &files, metadata.contents())?,
     };
     if created {
         segments.push_back(first_segment(&*disk, dir, &options, &mut metadata)?);
     }
     let replay = replay(&segments, &metadata)?;
     let active = segments.back().expect("a segment was found or created");
-    metadata.settle()?;
-    rewrite(active, metadata.facts().tail.offset, replay.offset)?;
+    metadata.make_durable()?;
+    rewrite(active, metadata.contents().tail.offset, replay.offset)?;
     let torn_bytes = cut(active, &replay)?;
-    let room = fill_holes(active)?;
+    let has_space = fill_holes(active)?;
     active.file.sync_data().map_err(WalError::io("sync", &active.path))?;
     delete(&*disk, dir, &leftovers)?;
-    // Also writes the slot that a torn store has left bad.
+    // This also repairs a slot that a torn write left invalid.
     let tail = Tail { sequence: active.name.sequence, offset: replay.offset };
-    metadata.store(Facts { tail, ..metadata.facts().clone() })?;
+    metadata.store(Contents { tail, ..metadata.contents().clone() })?;
     reserve(&*disk, dir, options.reserve_bytes)?;
     let last = replay.table.last();
     let recovered = Recovered {
         first_index: replay.table.base().index + 1,
         last_index: last.index,
         last_term: last.term,
-        hard_state: metadata.facts().hard_state,
+        hard_state: metadata.contents().hard_state,
         created,
         torn_bytes,
     };
@@ -84,7 +81,7 @@ pub(super) fn open(
         buffer: Vec::new(),
         unfinished: replay.offset,
         prepared: None,
-        room,
+        has_space,
         free_bytes_min: 0,
         poison: None,
         _lock: lock,
@@ -92,14 +89,14 @@ pub(super) fn open(
     Ok((wal, recovered))
 }
 
-/// Files that claim to be segments.
+/// The files in `dir` that have the segment extension.
 pub(super) fn segment_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, WalError> {
     let mut files = disk.list(dir).map_err(WalError::io("list", dir))?;
     files.retain(|path| Name::is_segment(path));
     Ok(files)
 }
 
-/// The metadata, and whether the log is new.
+/// Returns the metadata and whether the WAL is new.
 fn load_or_create(
     disk: &dyn Disk,
     dir: &Path,
@@ -107,34 +104,33 @@ fn load_or_create(
     files: &[PathBuf],
 ) -> Result<(Metadata, bool), WalError> {
     match Metadata::load(disk, dir)? {
-        // This log was never reported to anybody. Its files are created again, since after a failed sync of
-        // the directory the system may wrongly consider their names durable.
-        Some(unfinished) if !unfinished.facts().is_finished() => {
-            let leftovers = survey(disk, dir, files, unfinished.facts())?.leftovers;
+        // No caller ever saw this WAL. Its files are recreated, because after a failed directory sync the OS may wrongly consider their directory entries durable.
+        Some(unfinished) if !unfinished.contents().is_finished() => {
+            let leftovers = survey(disk, dir, files, unfinished.contents())?.leftovers;
             delete(disk, dir, &leftovers)?;
             Ok((Metadata::create(disk, dir, identity)?, true))
         }
-        Some(metadata) if metadata.facts().identity == identity => Ok((metadata, false)),
+        Some(metadata) if metadata.contents().identity == identity => Ok((metadata, false)),
         Some(metadata) => Err(WalError::Foreign {
             file: metadata.path().to_path_buf(),
-            found: metadata.facts().identity.to_string(),
+            found: metadata.contents().identity.to_string(),
             expected: identity.to_string(),
         }),
         None if files.is_empty() => Ok((Metadata::create(disk, dir, identity)?, true)),
         None => Err(WalError::Corrupt {
             file: dir.join("meta"),
             offset: 0,
-            reason: "the metadata is missing or empty beside a log".to_owned(),
+            reason: "the metadata is missing or empty, but segments exist".to_owned(),
         }),
     }
 }
 
-/// What the files of a directory are.
+/// The segment files of a directory, classified.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// The log, in order and without gaps.
+    /// The segments in use, in order and without gaps.
     pub(super) segments: VecDeque<Segment>,
-    /// Forgotten before, or created and never used.
+    /// Segments that were already compacted, or created but never used.
     pub(super) leftovers: Vec<PathBuf>,
 }
 
@@ -142,18 +138,18 @@ pub(super) fn survey(
     disk: &dyn Disk,
     dir: &Path,
     files: &[PathBuf],
-    facts: &Facts,
+    contents: &Contents,
 ) -> Result<Survey, WalError> {
     let mut survey = Survey::default();
     for path in files {
-        let segment = match Segment::open(disk, path, &facts.identity) {
+        let segment = match Segment::open(disk, path, &contents.identity) {
             Ok(segment) => segment,
             Err(WalError::MisnamedSegment { found, .. }) if files.contains(&dir.join(&found)) => {
                 let (file, other) = (path.clone(), dir.join(found));
                 return Err(WalError::DuplicateSegment { file, other });
             }
             Err(WalError::Corrupt { .. })
-                if (Name::is_next(path, facts.tail.sequence) || has_namesake(files, path))
+                if (Name::is_next(path, contents.tail.sequence) || has_duplicate(files, path))
                     && is_unfinished(disk, path)? =>
             {
                 survey.leftovers.push(path.clone());
@@ -162,42 +158,41 @@ pub(super) fn survey(
             Err(error) => return Err(error),
         };
         let sequence = segment.name.sequence;
-        if sequence < facts.first_sequence {
+        if sequence < contents.first_sequence {
             survey.leftovers.push(path.clone());
-        } else if sequence > facts.tail.sequence {
+        } else if sequence > contents.tail.sequence {
             check_unused(&segment)?;
             survey.leftovers.push(path.clone());
         } else {
             survey.segments.push_back(segment);
         }
     }
-    set_ghosts_aside(&mut survey)?;
-    check_sequence(dir, &survey.segments, facts)?;
+    remove_resurrected(&mut survey)?;
+    check_sequence(dir, &survey.segments, contents)?;
     Ok(survey)
 }
 
-/// Whether another file has the same place in the log.
-fn has_namesake(files: &[PathBuf], path: &Path) -> bool {
+/// Whether another file has the same sequence number.
+fn has_duplicate(files: &[PathBuf], path: &Path) -> bool {
     let mut others = files.iter().filter(|other| *other != path);
-    others.any(|other| Name::is_same_place(other, path))
+    others.any(|other| Name::is_same_sequence(other, path))
 }
 
-/// If the sync of the directory had failed, a deleted leftover may come back after a crash. By then another
-/// segment may have its place. The leftover was never used, which distinguishes it.
-fn set_ghosts_aside(survey: &mut Survey) -> Result<(), WalError> {
+/// Moves resurrected leftovers out of the segment list. After a failed directory sync, a deleted leftover may reappear in a crash, when another segment already has its sequence number. The leftover is recognizable because it was never used.
+fn remove_resurrected(survey: &mut Survey) -> Result<(), WalError> {
     let mut place: Vec<Segment> = Vec::new();
     for segment in std::mem::take(&mut survey.segments) {
         if place.last().is_some_and(|last| last.name.sequence != segment.name.sequence) {
-            survey.settle_place(std::mem::take(&mut place))?;
+            survey.add_duplicates(std::mem::take(&mut place))?;
         }
         place.push(segment);
     }
-    survey.settle_place(place)
+    survey.add_duplicates(place)
 }
 
 impl Survey {
-    /// Takes the segments of one place over: all, or only the used ones if there are some.
-    fn settle_place(&mut self, place: Vec<Segment>) -> Result<(), WalError> {
+    /// Classifies segments that share a sequence number: keeps the used ones, or all if none is used.
+    fn add_duplicates(&mut self, place: Vec<Segment>) -> Result<(), WalError> {
         let mut used = Vec::with_capacity(place.len());
         for segment in &place {
             used.push(place.len() == 1 || check_unused(segment).is_err());
@@ -213,7 +208,7 @@ impl Survey {
     }
 }
 
-/// Whether the segment has nothing but part of a header, since its creation was interrupted.
+/// Whether the segment contains at most a partial header because its creation was interrupted.
 fn is_unfinished(disk: &dyn Disk, path: &Path) -> Result<bool, WalError> {
     let io = |error| WalError::io("read", path)(error);
     let file = disk.open(path, OpenMode::Existing).map_err(io)?;
@@ -224,7 +219,7 @@ fn is_unfinished(disk: &dyn Disk, path: &Path) -> Result<bool, WalError> {
     Ok(is_zero(&bytes))
 }
 
-/// A segment that the metadata does not know must be one that was never used.
+/// Checks that a segment contains no records, as required if the metadata does not reference it.
 fn check_unused(segment: &Segment) -> Result<(), WalError> {
     let bytes = segment.read()?;
     let start = usize::try_from(START).unwrap_or(usize::MAX);
@@ -236,11 +231,15 @@ fn check_unused(segment: &Segment) -> Result<(), WalError> {
     }
 }
 
-/// Segments are sorted by name and thus by sequence.
-fn check_sequence(dir: &Path, segments: &VecDeque<Segment>, facts: &Facts) -> Result<(), WalError> {
+/// Checks for missing and duplicate segments. They are sorted by name, and thus by sequence number.
+fn check_sequence(
+    dir: &Path,
+    segments: &VecDeque<Segment>,
+    contents: &Contents,
+) -> Result<(), WalError> {
     let mut found = segments.iter().map(|segment| (segment.name.sequence, &segment.path));
     let mut previous: Option<&PathBuf> = None;
-    for expected in facts.first_sequence..=facts.tail.sequence {
+    for expected in contents.first_sequence..=contents.tail.sequence {
         match (found.next(), previous) {
             (Some((sequence, path)), _) if sequence == expected => previous = Some(path),
             (Some((sequence, path)), Some(other)) if sequence < expected => {
@@ -260,35 +259,35 @@ fn check_sequence(dir: &Path, segments: &VecDeque<Segment>, facts: &Facts) -> Re
     }
 }
 
-/// Creates the first segment of a log whose metadata knows none.
+/// Creates the first segment of a new WAL.
 fn first_segment(
     disk: &dyn Disk,
     dir: &Path,
     options: &Options,
     metadata: &mut Metadata,
 ) -> Result<Segment, WalError> {
-    let facts = metadata.facts().clone();
-    let sequence = facts.first_sequence;
+    let contents = metadata.contents().clone();
+    let sequence = contents.first_sequence;
     let bytes = segment_bytes(options.segment_bytes.max(u64::from(START)))?;
-    let identity = &facts.identity;
-    let segment = Segment::create(disk, dir, identity, sequence, facts.compaction, bytes)?;
-    metadata.store(Facts { tail: Tail { sequence, offset: START }, ..facts })?;
+    let identity = &contents.identity;
+    let segment = Segment::create(disk, dir, identity, sequence, contents.compaction, bytes)?;
+    metadata.store(Contents { tail: Tail { sequence, offset: START }, ..contents })?;
     Ok(segment)
 }
 
-/// What the records of a log amount to.
+/// The result of replaying the WAL's records.
 #[derive(Debug)]
 pub(super) struct Replay {
     pub(super) table: Table,
-    /// Where the last segment ends.
+    /// End of the records in the last segment.
     pub(super) offset: u32,
-    /// Bytes after that which are not zero.
+    /// Size of the torn tail after `offset`.
     pub(super) torn: u32,
 }
 
-/// Reads all segments. Changes nothing.
+/// Reads all segments. Writes nothing.
 fn replay(segments: &VecDeque<Segment>, metadata: &Metadata) -> Result<Replay, WalError> {
-    let facts = metadata.facts();
+    let contents = metadata.contents();
     let oldest = segments.front().expect("a segment was found or created");
     let mut replay = Replay::after(oldest.before);
     let mut sealed: Option<&Segment> = None;
@@ -296,12 +295,12 @@ fn replay(segments: &VecDeque<Segment>, metadata: &Metadata) -> Result<Replay, W
         if let Some(sealed) = sealed {
             replay.check_sealed(sealed, segment)?;
         }
-        replay.segment(segment, facts)?;
+        replay.segment(segment, contents)?;
         sealed = Some(segment);
     }
     let active = segments.back().expect("a segment was found or created");
-    replay.check_end(active, facts)?;
-    replay.table.forget(facts.compaction);
+    replay.check_end(active, contents)?;
+    replay.table.compact(contents.compaction);
     Ok(replay)
 }
 
@@ -310,41 +309,47 @@ pub(super) fn offset_of(bytes: u32) -> usize {
 }
 
 impl Replay {
-    /// No records; the first will follow `point`.
+    /// An empty replay whose first record will follow `point`.
     pub(super) fn after(point: Point) -> Self {
         Self { table: Table::new(point), offset: START, torn: 0 }
     }
 
     /// Reads the records of the next segment.
-    pub(super) fn segment(&mut self, segment: &Segment, facts: &Facts) -> Result<(), WalError> {
+    pub(super) fn segment(
+        &mut self,
+        segment: &Segment,
+        contents: &Contents,
+    ) -> Result<(), WalError> {
         let mut chunks = Chunks::new(segment, offset_of(START));
         while let Some((offset, record)) = chunks.record()? {
             self.record(segment, offset, &record)?;
         }
-        self.offset = small(chunks.offset());
-        if chunks.ends_in_zeros()? { Ok(()) } else { self.judge_end(segment, facts) }
+        self.offset = to_u32(chunks.offset());
+        if chunks.ends_in_zeros()? { Ok(()) } else { self.classify_end(segment, contents) }
     }
 
-    /// Finds out why the records of the segment are followed by something else. Takes all of its
-    /// bytes to do so, which hardly ever happens.
-    fn judge_end(&mut self, segment: &Segment, facts: &Facts) -> Result<(), WalError> {
+    /// Determines why non-zero bytes follow the last valid record. This reads the whole segment into memory, but is rare.
+    fn classify_end(&mut self, segment: &Segment, contents: &Contents) -> Result<(), WalError> {
         let bytes = segment.read()?;
         let Step::Damaged { offset, damage } =
             Walk::new(&bytes, segment.seed, offset_of(self.offset)).step()
         else {
-            return Err(segment.corrupt(offset_of(self.offset), "it does not read twice the same"));
+            return Err(
+                segment.corrupt(offset_of(self.offset), "two reads returned different data")
+            );
         };
-        let synced = segment.name.sequence < facts.tail.sequence || self.offset < facts.tail.offset;
-        let corrupt = synced || judge(&bytes, segment.seed, offset) == Cause::Corrupt;
+        let synced =
+            segment.name.sequence < contents.tail.sequence || self.offset < contents.tail.offset;
+        let corrupt = synced || classify(&bytes, segment.seed, offset) == Cause::Corrupt;
         if corrupt && !cut_any_damage::is_planted() {
             return Err(segment.corrupt(offset, damage));
         }
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
-        self.torn = small(used - offset);
+        self.torn = to_u32(used - offset);
         Ok(())
     }
 
-    /// Takes one record over into the table.
+    /// Adds one record to the table.
     fn record(
         &mut self,
         segment: &Segment,
@@ -352,12 +357,11 @@ impl Replay {
         record: &Record<'_>,
     ) -> Result<(), WalError> {
         if record.content == Content::Header || record.index == 0 {
-            return Err(segment.corrupt(offset, "a record that no log has here"));
+            return Err(segment.corrupt(offset, "unexpected record"));
         }
         let Point { index: base, .. } = self.table.base();
         if record.index <= base {
-            // The entry replaces some that lie in segments which are compacted away. The term
-            // before it is not known here; the compaction point lies at or above it.
+            // The entry replaces entries in compacted segments. The preceding term is unknown here; the compaction point is at or above that index.
             self.table = Table::new(Point { index: record.index - 1, term: 0 });
         }
         let last = self.table.last();
@@ -371,40 +375,40 @@ impl Replay {
         }
         let position = Position {
             sequence: segment.name.sequence,
-            offset: small(offset),
-            payload_bytes: small(record.payload.len()),
+            offset: to_u32(offset),
+            payload_bytes: to_u32(record.payload.len()),
         };
         self.table.put(Point { index: record.index, term: record.term }, position);
         Ok(())
     }
 
-    /// Whether the last segment contains everything that the header of the next one says.
+    /// Checks that `sealed` ends with the entry recorded in the header of `next`.
     pub(super) fn check_sealed(&self, sealed: &Segment, next: &Segment) -> Result<(), WalError> {
         let Point { index, term } = next.before;
         if self.table.last() == next.before {
             return Ok(());
         }
         let reason =
-            format!("the segment ended with entry {index} of term {term}, and does not hold it");
+            format!("the segment should end with entry {index} of term {term}, but does not");
         Err(sealed.corrupt(offset_of(self.offset), reason))
     }
 
-    /// Whether the log holds what the metadata promises.
-    pub(super) fn check_end(&self, active: &Segment, facts: &Facts) -> Result<(), WalError> {
+    /// Checks that the log contains everything the metadata records as durable.
+    pub(super) fn check_end(&self, active: &Segment, contents: &Contents) -> Result<(), WalError> {
         if cut_any_damage::is_planted() {
             return Ok(());
         }
         let offset = offset_of(self.offset);
-        if self.offset < facts.tail.offset {
-            let reason = format!("the log was synced up to byte {}", facts.tail.offset);
+        if self.offset < contents.tail.offset {
+            let reason = format!("the log was synced up to byte {}", contents.tail.offset);
             return Err(active.corrupt(offset, reason));
         }
-        let (last, commit) = (self.table.last().index, facts.hard_state.commit);
+        let (last, commit) = (self.table.last().index, contents.hard_state.commit);
         if last < commit {
             let reason = format!("the log ends with entry {last}, but {commit} is committed");
             return Err(active.corrupt(offset, reason));
         }
-        let Point { index, term } = facts.compaction;
+        let Point { index, term } = contents.compaction;
         // A base that replaced a deleted segment has no term.
         let unknown = self.table.base() == Point { index, term: 0 };
         if self.table.term(index) == Some(term) || unknown {
@@ -415,13 +419,12 @@ impl Replay {
     }
 }
 
-/// Offsets and sizes within a segment, whose bytes are counted in 32 bits.
-fn small(bytes: usize) -> u32 {
+/// Converts an offset or size within a segment to 32 bits.
+fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a segment has less than 4 GiB")
 }
 
-/// Writes the records again that were not known to be synced. After a failed sync the system takes
-/// them for clean although the disk does not have them, and would sync nothing.
+/// Rewrites the records that are not known to be synced. After a failed sync the OS marks their pages clean although they are not on disk, so another sync alone would write nothing.
 fn rewrite(active: &Segment, from: u32, to: u32) -> Result<(), WalError> {
     let mut bytes = vec![0; REWRITE_BYTES.min(offset_of(to - from))];
     for begin in (from..to).step_by(REWRITE_BYTES) {
@@ -433,7 +436,7 @@ fn rewrite(active: &Segment, from: u32, to: u32) -> Result<(), WalError> {
     Ok(())
 }
 
-/// Cuts a torn tail. Returns how many bytes it had.
+/// Truncates a torn tail and returns its size in bytes.
 fn cut(active: &Segment, replay: &Replay) -> Result<u64, WalError> {
     if replay.torn == 0 {
         return Ok(0);
@@ -443,7 +446,7 @@ fn cut(active: &Segment, replay: &Replay) -> Result<u64, WalError> {
         offset = replay.offset,
         bytes = replay.torn,
         last_index = replay.table.last().index,
-        "cutting a torn write that was never acknowledged"
+        "truncating a torn write that was never acknowledged"
     );
     active.cut(replay.offset, replay.offset + replay.torn)?;
     Ok(u64::from(replay.torn))
@@ -469,7 +472,7 @@ fn delete(disk: &dyn Disk, dir: &Path, leftovers: &[PathBuf]) -> Result<(), WalE
     disk.sync_dir(dir).map_err(WalError::io("sync", dir))
 }
 
-/// Sets space aside that can be freed by hand. A disk that has none to spare is no reason to stop.
+/// Reserves space that an operator can free manually. A full disk is not an error.
 fn reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<(), WalError> {
     if bytes == 0 {
         return Ok(());
@@ -483,7 +486,7 @@ fn reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<(), WalError> {
     };
     match file.and_then(|file| file.allocate(bytes)) {
         Err(error) if is_full(&error) => {
-            tracing::warn!(file = %path.display(), bytes, "no space to set aside");
+            tracing::warn!(file = %path.display(), bytes, "no space for the reserve file");
             Ok(())
         }
         other => other.map_err(WalError::io("reserve", &path)),
@@ -504,8 +507,8 @@ mod tests {
     use crate::id::NodeId;
     use crate::wal::{Entry, EntryKind, HardState, Identity, MemoryDisk, Options, Wal};
 
-    /// One bit of what was synced is wrong: the log opens with everything, or not at all.
-    fn damage_is_never_cut(seed: u64) {
+    /// With one synced bit flipped, the WAL opens with all entries or not at all.
+    fn damage_is_never_truncated(seed: u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
         let options =
@@ -523,14 +526,15 @@ mod tests {
         drop(wal);
         disk.flip_bit(&file, rng.usize(..9 * 88 * 8));
         if let Ok((_, recovered)) = open() {
-            assert_eq!(recovered.last_index, 9, "cut what was committed");
+            assert_eq!(recovered.last_index, 9, "committed entries were truncated");
         }
     }
 
     #[test]
-    fn damage_in_the_middle_is_never_taken_for_a_torn_tail() {
-        (0..200).for_each(damage_is_never_cut);
-        let caught = (0..20).any(|seed| breaks(|| damage_is_never_cut(seed)));
-        assert!(caught, "a log that cuts any damage is not caught");
+    fn mid_log_damage_is_never_treated_as_a_torn_tail() {
+        (0..200).for_each(damage_is_never_truncated);
+        let caught =
+            (0..20).any(|seed| breaks(|| damage_is_never_truncated(seed)));
+        assert!(caught, "the mutant that truncates any damage was not caught");
     }
 }

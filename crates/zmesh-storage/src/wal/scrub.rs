@@ -1,9 +1,8 @@
-//! Reads sealed segments again, a little at a time, while the log is in use.
+//! Scrubs sealed segments: re-reads and verifies them incrementally while the WAL is in use.
 //!
-//! Disks lose bytes that nobody reads for long. Sealed segments are never written again, so they can be read
-//! beside the writer, through a separate handle.
+//! Rarely read data can be corrupted silently. Sealed segments are immutable, so they can be read concurrently with the writer through a separate handle.
 //!
-//! Pure but for the disk, which it only reads.
+//! Pure, except that it reads the disk.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -16,7 +15,7 @@ use super::record::{self, Content, Damage, HEADER_BYTES, is_zero};
 use super::segment::{START, Segment};
 use super::{Identity, Wal};
 
-/// A sealed segment that is being read again.
+/// An in-progress scrub of one sealed segment.
 #[derive(Debug)]
 pub struct SegmentScrub {
     segment: Segment,
@@ -26,7 +25,7 @@ pub struct SegmentScrub {
 }
 
 impl Wal {
-    /// The files that are not written any more, oldest first.
+    /// The paths of the sealed segments, oldest first.
     pub fn sealed(&self) -> Vec<std::path::PathBuf> {
         let sealed = self.segments.iter().take(self.segments.len() - 1);
         sealed.map(|segment| segment.path.clone()).collect()
@@ -34,7 +33,7 @@ impl Wal {
 }
 
 impl SegmentScrub {
-    /// Starts with the header; none if the segment was deleted meanwhile.
+    /// Starts a scrub by verifying the header. Returns `None` if the segment has been deleted.
     ///
     /// # Errors
     ///
@@ -51,12 +50,11 @@ impl SegmentScrub {
         }
     }
 
-    /// Reads on for about `bytes_max` bytes, more if a record is larger. Returns how many were read;
-    /// 0 at the end.
+    /// Verifies about `bytes_max` more bytes, or more if a record is larger. Returns the number of bytes verified; 0 at the end.
     ///
     /// # Errors
     ///
-    /// [`WalError::Corrupt`]: bytes are not what was written.
+    /// [`WalError::Corrupt`]: the bytes differ from what was written.
     pub fn step(&mut self, bytes_max: usize) -> Result<usize, WalError> {
         let end = usize::try_from(self.segment.allocated).unwrap_or(usize::MAX);
         let left = end.saturating_sub(self.offset);
@@ -67,16 +65,16 @@ impl SegmentScrub {
             let read = self.segment.file.read_at(&mut bytes, self.offset as u64);
             read.map_err(WalError::io("read", path))?;
             match self.walk(&bytes, wanted == left)? {
-                Walked::To(taken) => {
-                    self.offset += taken;
-                    return Ok(taken);
+                Walked::To(padded_bytes) => {
+                    self.offset += padded_bytes;
+                    return Ok(padded_bytes);
                 }
                 Walked::Needs(more) => wanted = more.min(left),
             }
         }
     }
 
-    /// Checks the records in `bytes`, as far as they are all there.
+    /// Verifies the complete records in `bytes`.
     fn walk(&mut self, bytes: &[u8], is_rest: bool) -> Result<Walked, WalError> {
         let seed = self.segment.seed;
         let mut at = 0;
@@ -88,14 +86,14 @@ impl SegmentScrub {
                 continue;
             }
             if self.has_ended {
-                return Err(self.corrupt(at, "something follows after the end of the records"));
+                return Err(self.corrupt(at, "unexpected data after the last record"));
             }
             let is_cut = !is_rest && (rest.len() < HEADER_BYTES);
             match record::parse(rest, seed) {
                 Ok((record, _)) if record.content == Content::Header => {
-                    return Err(self.corrupt(at, "a record that no log has here"));
+                    return Err(self.corrupt(at, "unexpected record"));
                 }
-                Ok((_, taken)) => at += taken,
+                Ok((_, padded_bytes)) => at += padded_bytes,
                 Err(Damage::Cut) if !is_rest => return Ok(self.cut(at, rest)),
                 Err(_) if is_cut => return Ok(self.cut(at, rest)),
                 Err(damage) => return Err(self.corrupt(at, damage)),
@@ -104,10 +102,10 @@ impl SegmentScrub {
         Ok(Walked::To(at))
     }
 
-    /// The bytes end within a record: it is for the next step, or needs more of them now.
+    /// Handles a record that extends past the buffer: defers it to the next step or, if it is the first, requests more bytes.
     fn cut(&self, at: usize, rest: &[u8]) -> Walked {
         match at {
-            0 => Walked::Needs(record::taken(rest, self.segment.seed).unwrap_or(usize::MAX)),
+            0 => Walked::Needs(record::padded_bytes(rest, self.segment.seed).unwrap_or(usize::MAX)),
             at => Walked::To(at),
         }
     }
@@ -118,9 +116,9 @@ impl SegmentScrub {
 }
 
 enum Walked {
-    /// Everything before is right.
+    /// Everything before this offset is valid.
     To(usize),
-    /// So many bytes are needed to judge the first record.
+    /// This many bytes are needed to verify the first record.
     Needs(usize),
 }
 

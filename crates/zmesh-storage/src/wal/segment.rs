@@ -1,13 +1,8 @@
-//! One file of the log: a header record, entry records, zeros.
+//! One WAL file: a header record, entry records, then zeros.
 //!
-//! Files are named `<sequence>-<first index>.wal`. The sequence counts segments and gives their order. The
-//! index alone could not: entries are replaced by writing after them, so a later segment may begin at an
-//! index that an earlier one had already reached. A gap in the sequence is a lost file.
+//! Files are named `<sequence>-<first index>.wal`. The sequence number orders the segments. The index cannot, because entries are replaced by appending: a later segment may start at an index that an earlier one already reached. A gap in the sequence means a lost file.
 //!
-//! The header says which segment of which directory this is, and how the log ended before it, so a sealed
-//! segment that lost its end is noticed. Its place and layout are the same in every format version. A file is
-//! created at its full size and synced, with its directory, before it is used; a shorter one was cut by
-//! somebody.
+//! The header identifies the segment and its directory and records the last entry before it, so truncation of a sealed segment is detected. Its position and layout are the same in every format version. A file is created at its full size and synced, with its directory, before use; a shorter file was truncated externally.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -19,26 +14,24 @@ use super::error::{WalError, is_full};
 use super::record::{self, Content, HEADER_BYTES, Record};
 use super::{Identity, Point};
 
-/// The format of a segment.
+/// The segment format version.
 const SEGMENT_VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"zmeshwal";
 const PAYLOAD_BYTES: usize = 48;
-/// From the first size on, glibc always returns memory blocks to the system; from the second on, it may.
-const GIVEN_BACK_BYTES: usize = 33 << 20;
-const KEPT_BYTES_MIN: usize = 128 << 10;
+/// glibc always returns blocks of at least the first size to the OS. It may retain blocks between the second size and the first.
+const RETURNED_TO_OS_BYTES: usize = 33 << 20;
+const RETAINED_BYTES_MIN: usize = 128 << 10;
 
-/// How far ahead blocks are filled with zeros. Syncing a block that was allocated but never written costs an
-/// entry in the file system's journal, which takes as long as the sync itself, and is done for one file at a
-/// time. Syncing a written block costs neither.
-static AHEAD: [u8; 128 << 10] = [0; 128 << 10];
-/// Writes above this are worth their own journal entry.
-const AHEAD_OF_MAX: usize = AHEAD.len() / 4;
+/// Zeros written ahead of the last record. Syncing a block that was allocated but never written requires a file system journal commit, which takes as long as the sync itself and is serialized across files. Syncing an already written block avoids both costs.
+static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
+/// Larger writes amortize their own journal commit and skip the zero fill.
+const ZERO_FILL_WRITE_BYTES_MAX: usize = ZEROS.len() / 4;
 
-/// Where the first entry of a segment lies.
+/// Offset of the first entry in a segment.
 pub(super) const START: u32 = 80;
 const _: () = assert!(record::encoded_bytes(PAYLOAD_BYTES) == START as usize);
 
-/// What a file name says.
+/// A parsed segment file name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Name {
     pub(super) sequence: u32,
@@ -46,25 +39,25 @@ pub(super) struct Name {
 }
 
 impl Name {
-    /// Whether the file claims to be a segment at all.
+    /// Whether the file has the segment extension.
     pub(super) fn is_segment(path: &Path) -> bool {
         path.extension() == Some(OsStr::new("wal"))
     }
 
-    /// Whether the file is named as the one after segment `sequence`.
+    /// Whether the file name has the sequence number that follows `sequence`.
     pub(super) fn is_next(path: &Path, sequence: u32) -> bool {
         Self::of(path).is_some_and(|name| name.sequence.checked_sub(1) == Some(sequence))
     }
 
-    /// Whether both files are named as the same segment of a log.
-    pub(super) fn is_same_place(a: &Path, b: &Path) -> bool {
+    /// Whether both file names have the same sequence number.
+    pub(super) fn is_same_sequence(a: &Path, b: &Path) -> bool {
         matches!((Self::of(a), Self::of(b)), (Some(a), Some(b)) if a.sequence == b.sequence)
     }
 
     fn of(path: &Path) -> Option<Self> {
         let (sequence, first) = path.file_stem()?.to_str()?.split_once('-')?;
         let name = Self { sequence: sequence.parse().ok()?, first_index: first.parse().ok()? };
-        // Only the one spelling: `+1-2.wal` parses too.
+        // Accept only the canonical spelling: `+1-2.wal` also parses.
         (path.file_name()? == OsStr::new(&name.file())).then_some(name)
     }
 
@@ -86,11 +79,11 @@ pub(super) struct Segment {
     pub(super) name: Name,
     /// The last entry before the segment, when it was created.
     pub(super) before: Point,
-    /// What the checksums of its records begin with.
+    /// The initial value of its records' checksums.
     pub(super) seed: u32,
     /// Bytes that may be written without allocating space.
     pub(super) allocated: u32,
-    /// Up to where blocks are known to have been written.
+    /// The offset up to which blocks are known to have been written.
     written: u64,
 }
 
@@ -99,8 +92,7 @@ impl Segment {
     ///
     /// # Errors
     ///
-    /// [`WalError::NoSpace`]: nothing is left behind. Other errors: the file may exist, and is
-    /// ignored since no metadata knows it.
+    /// After [`WalError::NoSpace`] no file is left behind. After other errors the file may exist, but is ignored because the metadata does not reference it.
     pub(super) fn create(
         disk: &dyn Disk,
         dir: &Path,
@@ -137,7 +129,7 @@ impl Segment {
         Ok(Self { file, path, name, before, seed, allocated: bytes, written: 0 })
     }
 
-    /// Opens a segment and checks that its header is whole and is what we expect.
+    /// Opens a segment and validates its header.
     pub(super) fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -166,18 +158,17 @@ impl Segment {
     ///
     /// # Errors
     ///
-    /// [`WalError::NoSpace`]: a part of them may be there, which has to be [cut](Self::cut) before anything
-    /// else is written.
+    /// [`WalError::NoSpace`]: the records may be partly written, and must be [erased](Self::cut) before anything else is written.
     pub(super) fn write(&mut self, records: &[u8], offset: u32) -> Result<(), WalError> {
         let failed = WalError::write(&self.path, records.len());
         self.file.write_at(records, u64::from(offset)).map_err(&failed)?;
         let end = u64::from(offset) + records.len() as u64;
-        if end > self.written && records.len() <= AHEAD_OF_MAX {
-            let room = usize::try_from(u64::from(self.allocated) - end).unwrap_or(usize::MAX);
-            let zeros = &AHEAD[..room.min(AHEAD.len())];
+        if end > self.written && records.len() <= ZERO_FILL_WRITE_BYTES_MAX {
+            let remaining = usize::try_from(u64::from(self.allocated) - end).unwrap_or(usize::MAX);
+            let zeros = &ZEROS[..remaining.min(ZEROS.len())];
             match self.file.write_at(zeros, end) {
                 Ok(()) => self.written = end + zeros.len() as u64,
-                // The records are there. Whether there is room for the next is seen then.
+                // The records were written. The next write will detect whether the disk is full.
                 Err(error) if is_full(&error) => {}
                 Err(error) => return Err(failed(error)),
             }
@@ -185,22 +176,19 @@ impl Segment {
         Ok(())
     }
 
-    /// Overwrites what an interrupted write left with zeros, durably, so that the next record finds
-    /// what a new segment has.
+    /// Durably zeroes the remains of an interrupted write, so that the next record is written over zeros as in a new segment.
     pub(super) fn cut(&self, start: u32, end: u32) -> Result<(), WalError> {
-        // The header is overwritten last: it shows that the record is torn, and the cut may be interrupted
-        // too.
+        // Zero the header last: it marks the record as torn, and this operation may be interrupted too.
         let mut torn = vec![0; usize::try_from(end - start).unwrap_or(usize::MAX)];
         let (start, end) = (u64::from(start), u64::from(end));
         let header_end = end.min(start + HEADER_BYTES as u64);
         self.file.read_at(&mut torn, start).map_err(WalError::io("read", &self.path))?;
         let cut = self.zero(header_end, end).and_then(|()| self.zero(start, header_end));
         if cut.is_err() {
-            // Zeros that only the system's memory has would hide what the disk still has: the next
-            // start would not cut it, and it would be back when the machine dies.
+            // Zeros that exist only in the page cache would hide the data still on disk: the next start would not erase it, and it would reappear after a machine crash.
             match self.file.write_at(&torn, start) {
                 Err(error) if !is_full(&error) => {
-                    tracing::error!(file = %self.path.display(), %error, "cannot undo a cut that failed");
+                    tracing::error!(file = %self.path.display(), %error, "cannot undo a failed truncation");
                 }
                 _ => {}
             }
@@ -213,7 +201,7 @@ impl Segment {
         let mut offset = start;
         while offset < end {
             let rest = usize::try_from(end - offset).unwrap_or(usize::MAX);
-            let chunk = &AHEAD[..rest.min(AHEAD.len())];
+            let chunk = &ZEROS[..rest.min(ZEROS.len())];
             let failed = WalError::write(&self.path, chunk.len());
             self.file.write_at(chunk, offset).map_err(failed)?;
             offset += chunk.len() as u64;
@@ -224,23 +212,23 @@ impl Segment {
     /// All bytes of the segment.
     pub(super) fn read(&self) -> Result<Vec<u8>, WalError> {
         let length = usize::try_from(self.allocated).unwrap_or(usize::MAX);
-        // The system's allocator keeps what it gets back in smaller pieces, and every group of the
-        // log would leave a segment's worth of memory behind.
-        let capacity = if length < KEPT_BYTES_MIN { length } else { length.max(GIVEN_BACK_BYTES) };
+        // The allocator retains smaller freed blocks, which would cost one segment's worth of memory for each Raft group of the log service.
+        let capacity =
+            if length < RETAINED_BYTES_MIN { length } else { length.max(RETURNED_TO_OS_BYTES) };
         let mut bytes = Vec::with_capacity(capacity);
         bytes.resize(length, 0);
         self.file.read_at(&mut bytes, 0).map_err(WalError::io("read", &self.path))?;
         Ok(bytes)
     }
 
-    /// The damage at `offset` as an error.
+    /// Builds the error for corruption at `offset`.
     pub(super) fn corrupt(&self, offset: usize, reason: impl ToString) -> WalError {
         let (file, offset) = (self.path.clone(), offset as u64);
         WalError::Corrupt { file, offset, reason: reason.to_string() }
     }
 }
 
-/// The header record of a segment, as found.
+/// The decoded header record of a segment.
 #[derive(Debug)]
 struct Header {
     cluster: [u8; 16],
@@ -280,11 +268,11 @@ impl Header {
             before: before.ok_or_else(|| corrupt("the segment begins at index 0"))?,
             allocated: (allocated >= START)
                 .then_some(allocated)
-                .ok_or_else(|| corrupt("the segment has no room for its own header"))?,
+                .ok_or_else(|| corrupt("the segment is smaller than its header"))?,
         })
     }
 
-    /// Whether it belongs here, under this name.
+    /// Checks that the header matches the directory's identity and the file name.
     fn check(&self, path: &Path, identity: &Identity) -> Result<(), WalError> {
         if self.cluster != *identity.cluster.as_bytes() || self.raft_id != identity.raft_id {
             let cluster = uuid::Uuid::from_bytes(self.cluster);
@@ -318,7 +306,7 @@ fn encode_header(identity: &Identity, name: Name, before: Point, allocated: u32)
     bytes
 }
 
-/// Differs between any two segments of any two directories, as far as 32 bits can.
+/// The checksum seed: unique to each segment and directory, barring 32-bit collisions.
 fn seed(identity: &Identity, name: Name) -> u32 {
     let crc = crc32c::crc32c(identity.cluster.as_bytes());
     let crc = crc32c::crc32c_append(crc, &identity.raft_id.to_le_bytes());
@@ -330,7 +318,7 @@ fn seed(identity: &Identity, name: Name) -> u32 {
 mod tests {
     use super::*;
 
-    /// Only the exact spelling is a name: two spellings would be two names for one segment.
+    /// Only the canonical spelling is accepted; otherwise one segment could have two names.
     #[test]
     fn name_has_one_spelling() {
         let name = Name { sequence: 3, first_index: 41 };

@@ -1,7 +1,6 @@
-//! Syncs what was appended, in one go or while others read the log.
+//! Syncs appended entries, either in one call or while other threads read the WAL.
 //!
-//! A sync may take long, but needs only the file. A caller that shares the log takes what is [`Unsynced`],
-//! syncs it without holding the log, and reports the result. Until then nobody else may write.
+//! A sync can be slow but needs only the file. A caller that shares the WAL obtains an [`Unsynced`], syncs it without holding the WAL, and reports the result. No writes are allowed in between.
 
 use std::io;
 use std::sync::Arc;
@@ -10,23 +9,23 @@ use super::disk::DiskFile;
 use super::error::WalError;
 use super::{Point, Wal};
 
-/// What was appended since the last sync.
+/// The data appended since the last sync.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Unsynced {
-    /// None if there is nothing to do.
+    /// `None` if there is nothing to sync.
     file: Option<Arc<dyn DiskFile>>,
-    /// Which segment, and its end.
+    /// The segment's sequence number and end offset.
     end: (u32, u32),
     last: Point,
 }
 
 impl Unsynced {
-    /// Waits for the disk.
+    /// Syncs the file, blocking until it is durable.
     ///
     /// # Errors
     ///
-    /// What the system says; [`Wal::synced`] has to hear it.
+    /// Any I/O error. It must be passed to [`Wal::synced`].
     #[doc(hidden)]
     pub fn sync(&self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), |file| file.sync_data())
@@ -41,13 +40,13 @@ impl Wal {
     /// [`WalError::Poisoned`]: a write or sync failed, in this call or before. It is unknown which entries
     /// since the last success are on disk.
     pub fn sync(&mut self) -> Result<(), WalError> {
-        self.check_alive()?;
+        self.check_not_poisoned()?;
         let unsynced = self.unsynced();
         let result = unsynced.sync();
         self.synced(&unsynced, result)
     }
 
-    /// What is to be synced.
+    /// Captures the data that needs syncing.
     #[doc(hidden)]
     pub fn unsynced(&self) -> Unsynced {
         let active = self.active();
@@ -58,7 +57,7 @@ impl Wal {
         }
     }
 
-    /// Takes what became of a sync.
+    /// Records the result of a sync.
     ///
     /// # Errors
     ///
@@ -69,13 +68,13 @@ impl Wal {
         unsynced: &Unsynced,
         result: io::Result<()>,
     ) -> Result<(), WalError> {
-        self.check_alive()?;
+        self.check_not_poisoned()?;
         if let Err(error) = result {
             let error = WalError::io("sync", &self.active().path)(error);
             return Err(self.failed(error));
         }
         let end = (self.active().name.sequence, self.offset);
-        assert_eq!(end, unsynced.end, "nobody writes while the log is being synced");
+        assert_eq!(end, unsynced.end, "the WAL must not be written during a sync");
         self.synced_offset = self.offset;
         self.synced_index = unsynced.last.index;
         Ok(())

@@ -1,29 +1,25 @@
 //! The position and the term of each entry.
 //!
-//! The table is complete: twelve bytes for each entry and sixteen for each run of equal terms. A
-//! sparse index would be smaller, but an entry may be replaced by a later record of the same
-//! segment, so offsets do not rise with indexes and scanning from a sparse point would have to
-//! replay replacements. Compaction bounds the table: a million entries take 12 MB.
+//! The table is dense: twelve bytes per entry and sixteen per run of equal terms. A sparse index would be smaller, but an entry may be replaced by a later record of the same segment, so offsets do not rise with indexes and a scan from a sparse point would have to replay replacements. Compaction bounds the table: a million entries take 12 MB.
 //!
-//! Pure. Invariant: positions cover `base.index + 1 ..= last().index` without gaps; runs of terms
-//! begin within that range, in order.
+//! Pure. Invariant: positions cover `base.index + 1 ..= last().index` without gaps; runs of terms start within that range, in order.
 
 use std::collections::VecDeque;
 
 use super::Point;
 
-/// Where the record of an entry lies.
+/// The location of an entry's record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Position {
-    /// Which segment.
+    /// Segment sequence number.
     pub(super) sequence: u32,
-    /// Where in it.
+    /// Byte offset in the segment.
     pub(super) offset: u32,
-    /// Bytes of the entry's data.
+    /// Size of the entry's data.
     pub(super) payload_bytes: u32,
 }
 
-/// See the module.
+/// An in-memory index from entry index to file position and term.
 #[derive(Debug)]
 pub(super) struct Table {
     base: Point,
@@ -33,7 +29,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// No entries; the first will follow `base`.
+    /// An empty table whose first entry will follow `base`.
     pub(super) const fn new(base: Point) -> Self {
         Self { base, positions: VecDeque::new(), runs: VecDeque::new() }
     }
@@ -49,7 +45,7 @@ impl Table {
         Point { index: self.base.index + self.positions.len() as u64, term }
     }
 
-    /// The term at `index`, also at the base.
+    /// The term at `index`, which may be the base.
     pub(super) fn term(&self, index: u64) -> Option<u64> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -59,13 +55,13 @@ impl Table {
         self.runs.get(after.checked_sub(1)?).map(|run| run.term)
     }
 
-    /// Where the entry at `index` lies.
+    /// The location of the entry at `index`.
     pub(super) fn position(&self, index: u64) -> Option<Position> {
         let place = index.checked_sub(self.base.index + 1)?;
         self.positions.get(usize::try_from(place).ok()?).copied()
     }
 
-    /// Puts an entry at `at.index`, in place of everything from there on.
+    /// Inserts an entry at `at.index`, replacing all entries from that index onwards.
     pub(super) fn put(&mut self, at: Point, position: Position) {
         assert!(at.index > self.base.index, "an entry below the base");
         assert!(at.index <= self.last().index + 1, "a gap in the log");
@@ -86,7 +82,7 @@ impl Table {
     }
 
     /// Drops the entries up to `point`, which becomes the base.
-    pub(super) fn forget(&mut self, point: Point) {
+    pub(super) fn compact(&mut self, point: Point) {
         while self.base.index < point.index && self.positions.pop_front().is_some() {
             self.base.index += 1;
         }
@@ -114,9 +110,9 @@ mod tests {
         (0..8).map(|index| table.term(index)).collect()
     }
 
-    /// Runs of terms are cut in the middle by replacement and by forgetting, and stay exact.
+    /// Terms stay correct when replacement or compaction splits a run.
     #[test]
-    fn terms_follow_replacement_and_forgetting() {
+    fn terms_follow_replacement_and_compaction() {
         let mut table = Table::new(Point::default());
         for (index, term) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 4)] {
             table.put(Point { index, term }, position(0));
@@ -130,15 +126,15 @@ mod tests {
         assert_eq!(terms(&table), replaced);
         assert_eq!(table.position(4), Some(position(9)));
 
-        table.forget(Point { index: 2, term: 1 });
+        table.compact(Point { index: 2, term: 1 });
         assert_eq!(terms(&table), [None, None, Some(1), Some(2), Some(5), None, None, None]);
-        table.forget(Point { index: 4, term: 5 });
+        table.compact(Point { index: 4, term: 5 });
         assert_eq!(table.last(), Point { index: 4, term: 5 });
         table.put(Point { index: 5, term: 5 }, position(1));
         assert_eq!(terms(&table), [None, None, None, None, Some(5), Some(5), None, None]);
     }
 
-    /// A new first entry whose term equals the base's still begins a run.
+    /// A new first entry starts a run even if its term equals the base's.
     #[test]
     fn replacing_the_first_entry_keeps_its_term() {
         let mut table = Table::new(Point { index: 3, term: 2 });

@@ -1,46 +1,40 @@
-//! Shell: Whether the system still has what was written and not synced.
+//! Shell: Detects whether unsynced writes are still in the page cache.
 //!
-//! Written bytes are in the system's memory until they are on disk. So they outlive any process, as long as
-//! the kernel runs and the file system stays mounted. Neither has an identity that every process can see, so
-//! several sources are asked:
+//! Written bytes stay in the page cache until they reach the disk, so they outlive any process as long as the kernel runs and the file system stays mounted. Neither has an identity visible to every process, so several sources are combined:
 //!
-//! - The kernel: its boot id; and, since a container may get another one with each start, the time of the
-//!   boot. That is the difference of two clocks of the kernel, which changes only with a reboot or when
-//!   somebody sets the time.
-//! - The file system: the inode of its directory below `/sys/fs`, which is created with every mount, and
-//!   which containers see as well (ext4, xfs, f2fs); for others the id of the mount, as long as the same
-//!   mounts are visible. A file system that failed has to be mounted again.
+//! - The kernel: its boot id and, because a container may get a new id on each start, the boot time. The boot time is the difference between two kernel clocks, and changes only on a reboot or when the clock is set.
+//! - The file system: the inode of its directory under `/sys/fs`, which is recreated on every mount and is visible in containers (ext4, xfs, f2fs). For other file systems, the mount id, which is comparable only within one mount namespace. A failed file system has to be remounted.
 //!
-//! If no source can tell, the kernel counts as restarted, and the file system as still mounted.
+//! If no source is conclusive, the kernel is assumed to have restarted and the file system to be still mounted.
 
 use std::path::Path;
 
 use zmesh_base::platform::fs::{boot_time_micros, mount_id};
 
-/// How exactly the moment of the boot is read.
-const EXACT_MICROS: i64 = 1_000;
+/// Tolerance for comparing boot times.
+const TOLERANCE_MICROS: i64 = 1_000;
 /// A system clock that was never set starts below this value at every boot.
 const CLOCK_IS_SET_MICROS: i64 = 365 * 24 * 3_600 * 1_000_000;
 
-/// What names the time for which a system has had the files of a directory in its memory.
+/// Identifies the period during which the OS has kept a directory's files in its page cache.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Uptime {
-    /// The id of the boot.
+    /// The boot id.
     pub boot: Option<String>,
-    /// The moment of the boot by the system's own clocks, in µs since 1970.
+    /// The boot time according to the system clocks, in µs since the Unix epoch.
     pub booted_micros: Option<i64>,
     /// Identifies the mount of the file system, and the scope in which that number is unique.
     pub mount: Option<(String, u64)>,
 }
 
 impl Uptime {
-    /// Whether everything that was written at the time of `before` is still there.
+    /// Whether everything that had been written at `before` is still present.
     pub fn goes_on_from(&self, before: &Self) -> bool {
         let same_boot = self.boot.is_some() && self.boot == before.boot;
         let same_moment = match (self.booted_micros, before.booted_micros) {
             (Some(a), Some(b)) => {
-                a > CLOCK_IS_SET_MICROS && a.abs_diff(b) <= EXACT_MICROS.unsigned_abs()
+                a > CLOCK_IS_SET_MICROS && a.abs_diff(b) <= TOLERANCE_MICROS.unsigned_abs()
             }
             _ => false,
         };
@@ -51,7 +45,7 @@ impl Uptime {
         (same_boot || same_moment) && same_mount
     }
 
-    /// That of the file system with `dir`.
+    /// Reads the uptime of the file system that contains `dir`.
     pub(super) fn of(dir: &Path, boot: Option<String>) -> Self {
         Self { boot, booted_micros: boot_time_micros(), mount: mount_id(dir) }
     }
@@ -72,10 +66,9 @@ mod tests {
         }
     }
 
-    /// A container that starts again has another boot id, and everything that was written; a machine
-    /// that was down has neither, and a disk that failed under a running system was mounted again.
+    /// A restarted container has a new boot id but keeps the page cache. A reboot loses it, and so does remounting a failed disk.
     #[test]
-    fn memory_lasts_as_long_as_the_kernel_and_the_mount() {
+    fn page_cache_lasts_as_long_as_kernel_and_mount() {
         let before = uptime("a", 0, ("volume", 7));
         assert!(uptime("a", 0, ("volume", 7)).goes_on_from(&before));
         assert!(
@@ -84,29 +77,29 @@ mod tests {
         );
         assert!(uptime("b", 40, ("volume", 7)).goes_on_from(&before), "a container");
         assert!(!uptime("b", 9_000_000, ("volume", 7)).goes_on_from(&before), "a reboot");
-        assert!(!uptime("a", 0, ("volume", 8)).goes_on_from(&before), "mounted again");
+        assert!(!uptime("a", 0, ("volume", 8)).goes_on_from(&before), "remounted");
         assert!(!uptime("b", 0, ("volume", 8)).goes_on_from(&before), "in another container");
     }
 
-    /// Mounts have other ids in every container, and say nothing there.
+    /// Mount ids differ between containers, so they are not compared across namespaces.
     #[test]
-    fn mounts_are_compared_among_those_that_are_seen() {
+    fn mounts_are_compared_within_a_namespace() {
         let before = uptime("a", 0, ("mnt:[1]", 7));
         assert!(uptime("b", 0, ("mnt:[2]", 8)).goes_on_from(&before));
         assert!(!uptime("a", 0, ("mnt:[1]", 8)).goes_on_from(&before));
     }
 
-    /// Without any word of the kernel nothing is certain, and a clock that nobody has set is none.
+    /// Without a boot id or a valid clock, the kernel is assumed to have restarted.
     #[test]
-    fn unknown_kernel_is_in_doubt() {
+    fn unknown_kernel_counts_as_restarted() {
         let unset = Uptime { booted_micros: Some(0), ..Uptime::default() };
         assert!(!Uptime::default().goes_on_from(&Uptime::default()));
         assert!(!unset.goes_on_from(&unset));
     }
 
-    /// The moment of the boot is the same however often it is read, and so is the mount.
+    /// Repeated reads return the same boot time and mount.
     #[test]
-    fn this_system_goes_on() {
+    fn uptime_is_stable_across_reads() {
         let read = || Uptime { boot: None, ..Uptime::of(Path::new("/"), None) };
         let before = read();
         assert!((0..100).all(|_| read().goes_on_from(&before)), "{before:?}");

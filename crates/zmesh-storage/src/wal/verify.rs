@@ -1,9 +1,8 @@
-//! Checks a log without opening it: is every byte what was written, and if not, where?
+//! Verifies a WAL without opening it, and locates any corruption.
 //!
-//! Opening stops at the first damage; this goes on, file by file, so that an operator sees all of it. It
-//! reports what opening would report, since the same code reads.
+//! Opening stops at the first damage. Verification continues file by file, so that an operator sees all of it. Both use the same reader, so they report the same problems.
 //!
-//! Pure but for the disk, which it only reads.
+//! Pure, except that it reads the disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,98 +12,97 @@ use bytes::Bytes;
 
 use super::disk::Disk;
 use super::error::WalError;
-use super::metadata::{Facts, Metadata, SlotState};
+use super::metadata::{Contents, Metadata, SlotState};
 use super::read_only::ReadOnlyDisk;
 use super::recovery::{self, Replay, Survey, offset_of};
 use super::segment::{START, Segment};
 use super::{HardState, Identity, Point};
 
-/// What a file of a replica is.
+/// The type of a file in a replica's directory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FileKind {
-    /// What is no part of a replica, or not any more.
+    /// A file that is not, or no longer, part of the replica.
     Other,
     /// Term, vote, identity.
     Metadata,
-    /// Entries of the log.
+    /// A WAL segment.
     Segment,
-    /// A state.
+    /// A snapshot of the state machine.
     Snapshot,
 }
 
-/// What was found out about a file.
+/// The result of verifying a file.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 #[serde(rename_all = "lowercase", tag = "verdict")]
 pub enum Verdict {
-    /// Every byte is what was written.
+    /// The file is intact.
     Sound,
-    /// Not as it should be, and of no harm: the next start puts it right.
+    /// The file has a harmless defect that the next start repairs.
     Harmless {
-        /// Where it begins.
+        /// The byte offset of the defect.
         offset: u64,
-        /// What it is.
+        /// A description of the defect.
         reason: String,
     },
-    /// Bytes are not what was written, or missing. The replica does not start.
+    /// Data is corrupt or missing. The replica does not start.
     Damaged {
-        /// Where the damage begins.
+        /// The byte offset at which the damage starts.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the damage.
         reason: String,
     },
-    /// It cannot be judged: it belongs to another directory, is newer than this program, or cannot be read.
+    /// The file cannot be verified: it belongs to another directory, has a newer format, or is unreadable.
     Unknown {
-        /// Why.
+        /// Why the file cannot be verified.
         reason: String,
     },
 }
 
-/// One file.
+/// The verification report for one file.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct FileReport {
     /// Its path; `*` stands for an unknown part of the name of a missing file.
     pub file: PathBuf,
-    /// What it is.
+    /// Its type.
     pub kind: FileKind,
     /// Its size; 0 if it is missing.
     pub bytes: u64,
-    /// What is in it, in words.
+    /// A human-readable summary of its contents.
     pub content: String,
-    /// Whether it is whole.
+    /// Whether it is intact.
     #[serde(flatten)]
     pub verdict: Verdict,
 }
 
-/// What was found in the directory of a log.
+/// The verification report for a WAL directory.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LogReport {
-    /// Metadata and segments, in their order.
+    /// The metadata file and the segments, in order.
     pub files: Vec<FileReport>,
-    /// The owner of the log, if the metadata is readable.
+    /// The owner of the WAL, if the metadata is readable.
     pub identity: Option<Identity>,
-    /// How Raft stood.
+    /// The stored Raft hard state.
     pub hard_state: HardState,
-    /// The newest entry that was forgotten.
+    /// The last compacted entry.
     pub compaction: Point,
     /// The last entry, as far as the log could be read.
     pub last: Point,
-    /// Up to which byte the last segment was certainly synced; it may be more.
+    /// The offset up to which the last segment is known to be synced; a lower bound.
     pub synced_offset: u64,
     /// The bootstrap blob.
     pub bootstrap: Bytes,
 }
 
 impl LogReport {
-    /// Whether nothing is damaged, and everything could be judged.
+    /// Whether every file could be verified and none is damaged.
     pub fn is_sound(&self) -> bool {
         let fine = |verdict: &Verdict| matches!(verdict, Verdict::Sound | Verdict::Harmless { .. });
         self.files.iter().all(|file| fine(&file.verdict))
     }
 }
 
-/// Reads the log in `dir` from front to back, and reports all damage. Changes nothing, and does not check
-/// whether a process uses it.
+/// Reads the whole WAL in `dir` and reports all damage. Writes nothing, and does not check whether a process is using it.
 ///
 /// # Errors
 ///
@@ -118,31 +116,35 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReport, WalError> {
         Ok(None) if files.is_empty() => return Ok(report),
         Ok(None) => {
             let (file, offset) = (dir.join("meta"), 0);
-            let reason = "the metadata is missing or empty beside a log".to_owned();
-            report.refuse(&disk, FileKind::Metadata, WalError::Corrupt { file, offset, reason });
+            let reason = "the metadata is missing or empty, but segments exist".to_owned();
+            report.push_error(
+                &disk,
+                FileKind::Metadata,
+                WalError::Corrupt { file, offset, reason },
+            );
             return Ok(report);
         }
         Err(error) => {
-            report.refuse(&disk, FileKind::Metadata, error);
+            report.push_error(&disk, FileKind::Metadata, error);
             return Ok(report);
         }
     };
-    let facts = metadata.facts();
-    report.identity = Some(facts.identity.clone());
-    (report.hard_state, report.compaction) = (facts.hard_state, facts.compaction);
-    report.bootstrap = facts.bootstrap.clone();
-    report.synced_offset = u64::from(facts.tail.offset);
-    report.last = facts.compaction;
-    report.metadata(&disk, dir, facts)?;
-    match recovery::survey(&disk, dir, &files, facts) {
+    let contents = metadata.contents();
+    report.identity = Some(contents.identity.clone());
+    (report.hard_state, report.compaction) = (contents.hard_state, contents.compaction);
+    report.bootstrap = contents.bootstrap.clone();
+    report.synced_offset = u64::from(contents.tail.offset);
+    report.last = contents.compaction;
+    report.metadata(&disk, dir, contents)?;
+    match recovery::survey(&disk, dir, &files, contents) {
         Ok(survey) => report.log(&disk, &survey, &metadata),
-        // It is unknown which files belong to the log, but each may be intact in itself.
+        // It is unknown which files belong to the WAL, but each can be verified individually.
         Err(error) => {
-            report.refuse(&disk, FileKind::Segment, error);
-            let open = |path: &PathBuf| Segment::open(&disk, path, &facts.identity).ok();
+            report.push_error(&disk, FileKind::Segment, error);
+            let open = |path: &PathBuf| Segment::open(&disk, path, &contents.identity).ok();
             for segment in files.iter().filter_map(open) {
                 let mut replay = Replay::after(segment.before);
-                report.segment(&mut replay, &segment, facts);
+                report.segment(&mut replay, &segment, contents);
             }
         }
     }
@@ -150,9 +152,14 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReport, WalError> {
 }
 
 impl LogReport {
-    fn metadata(&mut self, disk: &dyn Disk, dir: &Path, facts: &Facts) -> Result<(), WalError> {
+    fn metadata(
+        &mut self,
+        disk: &dyn Disk,
+        dir: &Path,
+        contents: &Contents,
+    ) -> Result<(), WalError> {
         let slots = Metadata::describe(disk, dir)?;
-        let HardState { term, commit, .. } = facts.hard_state;
+        let HardState { term, commit, .. } = contents.hard_state;
         let generation = slots.iter().map(|slot| match slot {
             SlotState::Valid { generation } => *generation,
             SlotState::Bad | SlotState::Empty => 0,
@@ -161,7 +168,7 @@ impl LogReport {
         let verdict = match slots.iter().position(|slot| *slot == SlotState::Bad) {
             Some(slot) => Verdict::Harmless {
                 offset: Metadata::slot_offset(slot),
-                reason: "one slot is bad, as after a torn write; the other one counts".to_owned(),
+                reason: "one slot is bad, as after a torn write; the other one is used".to_owned(),
             },
             None => Verdict::Sound,
         };
@@ -171,7 +178,7 @@ impl LogReport {
     }
 
     fn log(&mut self, disk: &dyn Disk, survey: &Survey, metadata: &Metadata) {
-        let facts = metadata.facts();
+        let contents = metadata.contents();
         let Some(oldest) = survey.segments.front() else { return };
         let mut replay = Replay::after(oldest.before);
         let (mut whole, mut sealed): (bool, Option<&Segment>) = (true, None);
@@ -180,19 +187,19 @@ impl LogReport {
                 && let Err(error) = replay.check_sealed(sealed, segment)
             {
                 whole = false;
-                self.refuse(disk, FileKind::Segment, error);
+                self.push_error(disk, FileKind::Segment, error);
             }
             if !whole {
-                // The part before is damaged, so the rest is judged without it.
+                // An earlier segment is damaged, so verify this one independently of it.
                 replay = Replay::after(segment.before);
             }
-            whole &= self.segment(&mut replay, segment, facts);
+            whole &= self.segment(&mut replay, segment, contents);
             sealed = Some(segment);
         }
         if let Some(active) = sealed.filter(|_| whole)
-            && let Err(error) = replay.check_end(active, facts)
+            && let Err(error) = replay.check_end(active, contents)
         {
-            self.refuse(disk, FileKind::Segment, error);
+            self.push_error(disk, FileKind::Segment, error);
         }
         if replay.table.last().index >= self.last.index {
             self.last = replay.table.last();
@@ -204,10 +211,10 @@ impl LogReport {
         }
     }
 
-    /// Reads the records of a segment; whether they are whole.
-    fn segment(&mut self, replay: &mut Replay, segment: &Segment, facts: &Facts) -> bool {
+    /// Reads the records of a segment and returns whether they are intact.
+    fn segment(&mut self, replay: &mut Replay, segment: &Segment, contents: &Contents) -> bool {
         replay.torn = 0;
-        let read = replay.segment(segment, facts);
+        let read = replay.segment(segment, contents);
         let (first, last) = (segment.name.first_index, replay.table.last().index);
         let content = match offset_of(replay.offset) > offset_of(START) {
             true => format!("entries {first} to {last}"),
@@ -221,7 +228,7 @@ impl LogReport {
             Ok(()) if replay.torn > 0 => Verdict::Harmless {
                 offset: u64::from(replay.offset),
                 reason: format!(
-                    "{} bytes of a torn write that was never acknowledged; the next start cuts them",
+                    "{} bytes of a torn write that was never acknowledged; the next start truncates them",
                     replay.torn
                 ),
             },
@@ -231,8 +238,8 @@ impl LogReport {
         whole
     }
 
-    /// Notes an error about a file.
-    fn refuse(&mut self, disk: &dyn Disk, kind: FileKind, error: WalError) {
+    /// Adds an error about a file to the report.
+    fn push_error(&mut self, disk: &dyn Disk, kind: FileKind, error: WalError) {
         let file = match &error {
             WalError::Corrupt { file, .. }
             | WalError::DuplicateSegment { file, .. }
@@ -268,7 +275,7 @@ impl LogReport {
 }
 
 impl Verdict {
-    /// Converts an error about a file. The remedy in its text is left to the reader of the report.
+    /// Converts an error about a file, omitting the recovery advice in its message.
     fn of(error: WalError) -> Self {
         match error {
             WalError::Corrupt { offset, reason, .. } => Self::Damaged { offset, reason },
@@ -288,7 +295,7 @@ impl Verdict {
             WalError::Io { operation, source, .. }
                 if source.kind() == io::ErrorKind::UnexpectedEof =>
             {
-                let reason = format!("it is cut short: cannot {operation} it");
+                let reason = format!("it is truncated: cannot {operation} it");
                 Self::Damaged { offset: 0, reason }
             }
             error @ (WalError::BelowCommit { .. }

@@ -1,14 +1,13 @@
-//! The newest entries, in memory, so that followers that keep up cause no disk reads.
+//! Caches the newest entries in memory, so that up-to-date followers cause no disk reads.
 //!
-//! Pure. Invariant: the entries are without gaps up to the last one of the log, and take no more than the
-//! allowed bytes, except that the newest entry is always kept.
+//! Pure. Invariant: the entries are contiguous, end with the last entry of the log, and stay within the byte limit, except that the newest entry is always kept.
 
 use std::collections::VecDeque;
 
 use super::Entry;
 use super::record::encoded_bytes;
 
-/// See the module.
+/// A size-bounded cache of the tail of the log.
 #[derive(Debug)]
 pub(super) struct Window {
     entries: VecDeque<Entry>,
@@ -27,7 +26,7 @@ impl Window {
         self.entries.get(usize::try_from(place).ok()?)
     }
 
-    /// Adds an entry in place of everything from its index on; the oldest give way.
+    /// Adds an entry, replacing all entries from its index onwards, and evicts the oldest if over the limit.
     pub(super) fn push(&mut self, entry: Entry) {
         while self.entries.back().is_some_and(|last| last.index >= entry.index) {
             let last = self.entries.pop_back();
@@ -41,7 +40,7 @@ impl Window {
     }
 
     /// Drops the entries up to and including `index`.
-    pub(super) fn forget(&mut self, index: u64) {
+    pub(super) fn compact(&mut self, index: u64) {
         while self.entries.front().is_some_and(|first| first.index <= index) {
             self.pop_front();
         }
@@ -67,7 +66,7 @@ mod tests {
 
     /// Each entry here takes forty bytes, so three fit into the window.
     #[test]
-    fn oldest_entries_give_way_and_replaced_ones_vanish() {
+    fn oldest_and_replaced_entries_are_evicted() {
         let mut window = Window::new(120);
         for index in 1..=5 {
             window.push(entry(index, 1));
@@ -77,7 +76,7 @@ mod tests {
         window.push(entry(4, 2));
         assert_eq!(window.entry(4), Some(&entry(4, 2)));
         assert_eq!((window.entry(5), window.bytes), (None, 80));
-        window.forget(3);
+        window.compact(3);
         assert_eq!((window.entry(3), window.bytes), (None, 40));
     }
 

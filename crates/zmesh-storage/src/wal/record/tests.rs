@@ -1,4 +1,4 @@
-//! The format survives any bytes, and tells torn from changed.
+//! The parser handles arbitrary input and distinguishes torn writes from corruption.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use super::*;
 const SEED: u32 = 0x5EED;
 
 fn entry(index: u64, payload_bytes: usize) -> Entry {
-    // Never zero, so that a missing byte always shows.
+    // Never zero, so that a missing byte is always detectable.
     let data = (0..payload_bytes).map(|at| u8::try_from(at % 255).unwrap() + 1).collect::<Vec<_>>();
     Entry { term: 7, index, kind: EntryKind::Normal, data: Bytes::from(data) }
 }
@@ -37,7 +37,7 @@ fn walk(bytes: &[u8]) -> (Vec<u64>, Step<'_>) {
     }
 }
 
-/// The bytes of format version 1 must not change: logs on disk outlive the program.
+/// Format version 1 must not change: existing WALs have to stay readable.
 #[test]
 fn format_is_as_documented() {
     let entry =
@@ -52,20 +52,20 @@ fn format_is_as_documented() {
     assert_eq!(&bytes[32..], b"abc\0\0\0\0\0");
     let crc = crc32c::crc32c_append(crc32c::crc32c_append(SEED, &bytes[..4]), &bytes[8..35]);
     assert_eq!(bytes[4..8], crc.to_le_bytes());
-    let (parsed, taken) = parse(&bytes, SEED).unwrap();
-    assert_eq!((parsed, taken), (Record::entry(&entry, 64), 40));
+    let (parsed, padded_bytes) = parse(&bytes, SEED).unwrap();
+    assert_eq!((parsed, padded_bytes), (Record::entry(&entry, 64), 40));
 }
 
-/// A record of another segment is no record here, wherever it was copied to.
+/// A record copied from another segment is invalid.
 #[test]
-fn record_of_another_segment_is_not_taken() {
+fn record_of_another_segment_is_rejected() {
     let (bytes, _) = segment([10, 20, 30]);
     assert_eq!(parse(&bytes, SEED + 1), Err(Damage::Header));
 }
 
-/// Any single bit that changes is noticed, also in the padding and in the header.
+/// Every single-bit error is detected, including in the padding and the header.
 #[test]
-fn every_flipped_bit_is_noticed_and_called_corrupt() {
+fn every_flipped_bit_is_classified_as_corrupt() {
     let (bytes, ends) = segment([10, 700, 30]);
     for bit in ends[1] * 8..ends[2] * 8 {
         let mut damaged = bytes.clone();
@@ -74,11 +74,11 @@ fn every_flipped_bit_is_noticed_and_called_corrupt() {
         assert_eq!(found, [1], "bit {bit}");
         let Step::Damaged { offset, .. } = stop else { panic!("bit {bit} ended the log") };
         assert_eq!(offset, ends[1]);
-        assert_eq!(judge(&damaged, SEED, offset), Cause::Corrupt, "bit {bit}");
+        assert_eq!(classify(&damaged, SEED, offset), Cause::Corrupt, "bit {bit}");
     }
 }
 
-/// A crash leaves a prefix of the write: what was complete stays, the rest is called torn.
+/// A crash leaves a prefix of the write: complete records survive and the rest is classified as torn.
 #[test]
 fn every_prefix_of_the_last_write_is_torn_or_ends() {
     let (bytes, ends) = segment([10, 700, 1_100]);
@@ -89,15 +89,15 @@ fn every_prefix_of_the_last_write_is_torn_or_ends() {
         match stop {
             Step::End { offset } => assert!(ends.contains(&offset), "end {end}"),
             Step::Damaged { offset, .. } => {
-                assert_eq!(judge(&torn, SEED, offset), Cause::Torn, "end {end}");
+                assert_eq!(classify(&torn, SEED, offset), Cause::Torn, "end {end}");
             }
-            Step::Record { .. } => unreachable!("walk stops at no record"),
+            Step::Record { .. } => unreachable!("`walk` never stops at a valid record"),
         }
         assert_eq!(found.len(), ends[1..].iter().filter(|at| whole(&bytes, **at, end)).count());
     }
 }
 
-/// Whether losing the bytes from `end` on cost the record that ends at `at` nothing but zeros.
+/// Whether the record that ends at `at` is still intact after the bytes from `end` onwards are zeroed.
 fn whole(bytes: &[u8], at: usize, end: usize) -> bool {
     at <= end || is_zero(&bytes[end..at])
 }
@@ -108,13 +108,13 @@ fn lost_sector_below_a_later_sync_is_corrupt() {
     let (mut bytes, ends) = segment([2_000, 10, 10]);
     bytes[512..1_024].fill(0);
     assert!(matches!(walk(&bytes).1, Step::Damaged { offset: 0, .. }));
-    assert_eq!(judge(&bytes, SEED, 0), Cause::Corrupt);
+    assert_eq!(classify(&bytes, SEED, 0), Cause::Corrupt);
     bytes[ends[1]..].fill(0);
-    assert_eq!(judge(&bytes, SEED, 0), Cause::Torn);
+    assert_eq!(classify(&bytes, SEED, 0), Cause::Torn);
 }
 
 proptest! {
-    /// Whatever a disk returns, walking it ends, and nothing is read beyond it.
+    /// Walking arbitrary bytes terminates and stays in bounds.
     #[test]
     fn any_bytes_are_walked_without_panic(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..2_000),
@@ -134,14 +134,14 @@ proptest! {
                 }
                 Step::End { .. } => break,
                 Step::Damaged { offset, .. } => {
-                    judge(&bytes, SEED, offset);
+                    classify(&bytes, SEED, offset);
                     break;
                 }
             }
         }
     }
 
-    /// Every subset of the sectors of the last write either shows nothing or is called torn.
+    /// Losing any subset of the sectors of the last write is either invisible or classified as torn.
     #[test]
     fn any_lost_sectors_of_the_last_write_are_torn(
         sizes in proptest::array::uniform3(0_usize..3_000),
@@ -159,7 +159,7 @@ proptest! {
         let (found, stop) = walk(&bytes);
         prop_assert!(!found.is_empty(), "the synced record is gone");
         if let Step::Damaged { offset, .. } = stop {
-            prop_assert_eq!(judge(&bytes, SEED, offset), Cause::Torn);
+            prop_assert_eq!(classify(&bytes, SEED, offset), Cause::Torn);
         }
         if let Step::End { .. } = stop {
             prop_assert!(found.len() == 3 || bytes != whole);
