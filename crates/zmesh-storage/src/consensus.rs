@@ -1,15 +1,10 @@
-//! Consensus: which entries are committed, who leads, and when a read may be answered.
+//! Raft consensus: commits entries, elects leaders and confirms reads.
 //!
-//! Wraps the `raft` crate, which decides. Inputs are time, messages, proposals, read rounds and confirmed
-//! writes. Outputs come in order: [`Consensus::poll`] returns entries to persist and entries that are
-//! committed, [`Consensus::take_frames`] what to send. A message that promises something leaves only after
-//! [`Consensus::persisted`] has confirmed the write that it depends on.
+//! This wraps the `raft` crate, which implements the algorithm. Inputs are time, messages, proposals, read rounds and write confirmations. Outputs are ordered: [`Consensus::poll`] returns entries to persist and committed entries, and [`Consensus::take_frames`] returns frames to send. A message that depends on a write, such as a vote, is sent only after [`Consensus::persisted`] has confirmed that write.
 //!
-//! This module adds what the crate leaves to its users: our own codec ([`wire`]), a check that refuses
-//! messages on which it would panic (`validate`), seeded election timeouts, and the rules that its membership
-//! changes need (see `apply_membership` and `leave_joint`).
+//! This module adds what the crate leaves to its users: a codec ([`wire`]), validation that rejects messages on which the crate would panic (`validate`), seeded election timeouts, and the extra rules for membership changes (see `apply_membership` and `leave_joint`).
 //!
-//! Pure: time and randomness come from outside; the only I/O is reading the [`Log`].
+//! Pure: time and randomness are passed in; the only I/O is reading the [`Log`].
 
 mod commit;
 mod install;
@@ -47,15 +42,15 @@ use crate::id::Incarnation;
 pub use crate::member::{FollowerState, Role};
 use crate::time::Time;
 use crate::wal;
-use commit::Telling;
-use lease::{Lease, Promise, Reign};
+use commit::CommitBroadcast;
+use lease::{Lease, LeaseEpoch, Promise};
 use membership::{Bootstrap, Change, Membership};
 use outbox::Outbox;
 use report::Report;
 use storage::{Window, entry_to_log, membership_entry};
 use wire::Envelope;
 
-/// One replica's part in the consensus. See the [module](self).
+/// The Raft state machine of one replica. The [module documentation](self) describes how to drive it.
 pub struct Consensus<L: Log> {
     node: RawNode<Window<L>>,
     cluster: Uuid,
@@ -67,33 +62,33 @@ pub struct Consensus<L: Log> {
     membership_changes: u64,
     /// Raft ids of replicas that are not members yet, but may send messages.
     admitted: BTreeSet<u64>,
-    /// Raft ids of members that were removed since the start, as far as was applied.
+    /// Raft ids of members whose removal was applied since startup.
     removed: BTreeSet<u64>,
     ticked: Time,
-    /// The time of the last turn.
+    /// The time passed to the last `tick`.
     now: Time,
-    telling: Telling,
-    /// Ticks since the start.
+    commit_broadcast: CommitBroadcast,
+    /// Ticks since startup.
     ticks: usize,
-    /// The tick in which each replica was last heard, by raft id.
-    heard: BTreeMap<u64, usize>,
-    /// Term, role and leader for which the present election timeout was drawn.
-    drawn_for: (u64, StateRole, u64),
+    /// The tick at which each replica last sent a message, by raft id.
+    last_heard: BTreeMap<u64, usize>,
+    /// Term, role and leader for which the current election timeout was chosen.
+    timeout_key: (u64, StateRole, u64),
     election_ticks: usize,
     read_rounds: u64,
     lease: Lease,
     promise: Promise,
-    /// The newest number that the crate assigned.
+    /// The number of the latest `Ready` from the `raft` crate.
     newest: u64,
-    /// Term and vote as last handed out for writing, and the number of that write.
+    /// The term and vote last submitted for writing, and the number of that write.
     durable: (u64, u64),
     durable_with: u64,
-    /// Writes handed out and not confirmed, with index and term of the last entry of each.
+    /// Unconfirmed writes, each with the index and term of its last entry.
     writing: VecDeque<(u64, Option<(u64, u64)>)>,
-    /// Messages that wait for the write with this number, in order.
+    /// Messages waiting for the write with the given number, in order.
     held: VecDeque<(u64, Vec<Message>)>,
     outbox: Outbox,
-    /// The newest snapshot from which a leader told this replica to continue.
+    /// The latest snapshot that a leader offered to this replica.
     offer: Option<Offer>,
     /// Followers that were offered a snapshot.
     offered: Vec<(u64, Snapshot)>,
@@ -101,17 +96,17 @@ pub struct Consensus<L: Log> {
     has_room: bool,
     /// The last report of each other member, by raft id.
     reports: BTreeMap<u64, Report>,
-    /// Whether this replica syncs what it confirms, and which others announced that they do not, by raft id.
+    /// Whether this replica syncs writes before confirming them, and the raft ids of replicas that announced they do not.
     synced: bool,
     unsynced: BTreeSet<u64>,
 }
 
 impl<L: Log> Consensus<L> {
-    /// Starts from what is on disk; [`Self::poll`] returns the committed entries again.
+    /// Starts from the state on disk. [`Self::poll`] returns the committed entries again.
     ///
     /// # Errors
     ///
-    /// [`StartError`]: the options or the disk's content cannot be used.
+    /// [`StartError`]: the options or the stored state are invalid.
     pub fn new(setup: Setup<L>) -> Result<Self, StartError> {
         setup.options.check()?;
         if setup.raft_id == 0 {
@@ -126,7 +121,9 @@ impl<L: Log> Consensus<L> {
             });
         }
         if setup.hard_state.term < start.term || setup.hard_state.commit > last {
-            return Err(StartError::Inconsistent { what: "hard state does not fit the log" });
+            return Err(StartError::Inconsistent {
+                what: "hard state is inconsistent with the log",
+            });
         }
         let membership = match &setup.snapshot {
             Some(snapshot) => snapshot.membership.clone(),
@@ -155,10 +152,10 @@ impl<L: Log> Consensus<L> {
             removed: BTreeSet::new(),
             ticked: setup.now,
             now: setup.now,
-            telling: Telling::default(),
+            commit_broadcast: CommitBroadcast::default(),
             ticks: 0,
-            heard: BTreeMap::new(),
-            drawn_for: (0, StateRole::Follower, 0),
+            last_heard: BTreeMap::new(),
+            timeout_key: (0, StateRole::Follower, 0),
             read_rounds: 0,
             lease,
             promise,
@@ -180,15 +177,11 @@ impl<L: Log> Consensus<L> {
         Ok(consensus)
     }
 
-    /// Lets time pass. Returns whether this replica was paused for longer than half an election timeout, so
-    /// that what it knows of the others may be old.
+    /// Advances the clock. Returns whether this replica was paused for more than half an election timeout, in which case its view of the other replicas may be stale.
     ///
-    /// A pause of this replica must not count as silence of the others: at most half an election timeout
-    /// passes at once.
+    /// One call advances Raft by at most half an election timeout, so that a local pause is not mistaken for silence from the other replicas.
     ///
-    /// The clock steps at whole intervals after the time at which this replica was created, and a leader
-    /// sends heartbeats at whole heartbeat intervals. So replicas of one process that share a clock, and were
-    /// created at a whole interval, send them at the same moments.
+    /// Ticks occur at whole intervals after this replica's creation time, and a leader sends heartbeats at whole heartbeat intervals. Replicas in one process that share a clock and were created on an interval boundary therefore send their heartbeats simultaneously.
     pub fn tick(&mut self, now: Time) -> bool {
         let interval = self.options.tick_interval;
         let elapsed = now.saturating_since(self.ticked);
@@ -201,23 +194,26 @@ impl<L: Log> Consensus<L> {
         for left in (0..due.min(limit)).rev() {
             self.tick_once(last - u128::from(left));
         }
-        self.go_on_sending();
-        self.tell_commit(now);
+        self.resume_catch_up();
+        self.broadcast_commit(now);
         elapsed > self.options.election_timeout_min / 2
     }
 
-    /// When [`Self::tick`] has something to do next.
+    /// When [`Self::tick`] must next be called.
     pub fn poll_timeout(&self) -> Time {
         let tick = self.ticked + self.options.tick_interval;
-        self.telling.due.into_iter().chain(self.outbox.poll_timeout()).fold(tick, Time::min)
+        self.commit_broadcast
+            .due
+            .into_iter()
+            .chain(self.outbox.poll_timeout())
+            .fold(tick, Time::min)
     }
 
-    /// Takes a frame that arrived on the authenticated link of the replica `from`.
+    /// Handles a frame received on the authenticated link of replica `from`.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]: the frame or a message in it is not acceptable, and was counted. Messages before it were
-    /// handled; the rest counts as lost.
+    /// [`Refusal`]: the frame or one of its messages was rejected and counted. Earlier messages in the frame were handled; the rest are treated as lost.
     pub fn handle_frame(&mut self, from: u64, frame: &Bytes) -> Result<(), Refusal> {
         let result = self.step_frame(from, frame);
         if let Err(refusal) = &result {
@@ -226,7 +222,7 @@ impl<L: Log> Consensus<L> {
         result
     }
 
-    /// Whether a replica may send anything here.
+    /// Checks that a replica is a member or has been admitted.
     #[doc(hidden)]
     pub fn check_sender(&self, from: u64) -> Result<(), Refusal> {
         if self.membership.contains(from) || self.admitted.contains(&from) {
@@ -235,13 +231,13 @@ impl<L: Log> Consensus<L> {
         Err(Refusal::NotMember { from })
     }
 
-    /// Counts a refused frame that belongs to the replicas but not to the consensus.
+    /// Counts a rejected replica frame that is not a Raft frame.
     #[doc(hidden)]
     pub fn count(&mut self, refusal: &Refusal) {
         self.refusals.count(refusal);
     }
 
-    /// Proposes entries, all in one message; returns the index of the first and their term.
+    /// Proposes entries as one batch; returns the index of the first and their term.
     ///
     /// # Errors
     ///
@@ -251,13 +247,13 @@ impl<L: Log> Consensus<L> {
         self.propose_entries(commands.into_iter().map(entry).collect())
     }
 
-    /// Proposes a change of the membership; an empty one ends a joint membership.
+    /// Proposes a membership change. An empty change leaves joint consensus.
     ///
     /// # Errors
     ///
     /// [`ProposeError`]: it was not proposed.
     pub fn propose_changes(&mut self, changes: &[Change]) -> Result<(u64, u64), ProposeError> {
-        // The crate would silently replace such a proposal by an empty entry.
+        // The `raft` crate would silently replace such a proposal with an empty entry.
         let pending = self.node.raft.has_pending_conf();
         if pending || self.membership.is_joint() != changes.is_empty() {
             return Err(ProposeError::ChangePending);
@@ -267,10 +263,7 @@ impl<L: Log> Consensus<L> {
         self.propose_entries(vec![membership_entry(data, context)])
     }
 
-    /// Proposes that the members agree on a feature level, which each of them must support. It takes the
-    /// place of a change of members in the log, so no such change is in progress at the same time: the
-    /// members are the same when it is proposed and when it is applied. And since it is not a command, only a
-    /// leader can propose it.
+    /// Proposes a feature level, which every member must support. The entry counts as a membership change, so no other change can be in progress: the members are the same when it is proposed and when it is applied. It is not a command, so only a leader can propose it.
     ///
     /// # Errors
     ///
@@ -283,104 +276,95 @@ impl<L: Log> Consensus<L> {
         if self.node.raft.has_pending_conf() {
             return Err(ProposeError::ChangePending);
         }
-        // The crate only accepts a change of members, so it is shown one that changes nothing.
+        // The `raft` crate requires a membership change, so pass it a no-op.
         let data = membership::encode_conf_change(&[Change::Add(me)]);
         self.propose_entries(vec![membership_entry(data, membership::encode_level(level))])
     }
 
-    /// Begins a read round, which asks a quorum whether this replica still leads. Its number is returned in
-    /// [`Output::reads`] once that is confirmed. `None` if no round can begin: this replica does not lead,
-    /// has not yet committed an entry of its term, or has too many rounds in progress.
+    /// Starts a read round, which asks a quorum to confirm that this replica is still the leader. Once confirmed, the round's number is returned in [`Output::reads`]. Returns `None` if this replica is not the leader, has not yet committed an entry in its term, or has too many rounds in flight.
     ///
-    /// The mark of a round is never reused, not even after a restart: an answer to an old round must not
-    /// confirm a new one.
+    /// A round's context is never reused, even after a restart, so a response to an old round cannot confirm a new one.
     pub fn begin_read(&mut self) -> Option<u64> {
         let raft = &self.node.raft;
-        let room = raft.pending_read_count() < self.options.read_rounds_max;
-        if self.role() != Role::Leader || !room || !raft.commit_to_current_term() {
+        let has_capacity = raft.pending_read_count() < self.options.read_rounds_max;
+        if self.role() != Role::Leader || !has_capacity || !raft.commit_to_current_term() {
             return None;
         }
         self.read_rounds += 1;
-        let mut mark = self.incarnation.0.to_le_bytes().to_vec();
-        mark.extend_from_slice(&self.read_rounds.to_le_bytes());
-        self.lease.asked(self.read_rounds, self.reign(), self.now);
-        self.node.read_index(mark);
+        let mut context = self.incarnation.0.to_le_bytes().to_vec();
+        context.extend_from_slice(&self.read_rounds.to_le_bytes());
+        self.lease.start_round(self.read_rounds, self.epoch(), self.now);
+        self.node.read_index(context);
         self.after_call();
         Some(self.read_rounds)
     }
 
-    /// Whether no other replica can lead as of the last [`tick`](Self::tick), provided that no clock runs
-    /// twice as fast as another: everything that was ever acknowledged is committed here.
+    /// Whether this replica holds the read lease as of the last [`tick`](Self::tick). If so, and provided that no clock runs twice as fast as another, no other replica can be leader and every acknowledged write is committed here.
     pub fn holds_lease(&self) -> bool {
         let steady = !self.membership.is_joint() && !self.node.raft.has_pending_conf();
-        self.role() == Role::Leader && steady && self.lease.holds(self.reign(), self.now)
+        self.role() == Role::Leader && steady && self.lease.holds(self.epoch(), self.now)
     }
 
-    /// Whether the lease ends soon, and no read round is in progress that would extend it.
+    /// Whether the lease expires soon and no read round in flight would extend it.
     pub fn is_lease_due(&self) -> bool {
         self.lease.is_due(self.now)
     }
 
-    fn reign(&self) -> Reign {
-        Reign { term: self.term(), membership_changes: self.membership_changes }
+    fn epoch(&self) -> LeaseEpoch {
+        LeaseEpoch { term: self.term(), membership_changes: self.membership_changes }
     }
 
-    /// Hands the leadership to a voter, if this replica leads. It may fail silently: the leadership
-    /// then stays, and proposals are accepted again after an election timeout.
+    /// Transfers leadership to a voter, if this replica is the leader. The transfer may fail silently: this replica then remains leader and accepts proposals again after an election timeout.
     pub fn transfer(&mut self, to: u64) {
         if self.role() == Role::Leader {
-            self.lease.hand_over(self.term());
+            self.lease.record_transfer(self.term());
             self.node.transfer_leader(to);
             self.after_call();
         }
     }
 
-    /// Whether this replica is handing the leadership over, and takes no proposals meanwhile.
+    /// Whether a leadership transfer is in progress. Proposals are rejected meanwhile.
     pub fn is_transferring(&self) -> bool {
         self.transferee().is_some()
     }
 
-    /// To whom this replica is handing the leadership over.
+    /// The target of the leadership transfer in progress.
     pub fn transferee(&self) -> Option<u64> {
         self.node.raft.lead_transferee
     }
 
-    /// Says whether the disk has room for more entries. Without room, entries from a leader are treated as
-    /// lost, and the leader repeats them.
+    /// Sets whether the disk has space for more entries. While it is full, entries from a leader are dropped and the leader resends them.
     pub fn set_room(&mut self, has_room: bool) {
         self.has_room = has_room;
     }
 
-    /// Sets whether this replica syncs what it confirms as persisted [default: true]; every frame tells the
-    /// others.
+    /// Sets whether this replica syncs writes before confirming them [default: true]. Every frame announces the setting to the other replicas.
     pub fn set_synced(&mut self, synced: bool) {
         self.synced = synced;
     }
 
-    /// Whether this replica syncs what it confirms as persisted.
+    /// Whether this replica syncs writes before confirming them.
     pub fn is_synced(&self) -> bool {
         self.synced
     }
 
-    /// Whether every copy that may count for a quorum is synced: this replica's, and those of all voters that
-    /// were heard. A voter that was never heard has confirmed nothing.
+    /// Whether every replica that may count towards a quorum syncs its writes: this one, and every voter it has heard from. A voter that never sent a message has acknowledged nothing.
     pub fn is_durable(&self) -> bool {
         self.synced && !self.unsynced.iter().any(|raft_id| self.membership.is_voter(*raft_id))
     }
 
-    /// Says that messages to this replica were probably lost.
+    /// Reports that messages to the given replica were probably lost.
     pub fn unreachable(&mut self, raft_id: u64) {
         self.node.report_unreachable(raft_id);
         self.after_call();
     }
 
-    /// Accepts a replica that is not a member yet, as far as was applied here. A replica that lags must be
-    /// able to hear leaders that joined later; its owner has checked their handshake.
+    /// Accepts messages from a replica that is not yet a member according to the applied log. A lagging replica must accept leaders that joined later; the owner has verified their handshake.
     pub fn admit(&mut self, raft_id: u64) {
         self.admitted.insert(raft_id);
     }
 
-    /// Whether a member with this raft id was removed since this replica has started. It never comes back.
+    /// Whether the member with this raft id was removed since startup. It can never rejoin.
     pub fn was_removed(&self, raft_id: u64) -> bool {
         self.removed.contains(&raft_id)
     }
@@ -390,9 +374,9 @@ impl<L: Log> Consensus<L> {
         self.admitted.contains(&raft_id)
     }
 
-    /// The next output, until there is none. Call it after every input.
+    /// Returns the next output, if any. After every input, call this until it returns `None`.
     pub fn poll(&mut self) -> Option<Output> {
-        self.rely_on_others();
+        self.expose_committed();
         if self.failure().is_some() || !self.node.has_ready() {
             return None;
         }
@@ -407,7 +391,7 @@ impl<L: Log> Consensus<L> {
         self.newest = number;
         let changes = committed.iter().any(|entry| entry.kind == wal::EntryKind::Membership);
         let persist = self.write(number, &entries, changes);
-        // A leader may send before its own write, but not in a term that it could forget.
+        // A leader may send before its own write completes, but only once its term is durable.
         match self.is_term_durable() {
             true => self.post(now),
             false => self.held.push_back((number, now)),
@@ -424,15 +408,15 @@ impl<L: Log> Consensus<L> {
         Some(Output { persist, committed, apply_after_persist: changes, reads })
     }
 
-    /// Says that everything up to and including `index` has been applied.
+    /// Reports that all entries up to and including `index` have been applied.
     pub fn applied(&mut self, index: u64) {
         self.node.advance_apply_to(index);
         self.after_call();
     }
 
-    /// Applies an entry of the kind [`Membership`](wal::EntryKind::Membership), in its turn.
+    /// Applies an entry of kind [`Membership`](wal::EntryKind::Membership). Call it in log order.
     ///
-    /// An invalid entry changes nothing, on all replicas alike.
+    /// An invalid entry is a no-op on every replica.
     pub fn apply_membership(&mut self, entry: &wal::Entry) {
         if let Some(level) = membership::decode_level(&entry.data) {
             return self.membership.agree(level);
@@ -447,10 +431,9 @@ impl<L: Log> Consensus<L> {
             Change::Add(_) => None,
             Change::Remove(raft_id) => Some(*raft_id),
         }));
-        // A new member has not been heard yet, whatever its old raft id has sent.
-        self.heard.retain(|raft_id, _| !self.removed.contains(raft_id));
-        // The crate lets a removed leader lead on, where it would panic on its own progress or prevent an
-        // election.
+        // A re-added node counts as inactive, regardless of what its old raft id sent.
+        self.last_heard.retain(|raft_id, _| !self.removed.contains(raft_id));
+        // The `raft` crate keeps a removed leader in office, where it would panic on its missing progress entry or prevent an election.
         if !self.membership.is_voter(self.raft_id) && self.role() != Role::Follower {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -458,18 +441,16 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// One step of the clock; `number` counts the steps since the start of the clock.
+    /// Performs one Raft tick. `number` counts ticks since the clock's origin.
     fn tick_once(&mut self, number: u128) {
         self.ticks += 1;
         let would_campaign = self.node.raft.election_elapsed + 1 >= self.election_ticks;
         let is_bound = would_campaign && self.promise.holds(self.now);
         if self.role() != Role::Leader && (self.is_behind() || is_bound) {
-            // If its own disk is behind it must not win, which the crate relies on; and if it has promised a
-            // leader its time, it must not call an election.
+            // The `raft` crate assumes that a replica with unpersisted entries cannot win an election. A replica that has promised a leader not to vote must not start one.
             return;
         }
-        // The crate counts from the election. The steps that are missing to the common rhythm are made at
-        // once, so that the first heartbeat is early and no later one is.
+        // The `raft` crate counts heartbeats from the election. Catch up to the shared phase immediately, so that only the first heartbeat is early.
         let heartbeat_ticks = self.options.heartbeat_ticks();
         let beat = (number - 1) % heartbeat_ticks.max(1) as u128;
         while self.role() == Role::Leader && (self.node.raft.heartbeat_elapsed() as u128) < beat {
@@ -478,14 +459,13 @@ impl<L: Log> Consensus<L> {
         }
         self.node.tick();
         self.after_call();
-        self.repeat_commit();
-        self.repeat_transfer();
+        self.resend_commit();
+        self.resend_transfer();
         self.leave_joint();
     }
 
-    /// The crate tells a successor once to take over. That may be lost, and a successor ignores it until it
-    /// has applied all changes of members and of the feature level.
-    fn repeat_transfer(&mut self) {
+    /// Resends `MsgTimeoutNow`, which the `raft` crate sends only once. It may be lost, and the transferee ignores it until it has applied all membership and feature level changes.
+    fn resend_transfer(&mut self) {
         let Some(to) = self.transferee() else { return };
         let matched = self.node.raft.prs().get(to).map(|progress| progress.matched);
         if matched == Some(self.last_index()) {
@@ -493,9 +473,9 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Sends followers the next portion of the entries that they lack. Their answers request the rest of it.
-    fn go_on_sending(&mut self) {
-        if !self.node.store().next_portion() || self.role() != Role::Leader {
+    /// Renews the catch-up budget and resumes sending to lagging followers. Their responses trigger further appends.
+    fn resume_catch_up(&mut self) {
+        if !self.node.store().renew_budget() || self.role() != Role::Leader {
             return;
         }
         let last = self.last_index();
@@ -507,11 +487,11 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// If the leader changes, Raft may lose the entry that ends a joint membership.
+    /// Proposes leaving joint consensus, because Raft may lose that entry when the leader changes.
     fn leave_joint(&mut self) {
         let pending = self.node.raft.has_pending_conf();
         if self.role() == Role::Leader && self.membership.is_joint() && !pending {
-            // A refused proposal is repeated with the next tick.
+            // A rejected proposal is retried on the next tick.
             let _ = self.propose_changes(&[]);
         }
     }
@@ -526,35 +506,35 @@ impl<L: Log> Consensus<L> {
             self.unsynced.remove(&from);
         }
         for mut message in messages {
-            self.heard.insert(from, self.ticks);
+            self.last_heard.insert(from, self.ticks);
             validate::check(&self.node.raft, &message)?;
             if self.is_behind() && message.get_msg_type() == MessageType::MsgTimeoutNow {
-                // A replica only campaigns when its log is on disk. The leader repeats the request.
+                // A replica campaigns only when its log is on disk. The leader resends the request.
                 continue;
             }
             if message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= self.term() {
                 self.promise.make();
             }
             if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
-                self.heed(from, &message);
+                self.record_report(from, &message);
             }
             if self.promise.holds(self.now) && wire::is_ordinary_vote(&message) {
                 continue;
             }
-            // An entry without content, such as a new leader's first, takes next to nothing.
+            // An empty entry, such as a new leader's first, needs almost no space.
             let content =
                 |entry: &Entry| !entry.get_data().is_empty() || !entry.get_context().is_empty();
-            let takes_none = !self.has_room || self.is_disk_behind();
-            if takes_none && message.get_entries().iter().any(content) {
+            let drops_entries = !self.has_room || self.is_disk_behind();
+            if drops_entries && message.get_entries().iter().any(content) {
                 continue;
             }
             if message.get_msg_type() == MessageType::MsgSnapshot {
-                self.attend(&mut message);
+                self.add_self_as_learner(&mut message);
                 if self.keep_offer(&message) {
                     continue;
                 }
             }
-            // The crate only refuses messages of replicas whose progress it does not track.
+            // The `raft` crate rejects only messages from replicas whose progress it does not track.
             let _ = self.node.step(message);
             self.note_quorum();
             self.after_call();
@@ -580,7 +560,7 @@ impl<L: Log> Consensus<L> {
     }
 
     fn post(&mut self, messages: Vec<Message>) {
-        let report = Report { promise: self.promise.told(), has_room: self.has_room };
+        let report = Report { promise: self.promise.advertised(), has_room: self.has_room };
         for mut message in messages {
             if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
                 report.put(&mut message);
@@ -593,19 +573,17 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    fn round_of(&self, mark: &[u8]) -> Option<u64> {
-        let (incarnation, round) = mark.split_first_chunk::<8>()?;
+    fn round_of(&self, context: &[u8]) -> Option<u64> {
+        let (incarnation, round) = context.split_first_chunk::<8>()?;
         let round = u64::from_le_bytes(round.try_into().ok()?);
         (u64::from_le_bytes(*incarnation) == self.incarnation.0).then_some(round)
     }
 
-    /// The crate draws election timeouts from a generator that cannot be seeded. So after every call the
-    /// timeout is set back to ours, which is drawn again whenever the term, the role or the leader has
-    /// changed.
+    /// Restores the seeded election timeout after every call into the `raft` crate, whose own generator cannot be seeded. A new timeout is chosen whenever the term, role or leader changes.
     fn after_call(&mut self) {
         let key = (self.node.raft.term, self.node.raft.state, self.node.raft.leader_id);
-        if key != self.drawn_for {
-            self.drawn_for = key;
+        if key != self.timeout_key {
+            self.timeout_key = key;
             let (min, max) = (self.options.election_ticks_min(), self.options.election_ticks_max());
             self.election_ticks = self.rng.usize(min..max);
         }

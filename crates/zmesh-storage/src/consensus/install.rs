@@ -1,4 +1,4 @@
-//! Snapshots in the consensus: offered to followers, accepted, installed.
+//! Offers snapshots to followers, and accepts and installs them.
 //!
 //! Pure.
 
@@ -9,8 +9,7 @@ use super::{Consensus, Log, Offer, Snapshot, validate};
 use crate::wal;
 
 impl<L: Log> Consensus<L> {
-    /// Sets the snapshot on this replica's disk that is offered to followers that lack old entries. The log
-    /// must continue from there.
+    /// Sets the local snapshot that is offered to followers that lack compacted entries. The log must continue from it.
     pub fn set_snapshot(&mut self, snapshot: Option<Snapshot>) {
         self.node.mut_store().set_snapshot(snapshot);
     }
@@ -20,21 +19,19 @@ impl<L: Log> Consensus<L> {
         self.node.store().take_snapshot_wanted()
     }
 
-    /// Followers that were offered a snapshot. They are sent nothing more, until
-    /// [`Self::report_snapshot`] says how it ended, which the owner has to call for each.
+    /// Followers that were offered a snapshot. Nothing more is sent to each until the owner reports the outcome with [`Self::report_snapshot`], which it must do.
     pub fn take_offered(&mut self) -> Vec<(u64, Snapshot)> {
         std::mem::take(&mut self.offered)
     }
 
-    /// Says whether a follower has received the snapshot that it was offered.
+    /// Reports whether a follower received the snapshot it was offered.
     pub fn report_snapshot(&mut self, raft_id: u64, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.report_snapshot(raft_id, status);
         self.after_call();
     }
 
-    /// The newest snapshot from which a leader told this replica to continue. Its body has to be on disk
-    /// before it is [installed](Self::install).
+    /// The latest snapshot that a leader offered to this replica. Its body must be on disk before it is [installed](Self::install).
     pub fn take_offer(&mut self) -> Option<Offer> {
         self.offer.take()
     }
@@ -44,25 +41,23 @@ impl<L: Log> Consensus<L> {
         self.writing.is_empty()
     }
 
-    /// Continues from a snapshot whose body is on disk, if that is still needed; returns whether it was.
+    /// Installs a snapshot whose body is on disk, if it is still needed; returns whether it was.
     ///
-    /// This has to happen in one call, since the crate must not be used in between: it would be fatal if a
-    /// campaign began before the snapshot is applied. `write` durably makes the log begin after the snapshot,
-    /// and stores the hard state.
+    /// This is a single call because the `raft` crate must not be used in between: starting a campaign before the snapshot is applied would be fatal. `write` must durably reset the log to start after the snapshot, and store the hard state.
     ///
     /// # Errors
     ///
-    /// That of `write`. This replica must stop then.
+    /// The error returned by `write`. The replica must then stop.
     ///
     /// # Panics
     ///
-    /// If a write is not confirmed: see [`Self::is_settled`].
+    /// If a write is still unconfirmed: see [`Self::is_settled`].
     pub fn install<E>(
         &mut self,
         offer: Offer,
         write: impl FnOnce(wal::HardState) -> Result<(), E>,
     ) -> Result<bool, E> {
-        assert!(self.is_settled(), "a snapshot is installed when nothing else is being written");
+        assert!(self.is_settled(), "cannot install a snapshot while writes are in flight");
         let Offer { snapshot, message, .. } = offer;
         if validate::check(&self.node.raft, &message).is_err() {
             return Ok(false);
@@ -92,10 +87,8 @@ impl<L: Log> Consensus<L> {
         Ok(true)
     }
 
-    /// Makes a snapshot acceptable to the crate, which refuses one without its own replica. A replica that is
-    /// not in it became a member later, since raft ids are never reused. So it takes itself for a learner at
-    /// that point, which decides nothing, and applies its own joining when it reaches it in the log.
-    pub(super) fn attend(&self, message: &mut Message) {
+    /// Adds this replica to the snapshot's configuration as a learner, because the `raft` crate rejects a snapshot that omits the receiver. Raft ids are never reused, so a replica missing from the snapshot joined later. As a learner it affects no quorum, and it applies its real addition when it reaches that entry.
+    pub(super) fn add_self_as_learner(&self, message: &mut Message) {
         let Some(snapshot) = Snapshot::from_raft(message.get_snapshot()) else { return };
         if !snapshot.membership.contains(self.raft_id) {
             let metadata = message.mut_snapshot().mut_metadata();
@@ -103,7 +96,7 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Keeps an offered snapshot until its body is there. If it contains nothing new, the crate answers it.
+    /// Holds a snapshot offer until its body arrives. Returns false, leaving the response to the `raft` crate, if the snapshot contains nothing new.
     pub(super) fn keep_offer(&mut self, message: &Message) -> bool {
         let Some(snapshot) = Snapshot::from_raft(message.get_snapshot()) else { return false };
         let wal::Point { index, term } = snapshot.point;

@@ -1,15 +1,10 @@
-//! Read leases: how long no other replica can become leader, and the promises that ensure it.
+//! Read leases: the time during which no other replica can become leader, and the promises that guarantee it.
 //!
-//! A replica that answers a leader votes for nobody else for half an election timeout, and the answer says
-//! how long that is. So once a quorum has answered a read round, no other leader can start before the
-//! shortest of these times has passed since the round began. The leader relies on half of that, which is safe
-//! as long as no clock runs twice as fast as another. The idea is that of leases (Gray and Cheriton, 1989),
-//! for reads in Raft's dissertation, section 6.4.1.
+//! A replica that responds to a leader promises not to vote for another candidate for half an election timeout, and includes that duration in the response. Once a quorum has responded to a read round, no other leader can be elected until the shortest promise has elapsed, counted from the start of the round. The leader relies on half of that, which is safe as long as no clock runs twice as fast as another. See leases (Gray and Cheriton, 1989) and section 6.4.1 of the Raft dissertation.
 //!
-//! A replica always keeps its promise, since it does not know whether the leader relies on it. A round gives
-//! no lease if a member has answered it without a promise.
+//! A replica always keeps its promise, because it cannot know whether the leader relies on it. A round grants no lease if any member responded without a promise.
 //!
-//! Pure: the clock of each replica comes in as `now`.
+//! Pure: each replica's clock is passed in as `now`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,13 +12,13 @@ use std::time::Duration;
 use super::options::Options;
 use crate::time::Time;
 
-/// What a replica has promised by answering a leader, now or before a restart.
+/// The promise not to vote that a replica made by responding to a leader, possibly before a restart.
 #[derive(Debug)]
 pub(super) struct Promise {
     length: Duration,
-    /// What the others are told.
-    told: Duration,
-    /// What may have been promised before the restart, until it is being kept.
+    /// The duration reported to the leader.
+    advertised: Duration,
+    /// The duration possibly promised before the restart; cleared once it is included in `until`.
     former: Duration,
     /// Whether a promise was made since the clock was last read.
     is_new: bool,
@@ -33,28 +28,26 @@ pub(super) struct Promise {
 impl Promise {
     pub(super) fn new(options: &Options) -> Self {
         let length = options.election_timeout_min / 2;
-        Self { length, told: length, former: Duration::ZERO, is_new: true, until: Time::ZERO }
+        Self { length, advertised: length, former: Duration::ZERO, is_new: true, until: Time::ZERO }
     }
 
-    /// The length of the promise, as far as others may rely on it.
-    pub(super) const fn told(&self) -> Duration {
-        self.told
+    /// The promise duration that other replicas may rely on.
+    pub(super) const fn advertised(&self) -> Duration {
+        self.advertised
     }
 
-    /// Also keeps what may have been promised before the restart. If that is not known, the next start will
-    /// not know this promise either, so others must not rely on it.
+    /// Also honors a promise that may have been made before the restart. If `former` is unknown, the next start cannot recover the current promise either, so other replicas must not rely on it.
     pub(super) fn recall(&mut self, former: Option<Duration>) {
         self.former = former.unwrap_or_default();
-        self.told = if former.is_some() { self.length } else { Duration::ZERO };
+        self.advertised = if former.is_some() { self.length } else { Duration::ZERO };
     }
 
-    /// The leader was heard, and is about to be answered.
+    /// Renews the promise before responding to the leader.
     pub(super) fn make(&mut self) {
         self.is_new = true;
     }
 
-    /// The promise begins when the clock is first read after it was made: before that, this replica may have
-    /// been paused.
+    /// Starts a new promise at the first clock reading after it was made, because the process may have been paused until then.
     pub(super) fn tick(&mut self, now: Time) {
         if std::mem::take(&mut self.is_new) {
             let former = std::mem::take(&mut self.former);
@@ -62,42 +55,41 @@ impl Promise {
         }
     }
 
-    /// Whether this replica must not help another one to become leader. An old `now` is safe.
+    /// Whether this replica must not help elect another leader. A stale `now` is safe.
     pub(super) fn holds(&self, now: Time) -> bool {
         self.is_new || now < self.until
     }
 }
 
-/// A lease only continues while these are unchanged.
+/// The conditions under which a lease was granted. It is valid only while they are unchanged.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Reign {
+pub(super) struct LeaseEpoch {
     pub(super) term: u64,
     /// The number of membership changes.
     pub(super) membership_changes: u64,
 }
 
-/// A read round that no quorum has answered yet.
+/// A read round that a quorum has not confirmed yet.
 #[derive(Debug)]
-struct Asked {
+struct PendingRound {
     round: u64,
-    reign: Reign,
-    began: Time,
-    /// The shortest promise in the answers so far.
+    epoch: LeaseEpoch,
+    started: Time,
+    /// The shortest promise in the responses so far.
     promise: Duration,
 }
 
-/// For how long a leader may answer reads by itself.
+/// The period during which a leader may serve reads locally.
 #[derive(Debug)]
 pub(super) struct Lease {
     length_max: Duration,
     /// The length of the last lease.
     length: Duration,
-    asked: VecDeque<Asked>,
-    granted: Reign,
+    pending: VecDeque<PendingRound>,
+    granted: LeaseEpoch,
     until: Time,
-    /// The term in which this replica last tried to hand over the leadership: its successor need not wait for
-    /// any promise.
-    handed_over: Option<u64>,
+    /// The term in which this replica last attempted a leadership transfer. The transferee's election bypasses all promises.
+    transfer_term: Option<u64>,
 }
 
 impl Lease {
@@ -105,50 +97,50 @@ impl Lease {
         Self {
             length_max: options.election_timeout_min / 4,
             length: options.election_timeout_min / 4,
-            asked: VecDeque::new(),
-            granted: Reign::default(),
+            pending: VecDeque::new(),
+            granted: LeaseEpoch::default(),
             until: Time::ZERO,
-            handed_over: None,
+            transfer_term: None,
         }
     }
 
-    pub(super) fn asked(&mut self, round: u64, reign: Reign, now: Time) {
-        if self.asked.back().is_some_and(|before| before.reign != reign) {
-            self.asked.clear();
+    pub(super) fn start_round(&mut self, round: u64, epoch: LeaseEpoch, now: Time) {
+        if self.pending.back().is_some_and(|before| before.epoch != epoch) {
+            self.pending.clear();
         }
-        self.asked.push_back(Asked { round, reign, began: now, promise: Duration::MAX });
+        self.pending.push_back(PendingRound { round, epoch, started: now, promise: Duration::MAX });
     }
 
-    /// A voter has answered a round, and votes for nobody else for this time.
+    /// Records a voter's response to a round and the duration of its promise.
     pub(super) fn promised(&mut self, round: u64, promise: Duration) {
-        if let Some(asked) = self.asked.iter_mut().find(|asked| asked.round == round) {
-            asked.promise = asked.promise.min(promise);
+        if let Some(pending) = self.pending.iter_mut().find(|it| it.round == round) {
+            pending.promise = pending.promise.min(promise);
         }
     }
 
-    /// A quorum has answered a round. Earlier rounds will not be answered any more.
+    /// Records that a quorum confirmed a round, and discards earlier rounds.
     pub(super) fn answered(&mut self, round: u64) {
-        while self.asked.front().is_some_and(|asked| asked.round <= round) {
-            let Some(asked) = self.asked.pop_front() else { break };
-            if asked.round == round {
-                self.length = self.length_max.min(asked.promise / 2);
-                (self.granted, self.until) = (asked.reign, asked.began + self.length);
+        while self.pending.front().is_some_and(|it| it.round <= round) {
+            let Some(pending) = self.pending.pop_front() else { break };
+            if pending.round == round {
+                self.length = self.length_max.min(pending.promise / 2);
+                (self.granted, self.until) = (pending.epoch, pending.started + self.length);
             }
         }
     }
 
-    pub(super) fn hand_over(&mut self, term: u64) {
-        self.handed_over = Some(term);
+    pub(super) fn record_transfer(&mut self, term: u64) {
+        self.transfer_term = Some(term);
     }
 
-    pub(super) fn holds(&self, reign: Reign, now: Time) -> bool {
-        self.granted == reign && self.handed_over != Some(reign.term) && now < self.until
+    pub(super) fn holds(&self, epoch: LeaseEpoch, now: Time) -> bool {
+        self.granted == epoch && self.transfer_term != Some(epoch.term) && now < self.until
     }
 
     /// Whether another round is due, so that the lease continues without a gap.
     pub(super) fn is_due(&self, now: Time) -> bool {
-        let asked = self.asked.back().map(|asked| asked.began + self.length);
-        asked.unwrap_or(self.until) <= now + self.length / 2
+        let pending = self.pending.back().map(|it| it.started + self.length);
+        pending.unwrap_or(self.until) <= now + self.length / 2
     }
 }
 
@@ -160,14 +152,13 @@ mod tests {
         Time::from_start(Duration::from_millis(ms))
     }
 
-    const REIGN: Reign = Reign { term: 3, membership_changes: 1 };
+    const EPOCH: LeaseEpoch = LeaseEpoch { term: 3, membership_changes: 1 };
 
-    /// A replica that stood still between hearing the leader and looking at its clock has promised
-    /// as much as one that did not; and one that has just started may have promised before.
+    /// A pause between receiving a heartbeat and reading the clock does not shorten the promise. A replica that has just started may have made a promise before the restart.
     #[test]
-    fn promise_begins_when_the_clock_is_looked_at() {
+    fn promise_starts_when_the_clock_is_read() {
         let mut promise = Promise::new(&Options::default());
-        assert!(promise.holds(at(5_000)), "a former self may have made one");
+        assert!(promise.holds(at(5_000)), "a previous incarnation may have promised");
         promise.tick(at(5_000));
         assert!(promise.holds(at(5_149)) && !promise.holds(at(5_150)));
         promise.make();
@@ -179,64 +170,63 @@ mod tests {
 
     /// The election timeout was longer before the restart, and so was the promise.
     #[test]
-    fn longer_promise_of_a_former_self_is_kept() {
+    fn longer_promise_of_previous_incarnation_is_kept() {
         let mut promise = Promise::new(&Options::default());
         promise.recall(Some(Duration::from_secs(4)));
         promise.tick(at(100));
         promise.make();
         promise.tick(at(200));
         assert!(promise.holds(at(4_099)) && !promise.holds(at(4_100)));
-        assert_eq!(promise.told(), Duration::from_millis(150));
+        assert_eq!(promise.advertised(), Duration::from_millis(150));
         promise.recall(None);
-        assert_eq!(promise.told(), Duration::ZERO, "the next start would not know");
+        assert_eq!(promise.advertised(), Duration::ZERO, "the promise would not survive a restart");
     }
 
-    /// It counts from when the question was asked, not from when it was answered.
+    /// The lease is measured from the start of the round, not from its confirmation.
     #[test]
-    fn lease_counts_from_the_question() {
+    fn lease_counts_from_the_start_of_the_round() {
         let mut lease = Lease::new(&Options::default());
-        assert!(!lease.holds(REIGN, at(0)) && lease.is_due(at(0)));
-        lease.asked(1, REIGN, at(100));
-        lease.asked(2, REIGN, at(110));
+        assert!(!lease.holds(EPOCH, at(0)) && lease.is_due(at(0)));
+        lease.start_round(1, EPOCH, at(100));
+        lease.start_round(2, EPOCH, at(110));
         assert!(!lease.is_due(at(110)) && lease.is_due(at(150)));
         lease.answered(2);
-        assert!(lease.holds(REIGN, at(184)) && !lease.holds(REIGN, at(185)));
+        assert!(lease.holds(EPOCH, at(184)) && !lease.holds(EPOCH, at(185)));
         lease.answered(1);
-        assert!(lease.holds(REIGN, at(184)), "an old answer takes nothing back");
+        assert!(lease.holds(EPOCH, at(184)), "a stale confirmation has no effect");
     }
 
-    /// Members whose election timeout is another promise another time, and those that do not say it may
-    /// have promised nothing.
+    /// Members with a different election timeout promise a different duration. A member that reports no duration may have promised nothing.
     #[test]
     fn lease_is_half_of_the_shortest_promise() {
         let mut lease = Lease::new(&Options::default());
         let grants = |lease: &mut Lease, round, promises: &[u64]| {
-            lease.asked(round, REIGN, at(0));
+            lease.start_round(round, EPOCH, at(0));
             for promise in promises {
                 lease.promised(round, Duration::from_millis(*promise));
             }
             lease.answered(round);
-            (0..1_000).take_while(|ms| lease.holds(REIGN, at(*ms))).count()
+            (0..1_000).take_while(|ms| lease.holds(EPOCH, at(*ms))).count()
         };
         assert_eq!(grants(&mut lease, 1, &[150]), 75);
-        assert_eq!(grants(&mut lease, 2, &[4_000, 150]), 75, "never more than its own");
+        assert_eq!(grants(&mut lease, 2, &[4_000, 150]), 75, "capped by the leader's own promise");
         assert_eq!(grants(&mut lease, 3, &[150, 60]), 30);
-        assert_eq!(grants(&mut lease, 4, &[150, 0]), 0, "one does not say");
-        assert_eq!(grants(&mut lease, 5, &[]), 75, "a leader alone needs nobody");
+        assert_eq!(grants(&mut lease, 4, &[150, 0]), 0, "one member made no promise");
+        assert_eq!(grants(&mut lease, 5, &[]), 75, "a single voter needs no promises");
     }
 
-    /// Another term, other members and a successor that was told to take over end it.
+    /// A new term, a membership change or a leadership transfer invalidates the lease.
     #[test]
-    fn lease_ends_with_what_it_was_granted_for() {
+    fn term_change_membership_change_or_transfer_ends_lease() {
         let mut lease = Lease::new(&Options::default());
-        lease.asked(1, REIGN, at(0));
+        lease.start_round(1, EPOCH, at(0));
         lease.answered(1);
-        assert!(lease.holds(REIGN, at(10)));
-        assert!(!lease.holds(Reign { term: 4, ..REIGN }, at(10)));
-        assert!(!lease.holds(Reign { membership_changes: 2, ..REIGN }, at(10)));
-        lease.hand_over(3);
-        lease.asked(2, REIGN, at(20));
+        assert!(lease.holds(EPOCH, at(10)));
+        assert!(!lease.holds(LeaseEpoch { term: 4, ..EPOCH }, at(10)));
+        assert!(!lease.holds(LeaseEpoch { membership_changes: 2, ..EPOCH }, at(10)));
+        lease.record_transfer(3);
+        lease.start_round(2, EPOCH, at(20));
         lease.answered(2);
-        assert!(!lease.holds(REIGN, at(30)), "who was told to take over may do so at any time");
+        assert!(!lease.holds(EPOCH, at(30)), "the transferee may take over at any time");
     }
 }

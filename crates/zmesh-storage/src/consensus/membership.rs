@@ -1,12 +1,8 @@
-//! Who belongs to the cluster: the initial members, and the changes since.
+//! Cluster membership: the initial members and subsequent changes.
 //!
-//! Raft knows members by number only. Their names travel with each change in our own format, in entries of
-//! the kind [`EntryKind::Membership`](crate::wal::EntryKind): the first entry of every log is the
-//! [`Bootstrap`], every later one a [`Change`]. The protobuf that the `raft` crate wants is made from these,
-//! and never parsed from a peer's bytes.
+//! Raft identifies members only by number. Their names are stored with each change in zmesh's own format, in entries of kind [`EntryKind::Membership`](crate::wal::EntryKind): the first entry of every log is the [`Bootstrap`], and every later one is a [`Change`]. The protobuf that the `raft` crate needs is built from these and never parsed from a peer's bytes.
 //!
-//! A raft id is drawn at random for a data directory and never reused: a replica that lost its disk no longer
-//! remembers its votes, so it must come back under another id.
+//! A raft id is chosen at random for each data directory and never reused: a replica that lost its disk has lost its votes, so it must rejoin with a new id.
 //!
 //! Pure.
 
@@ -21,10 +17,10 @@ use uuid::Uuid;
 use crate::id::NodeId;
 pub use crate::member::{LEVEL_MAX, LEVEL_MIN};
 
-/// One replica as the others know it.
+/// One member of a Raft group.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Serialize)]
 pub struct Member {
-    /// Its number: random per data directory, never zero, never reused.
+    /// Its raft id: random per data directory, never zero, never reused.
     pub raft_id: u64,
     /// The node that runs it.
     pub node: NodeId,
@@ -32,7 +28,7 @@ pub struct Member {
     pub voter: bool,
 }
 
-/// The initial members of a cluster, the same on each of them, and the clusters that it has replaced.
+/// The initial members of a cluster, identical on all of them, and the clusters that it replaced.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Bootstrap {
     members: Vec<Member>,
@@ -47,21 +43,21 @@ const FORMER_MAX: usize = 6;
 #[non_exhaustive]
 pub enum InvalidBootstrap {
     /// Two members have the same raft id or the same node id.
-    #[error("{node} is there twice, or has the raft id of another")]
+    #[error("{node} is listed twice, or has the raft id of another member")]
     Duplicate {
-        /// The second holder.
+        /// The node of the duplicate member.
         node: NodeId,
     },
-    /// The bytes are not those of a list of members.
+    /// The bytes do not encode a member list.
     #[error("not a list of members")]
     Malformed,
     /// No member votes.
-    #[error("no member votes")]
+    #[error("no member is a voter")]
     NoVoter,
-    /// Raft uses zero for no replica.
-    #[error("raft id 0 of {node}")]
+    /// A member has raft id zero, which Raft reserves for "no replica".
+    #[error("{node} has the reserved raft id 0")]
     ZeroId {
-        /// The holder.
+        /// The node of that member.
         node: NodeId,
     },
 }
@@ -69,13 +65,13 @@ pub enum InvalidBootstrap {
 /// A change from one membership to the next.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Change {
-    /// Adds a member, or makes a learner a voter, or a voter a learner.
+    /// Adds a member, promotes a learner to voter, or demotes a voter to learner.
     Add(Member),
-    /// Removes a member by its raft id. The id can never come back.
+    /// Removes a member by its raft id. The id can never rejoin.
     Remove(u64),
 }
 
-/// The members after everything that has been applied, and what they have agreed on.
+/// The members as of the last applied entry, and their agreed feature level.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Membership {
     names: BTreeMap<u64, NodeId>,
@@ -89,7 +85,7 @@ impl Bootstrap {
     /// The term of that entry, and the first term of every member.
     pub const TERM: u64 = 1;
 
-    /// Checks the members and sorts them.
+    /// Validates and sorts the members.
     ///
     /// # Errors
     ///
@@ -112,13 +108,12 @@ impl Bootstrap {
         Ok(Self { members, former: Vec::new() })
     }
 
-    /// The members, by raft id.
+    /// The members, sorted by raft id.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// The bootstrap of a cluster that replaces the one that began with `former`, whose id is `cluster`, and
-    /// all that this one had replaced.
+    /// Records that this cluster replaces `cluster`, whose bootstrap is `former`, and every cluster that `former` replaced.
     #[doc(hidden)]
     pub fn instead_of(mut self, cluster: Uuid, former: &Self) -> Self {
         let all = std::iter::once(cluster).chain(former.former.iter().copied());
@@ -126,14 +121,14 @@ impl Bootstrap {
         self
     }
 
-    /// The clusters that this one has replaced, the last one first. Their replicas have an older history.
+    /// The clusters that this one replaced, most recent first. Their replicas have an older history.
     pub fn former(&self) -> &[Uuid] {
         &self.former
     }
 
-    /// The id of the cluster that these members begin: equal members, equal id.
+    /// The cluster id, derived from the bootstrap: equal members give an equal id.
     pub fn cluster_id(&self) -> Uuid {
-        // FNV-1a over the canonical bytes: every initial member computes the same, for ever.
+        // FNV-1a over the canonical encoding: every initial member, in every version, computes the same id.
         const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
         let hash = self
@@ -143,19 +138,18 @@ impl Bootstrap {
         Uuid::from_u128(hash)
     }
 
-    /// The bytes of the first entry: the members as [changes](Change), and 16 bytes for each former
-    /// cluster.
+    /// Encodes the first log entry: the members as [changes](Change), then 16 bytes for each former cluster.
     pub fn encode(&self) -> Bytes {
         let changes: Vec<Change> = self.members.iter().cloned().map(Change::Add).collect();
         let former = self.former.iter().flat_map(|cluster| *cluster.as_bytes());
         encode_changes(&changes).into_iter().chain(former).collect()
     }
 
-    /// Reads the bytes of a first entry.
+    /// Decodes the first log entry.
     ///
     /// # Errors
     ///
-    /// [`InvalidBootstrap`]: the bytes are damaged, or a member is invalid.
+    /// [`InvalidBootstrap`]: the bytes are malformed, or a member is invalid.
     pub fn decode(data: &Bytes) -> Result<Self, InvalidBootstrap> {
         let mut input = data.clone();
         let changes = take_changes(&mut input).ok_or(InvalidBootstrap::Malformed)?;
@@ -188,26 +182,24 @@ impl Membership {
         Self { names, conf, level: LEVEL_MIN }
     }
 
-    /// A membership without members, until one is read.
+    /// An empty membership, used as a placeholder until one is read.
     #[doc(hidden)]
     pub fn none() -> Self {
         Self { names: BTreeMap::new(), conf: ConfState::default(), level: LEVEL_MIN }
     }
 
-    /// The feature level that the members have agreed on: all of them support it, and so must every new
-    /// member.
+    /// The agreed feature level. All members support it, and every new member must.
     pub fn level(&self) -> u32 {
         self.level
     }
 
-    /// The members have agreed on a level. It never falls.
+    /// Raises the agreed feature level. It never decreases.
     #[doc(hidden)]
     pub fn agree(&mut self, level: u32) {
         self.level = self.level.max(level);
     }
 
-    /// The members by raft id. While a change is under way, a member that votes in either of the
-    /// two memberships counts as a voter.
+    /// The members, sorted by raft id. During joint consensus, a voter of either configuration counts as a voter.
     pub fn members(&self) -> impl Iterator<Item = Member> + '_ {
         self.names.iter().map(|(&raft_id, node)| {
             let voter = self.is_voter(raft_id);
@@ -220,8 +212,7 @@ impl Membership {
         self.names.contains_key(&raft_id)
     }
 
-    /// Whether a raft id belongs to a voter of the present or, during a change, the next
-    /// membership.
+    /// Whether a raft id belongs to a voter; during joint consensus, of either configuration.
     pub fn is_voter(&self, raft_id: u64) -> bool {
         self.conf.voters.contains(&raft_id) || self.conf.voters_outgoing.contains(&raft_id)
     }
@@ -231,23 +222,23 @@ impl Membership {
         self.names.get(&raft_id)
     }
 
-    /// Whether a change has been entered and not yet left.
+    /// Whether the Raft group is in joint consensus.
     pub fn is_joint(&self) -> bool {
         !self.conf.voters_outgoing.is_empty()
     }
 
-    /// The bytes of a membership, as a snapshot carries it:
+    /// Encodes the membership as it is stored in a snapshot:
     ///
     /// ```text
-    /// membership  count u8 | flags u8 (1: left automatically, 2: a level follows) | level u32
+    /// membership  count u8 | flags u8 (1: auto-leave joint consensus, 2: a level follows) | level u32
     ///             | member...
-    /// member      raft id u64 | roles u8 (1 voter, 2 voter of the membership that is being left,
-    ///             4 learner, 8 learner once that is left) | name bytes u8 | name
+    /// member      raft id u64 | roles u8 (1 voter, 2 voter of the outgoing configuration,
+    ///             4 learner, 8 learner after joint consensus) | name bytes u8 | name
     /// ```
     ///
     /// # Panics
     ///
-    /// If there are more than 255 members, which no change brings about.
+    /// If there are more than 255 members, which no change can produce.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(u8::try_from(self.names.len()).expect("a cluster has a handful of members"));
@@ -266,8 +257,7 @@ impl Membership {
         out.freeze()
     }
 
-    /// Reads the bytes of a membership; `None` if they are anything that [`Self::encode`] does not
-    /// write, or that no change brings about: the `raft` crate panics on such a membership.
+    /// Decodes a membership. Returns `None` for bytes that [`Self::encode`] does not produce, and for configurations that no change can produce, on which the `raft` crate would panic.
     pub fn decode(data: &Bytes) -> Option<Self> {
         let mut input = data.clone();
         let (count, flags) = (input.try_get_u8().ok()?, input.try_get_u8().ok()?);
@@ -324,8 +314,7 @@ impl Membership {
         &self.conf
     }
 
-    /// Takes over the configuration that Raft has made of `changes`. Members that are not in it are removed.
-    /// Raft may know a replica that is not a member yet: see `attend`.
+    /// Adopts the configuration that Raft derived from `changes`, and drops members that are not in it. Raft may track a replica that is not a member yet: see `add_self_as_learner`.
     pub(super) fn apply(&mut self, changes: &[Change], mut conf: ConfState) {
         for change in changes {
             if let Change::Add(member) = change {
@@ -339,7 +328,7 @@ impl Membership {
     }
 }
 
-/// The change as the `raft` crate wants it; none is the step out of a change under way.
+/// Converts changes for the `raft` crate. An empty list leaves joint consensus.
 pub(super) fn conf_change(changes: &[Change]) -> ConfChangeV2 {
     let single = |change: &Change| {
         let mut single = ConfChangeSingle::default();
@@ -364,7 +353,7 @@ pub(super) fn conf_change(changes: &[Change]) -> ConfChangeV2 {
     conf_change
 }
 
-/// The same as bytes, which only the `raft` crate reads, when a change is proposed.
+/// Encodes [`conf_change`] as protobuf, which only the `raft` crate reads, when the change is proposed.
 pub(super) fn encode_conf_change(changes: &[Change]) -> Bytes {
     let bytes = conf_change(changes).write_to_bytes();
     bytes.expect("writing protobuf to memory cannot fail").into()
@@ -396,8 +385,7 @@ pub(super) fn encode_changes(changes: &[Change]) -> Bytes {
     out.freeze()
 }
 
-/// The entry with which the members agree on a feature level. It does not change the members, and to a build
-/// that knows no levels it changes nothing.
+/// Encodes the entry that sets the agreed feature level. It does not change the members, and is a no-op for builds without feature levels.
 ///
 /// ```text
 /// level  0 u8 | level u32
@@ -410,8 +398,7 @@ pub fn encode_level(level: u32) -> Bytes {
     out.freeze()
 }
 
-/// Reads what [`encode_level`] writes; `None` if the bytes are anything else, or a level that this build
-/// does not understand.
+/// Decodes the output of [`encode_level`]; `None` for any other bytes, or for a level that this build does not support.
 #[doc(hidden)]
 pub fn decode_level(data: &Bytes) -> Option<u32> {
     match data.split_first_chunk::<5>() {
@@ -424,8 +411,7 @@ pub fn decode_level(data: &Bytes) -> Option<u32> {
 /// The levels that members can agree on.
 const AGREED: RangeInclusive<u32> = LEVEL_MIN + 1..=LEVEL_MAX;
 
-/// Reads changes; `None` if the bytes are anything else. No bytes at all mean no change: the entry
-/// with which Raft leaves a change under way.
+/// Decodes changes; `None` if malformed. Empty input is an empty list: the entry with which Raft leaves joint consensus.
 #[doc(hidden)]
 pub fn decode_changes(data: &Bytes) -> Option<Vec<Change>> {
     if data.is_empty() {
@@ -466,7 +452,7 @@ mod tests {
         Member { raft_id, node: node.parse().unwrap(), voter }
     }
 
-    /// Every initial member computes the bootstrap alone, from a list in whatever order it has.
+    /// Each initial member computes the bootstrap independently, from a list in any order.
     #[test]
     fn bootstrap_does_not_depend_on_the_order_of_members() {
         let (a, b) = (member(7, "a", true), member(3, "b", true));
@@ -479,7 +465,7 @@ mod tests {
         assert_ne!(one.cluster_id(), other.cluster_id());
     }
 
-    /// The id of a cluster is on every disk and in every frame: it must not change with versions.
+    /// The cluster id is on every disk and in every frame, so it must not change between versions.
     #[test]
     fn cluster_id_is_stable() {
         let bootstrap = Bootstrap::new(vec![member(1, "a", true)]).unwrap();
@@ -487,9 +473,9 @@ mod tests {
         assert_eq!(bootstrap.cluster_id().to_string(), "4b00be59-5a3b-40c1-d15c-fb6c30a8608d");
     }
 
-    /// A list that would elect two leaders, or none, must not begin a cluster.
+    /// A list that could elect two leaders, or none, is rejected.
     #[test]
-    fn bootstrap_refuses_members_that_cannot_be() {
+    fn bootstrap_rejects_invalid_members() {
         let refused = |members| Bootstrap::new(members).unwrap_err();
         assert_eq!(refused(vec![]), InvalidBootstrap::NoVoter);
         assert_eq!(refused(vec![member(1, "a", false)]), InvalidBootstrap::NoVoter);
@@ -501,9 +487,9 @@ mod tests {
         }
     }
 
-    /// A membership comes with a snapshot from a peer, and the crate panics on one that cannot be.
+    /// A membership arrives in a peer's snapshot, and the `raft` crate panics on an impossible one.
     #[test]
-    fn membership_survives_the_round_trip_and_what_cannot_be_is_refused() {
+    fn membership_round_trips_and_invalid_ones_are_rejected() {
         let names = [(1, "a"), (2, "b"), (3, "c"), (4, "d"), (5, "e")];
         let names = names.map(|(raft_id, name)| (raft_id, name.parse().unwrap())).into();
         let conf = ConfState {
@@ -529,15 +515,15 @@ mod tests {
             Membership::decode(&Bytes::copy_from_slice(&bytes)).is_some()
         };
         let accepted: Vec<u8> = (0..=255).filter(|roles| one(0, *roles)).collect();
-        assert_eq!(accepted, [1, 3], "alone, only a voter can be");
-        assert!(one(1, 3) && !one(1, 1) && !one(4, 3), "nothing to leave, or an unknown flag");
+        assert_eq!(accepted, [1, 3], "a sole member must be a voter");
+        assert!(one(1, 3) && !one(1, 1) && !one(4, 3), "auto-leave or unknown flag");
         let twice = [2, 0, 7, 0, 0, 0, 0, 0, 0, 0, 1, 1, b'a', 7, 0, 0, 0, 0, 0, 0, 0, 1, 1, b'b'];
         assert_eq!(Membership::decode(&Bytes::copy_from_slice(&twice)), None);
     }
 
-    /// The first release knows no levels: to it an agreement has to be a change of nobody.
+    /// The first release has no feature levels, so it must treat a level entry as a no-op.
     #[test]
-    fn agreement_on_a_level_is_no_change_of_the_members() {
+    fn level_entry_is_not_a_membership_change() {
         let agreement = encode_level(2);
         assert_eq!(decode_level(&agreement), Some(2));
         assert_eq!(decode_changes(&agreement), None);
@@ -546,9 +532,9 @@ mod tests {
         assert_eq!([&change, &newer, &Bytes::new()].map(decode_level), [None, None, None]);
     }
 
-    /// Changes come out of a log that a peer filled: any cut or damage is refused, not trusted.
+    /// Changes are read from entries that a peer sent, so truncated or corrupt input is rejected.
     #[test]
-    fn changes_survive_the_round_trip_and_every_cut_is_refused() {
+    fn changes_round_trip_and_every_truncation_is_rejected() {
         let changes = vec![
             Change::Add(member(1, "a", true)),
             Change::Remove(2),

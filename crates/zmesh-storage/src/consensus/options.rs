@@ -1,35 +1,29 @@
-//! Times and limits of the consensus, and the relations between them that must hold.
+//! Raft timeouts and limits, and the constraints between them.
 //!
 //! Pure: plain numbers.
 
 use std::time::Duration;
 
-/// Times and limits of one replica's consensus.
+/// Raft timeouts and limits of one replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Length of one step of Raft's clock [default: 50 ms]. Larger: elections start later and
-    /// collide more often. Smaller: more wake-ups of an idle node.
+    /// Duration of one Raft tick [default: 50 ms]. Larger: elections start later and collide more often. Smaller: more wake-ups on an idle node.
     pub tick_interval: Duration,
     /// Time between two heartbeats of a leader [default: 100 ms]. Larger: followers wait longer
     /// for a lost commit index. Smaller: more traffic on an idle cluster.
     pub heartbeat_interval: Duration,
-    /// The shortest silence of a leader after which a follower calls an election, and the time in
-    /// which a leader must hear from a quorum to stay leader [default: 300 ms]. Larger: fail-over
-    /// takes longer. Smaller: a pause of the leader costs it the leadership.
+    /// The minimum time without hearing from a leader before a follower starts an election, and the time within which a leader must hear from a quorum to remain leader [default: 300 ms]. Larger: failover takes longer. Smaller: a short pause costs the leader its leadership.
     pub election_timeout_min: Duration,
-    /// The end, not included, of the range from which election timeouts are drawn
-    /// [default: 600 ms]. Larger: fail-over takes longer. Smaller: votes are split more often.
+    /// Exclusive upper bound of the randomized election timeout [default: 600 ms]. Larger: failover takes longer. Smaller: more split votes.
     pub election_timeout_max: Duration,
     /// Append messages in flight to one follower [default: 256]. Larger: more memory for a distant follower.
     /// Smaller: less throughput over a slow connection.
     pub inflight_messages_max: usize,
-    /// Bytes of entries in one append message [default: 1 MiB]; an entry that is larger travels
-    /// alone. Larger: catching up delays other traffic. Smaller: catching up takes more rounds.
+    /// Bytes of entries in one append message [default: 1 MiB]; a larger entry is sent in a separate message. Larger: catch-up delays other traffic. Smaller: catch-up takes more round trips.
     pub message_bytes_max: u64,
-    /// Bytes of proposals that wait for the quorum [default: 64 MiB]; further proposals are refused. Larger:
-    /// without a quorum, more memory is used. Smaller: bursts are refused.
+    /// Bytes of uncommitted proposals [default: 64 MiB]; further proposals are rejected. Larger: more memory use while there is no quorum. Smaller: bursts are rejected.
     pub uncommitted_bytes_max: u64,
-    /// Read rounds that may wait for a quorum at once [default: 64]; later reads join the next.
+    /// Maximum read rounds in flight [default: 64]; later reads join the next round.
     pub read_rounds_max: usize,
 }
 
@@ -49,17 +43,16 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Heartbeats that may be lost before a follower calls an election: one must never be enough.
+    /// Heartbeats that may be lost before a follower starts an election: one loss must never be enough.
     const HEARTBEATS_MISSED_MIN: u32 = 2;
-    /// Steps of the clock between the shortest and the longest election timeout, so that two
-    /// followers seldom draw the same.
+    /// Minimum ticks between the shortest and longest election timeout, so that two followers rarely choose the same one.
     const ELECTION_STEPS_MIN: usize = 3;
 
-    /// Checks the relations between the options.
+    /// Checks the constraints between the options.
     ///
     /// # Errors
     ///
-    /// [`InvalidOptions`] names the relation that does not hold.
+    /// [`InvalidOptions`] names the violated constraint.
     pub fn check(&self) -> Result<(), InvalidOptions> {
         let refuse = |relation| Err(InvalidOptions { relation });
         if self.tick_interval < Duration::from_millis(1) {
@@ -99,14 +92,14 @@ impl Options {
         self.ticks(self.election_timeout_max)
     }
 
-    /// Whole steps of the clock in `duration`, rounded up, at least one.
+    /// Converts `duration` to ticks, rounding up; at least one.
     fn ticks(&self, duration: Duration) -> usize {
         let ticks = duration.as_nanos().div_ceil(self.tick_interval.as_nanos().max(1));
         usize::try_from(ticks.max(1)).unwrap_or(usize::MAX)
     }
 }
 
-/// A relation between options does not hold.
+/// A constraint between options is violated.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{relation}")]
 pub struct InvalidOptions {
@@ -117,9 +110,9 @@ pub struct InvalidOptions {
 mod tests {
     use super::*;
 
-    /// The defaults must be usable, and each relation must be refused on its wrong side.
+    /// The defaults are valid, and each constraint is enforced.
     #[test]
-    fn options_are_refused_when_a_relation_does_not_hold() {
+    fn options_that_violate_a_constraint_are_rejected() {
         let ms = Duration::from_millis;
         let good = Options::default;
         assert_eq!(good().check(), Ok(()));
@@ -138,7 +131,7 @@ mod tests {
         }
     }
 
-    /// Raft counts steps; a duration that is no multiple must not become shorter.
+    /// Raft counts ticks; rounding must not shorten a duration.
     #[test]
     fn durations_are_rounded_up_to_ticks() {
         let options = Options { tick_interval: Duration::from_millis(40), ..Options::default() };

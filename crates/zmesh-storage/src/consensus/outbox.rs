@@ -1,13 +1,10 @@
-//! The messages that are to be sent, and which of them may wait.
+//! Queues outgoing messages, and delays those that the quorum does not need.
 //!
-//! A write or a read needs only a quorum. So a busy leader sends at once only to the followers that formed
-//! the last quorum. The others get what has gathered once in each [`INTERVAL`], which costs them one wake-up
-//! and one sync instead of many. If they answer first, they form the next quorum: a follower that stalls or
-//! dies delays operations by one interval. Paxos calls this "thrifty" (Moraru and others, 2013).
+//! A write or read needs only a quorum, so a busy leader sends immediately only to the followers that formed the last quorum. The others receive one batch per [`INTERVAL`], which costs them one wake-up and one sync instead of many. If they respond first, they form the next quorum, so a follower that stalls or dies delays operations by one interval. Paxos calls this "thrifty" (Moraru et al., 2013).
 //!
-//! To Raft it is a network that delays messages, so safety does not depend on it.
+//! To Raft this is just network delay, so safety does not depend on it.
 //!
-//! Pure. Invariants: the messages for one replica stay in order; none waits longer than the interval.
+//! Pure. Invariants: messages to one replica stay in order; none is delayed longer than the interval.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,20 +16,20 @@ use super::wire::{self, Envelope};
 use super::{Consensus, Log, Role};
 use crate::time::Time;
 
-/// How often followers outside the quorum get messages. A leader that sends less often delays nothing.
+/// How often followers outside the quorum receive messages. A leader that sends less often than this delays nothing.
 const INTERVAL: Duration = Duration::from_millis(2);
-/// So many bytes of commands are worth a sync of their own, and do not wait.
+/// A queue with this many command bytes justifies a separate sync and is sent immediately.
 const BYTES_MAX: usize = 128 * 1024;
 
-/// See the [module](self).
+/// The outgoing message queues, one per replica.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     is_thrifty: bool,
     /// By raft id.
     queues: BTreeMap<u64, Queue>,
-    /// From when on nothing waits. It is the same for all, so that they are asked about the same read round.
+    /// When delayed messages are flushed. Shared by all queues, so that all followers receive the same read round.
     due: Time,
-    /// The commit index and the read round whose quorums were noted last.
+    /// The last commit index and read round whose quorums were recorded.
     commit: u64,
     round: u64,
 }
@@ -41,11 +38,11 @@ pub(super) struct Outbox {
 #[derive(Debug, Default)]
 struct Queue {
     messages: Vec<Message>,
-    /// Bytes of the commands in them.
+    /// Total size of the commands in `messages`.
     bytes: usize,
-    /// The newest read round that it has answered.
+    /// The latest read round that the replica responded to.
     round: u64,
-    /// Whether the last commit, and the last read round, had a quorum without it.
+    /// Whether the last commit, and the last read round, reached a quorum without this replica.
     missed_commit: bool,
     missed_round: bool,
 }
@@ -77,12 +74,12 @@ impl Outbox {
         queue.messages.push(message);
     }
 
-    /// Notes that a replica has answered a read round.
+    /// Records a replica's response to a read round.
     pub(super) fn answered(&mut self, from: u64, round: u64) {
         self.queues.entry(from).and_modify(|queue| queue.round = queue.round.max(round));
     }
 
-    /// When the messages that wait have to be sent.
+    /// When the delayed messages must be sent.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         let waits = self.is_thrifty && self.queues.values().any(|it| !it.messages.is_empty());
         waits.then_some(self.due)
@@ -90,26 +87,25 @@ impl Outbox {
 }
 
 impl<L: Log> Consensus<L> {
-    /// Lets messages wait that no quorum needs. The owner has to keep to [`Self::poll_timeout`].
+    /// Enables delaying messages that no quorum needs. The owner must honor [`Self::poll_timeout`].
     #[doc(hidden)]
     pub fn be_thrifty(&mut self) {
         self.outbox.is_thrifty = true;
     }
 
-    /// Lets nothing wait at the next [`Self::take_frames`].
+    /// Makes the next [`Self::take_frames`] flush all delayed messages.
     #[doc(hidden)]
     pub fn send_to_all(&mut self) {
         self.outbox.due = self.now;
     }
 
-    /// Frames to send, each with the raft id of its receiver: one per receiver, unless there is
-    /// more than fits.
+    /// Frames to send, each with the raft id of its receiver. There is one frame per receiver unless its messages exceed the frame size.
     pub fn take_frames(&mut self) -> Vec<(u64, Bytes)> {
         if self.failure().is_some() {
             self.outbox.queues.clear();
         }
         let is_due = self.outbox.due <= self.now || self.is_transferring();
-        // Messages that wait count as in flight.
+        // Delayed messages count as in flight.
         let messages_max = self.options.inflight_messages_max / 2;
         let mut frames = Vec::new();
         for (&to, queue) in self.outbox.queues.iter_mut().filter(|it| !it.1.messages.is_empty()) {
@@ -129,7 +125,7 @@ impl<L: Log> Consensus<L> {
         frames
     }
 
-    /// Notes who formed the quorum, if the last call of the crate has completed one.
+    /// Records which replicas formed the quorum, if the last call into the `raft` crate completed one.
     pub(super) fn note_quorum(&mut self) {
         if !self.outbox.is_thrifty || self.role() != Role::Leader {
             return;

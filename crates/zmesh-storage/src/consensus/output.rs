@@ -1,4 +1,4 @@
-//! What the consensus returns to its owner: writes, committed entries, confirmed reads, refusals.
+//! Outputs of the Raft layer: writes, committed entries, confirmed reads and proposal errors.
 //!
 //! Pure.
 
@@ -10,16 +10,16 @@ use crate::wal;
 /// Order on disk: hard state first, then the entries, then one sync.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Persist {
-    /// The number with which this write, and all before it, are confirmed.
+    /// The write number. Confirming it confirms all earlier writes too.
     pub number: u64,
     /// The hard state, if it must be durable with this write.
     pub hard_state: Option<wal::HardState>,
-    /// Entries. They replace those in the log from the first one's index on.
+    /// Entries to append. They replace existing entries from the first one's index onwards.
     pub entries: Vec<wal::Entry>,
 }
 
 impl Persist {
-    /// Merges the next write into this one, because a slow disk delays them.
+    /// Merges the next write into this one, for writes queued behind a slow disk.
     #[doc(hidden)]
     pub fn absorb(&mut self, next: Self) {
         self.number = next.number;
@@ -30,7 +30,7 @@ impl Persist {
         }
     }
 
-    /// Bytes of the commands in it.
+    /// Total size of the commands in this write.
     #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len()).sum()
@@ -42,8 +42,7 @@ impl Persist {
 pub struct Output {
     /// The write, if there is anything to write.
     pub persist: Option<Persist>,
-    /// Committed entries, in order, each once. If the membership changes among them, they are durably
-    /// committed only after the write above; see [`Self::apply_after_persist`].
+    /// Committed entries, in order, each returned once. If they include a membership change, they are durably committed only after `persist` completes; see [`Self::apply_after_persist`].
     pub committed: Vec<wal::Entry>,
     /// Whether the committed entries may be applied only after the write.
     pub apply_after_persist: bool,
@@ -55,13 +54,13 @@ pub struct Output {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// A change of the membership is in progress, or there is no joint membership to end.
-    #[error("a change of the membership is under way")]
+    /// A membership change is in progress, or there is no joint consensus to leave.
+    #[error("a membership change is in progress")]
     ChangePending,
-    /// Too many proposals wait for the quorum, or the leadership is being handed over.
-    #[error("too many proposals wait for the quorum")]
+    /// Too many proposals are uncommitted, or a leadership transfer is in progress.
+    #[error("too many proposals are waiting for a quorum")]
     Full,
-    /// This replica does not lead.
+    /// This replica is not the leader.
     #[error("not the leader")]
     NotLeader,
 }

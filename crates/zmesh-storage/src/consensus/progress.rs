@@ -1,8 +1,6 @@
-//! How far each follower is, as its leader knows it.
+//! The leader's view of each follower's replication progress.
 //!
-//! A follower that is slow, paused or gone never delays the others: it is sent what fits into its window,
-//! then nothing until it answers, and it is probed with every heartbeat. Raft does all that; this file only
-//! reports it.
+//! A slow, paused or dead follower never delays the others: it is sent what fits into its in-flight window, then only a probe with each heartbeat until it responds. Raft implements this; this file only reports it.
 //!
 //! Pure.
 
@@ -19,18 +17,17 @@ pub struct Follower {
     pub matched: u64,
     /// The next index to send.
     pub next: u64,
-    /// How many entries it lacks.
+    /// How many entries it is behind.
     pub lag: u64,
-    /// What the leader sends it.
+    /// Its replication state.
     pub state: FollowerState,
     /// Whether it was heard from within the last election timeout.
     pub active: bool,
 }
 
-/// All followers, by raft id.
+/// All followers, sorted by raft id.
 ///
-/// `active` says whether a follower was heard from recently. The crate's own flag does not: the leader clears
-/// it with every check of the quorum, and a healthy follower then has to answer first.
+/// `active` returns whether a follower was heard from recently. The `raft` crate's own flag is unsuitable: every quorum check clears it until the follower responds again.
 pub(super) fn followers(
     leader: u64,
     tracker: &ProgressTracker,

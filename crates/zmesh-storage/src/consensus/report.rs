@@ -1,8 +1,6 @@
-//! What a member reports with every answer to a heartbeat: how long it votes for nobody else, and whether its
-//! disk has room.
+//! The status that a member piggybacks on every heartbeat response: the duration of its promise not to vote, and whether its disk has space.
 //!
-//! The report is in fields that such an answer does not need otherwise. Builds that know no reports ignore
-//! these fields, and send zeros.
+//! The report uses fields that heartbeat responses otherwise leave empty. Builds without reports ignore these fields and send zeros.
 //!
 //! Pure.
 
@@ -12,25 +10,25 @@ use raft::prelude::Message;
 
 use super::{Consensus, Log};
 
-/// See the [module](self).
+/// A member's promise duration and disk status.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Report {
     pub(super) promise: Duration,
     pub(super) has_room: bool,
 }
 
-/// The flags in the field `log term`: the sender reports, and its disk is full.
+/// Flags in the `log term` field: a report is present; the sender's disk is full.
 const REPORTS: u64 = 1;
 const IS_FULL: u64 = 2;
 
 impl Report {
-    /// Puts it into an answer to a heartbeat; the promise in the field `reject hint`, in milliseconds.
+    /// Writes the report into a heartbeat response. The promise is stored in `reject hint`, in milliseconds.
     pub(super) fn put(self, answer: &mut Message) {
         answer.log_term = REPORTS | if self.has_room { 0 } else { IS_FULL };
         answer.reject_hint = u64::try_from(self.promise.as_millis()).unwrap_or(u64::MAX);
     }
 
-    /// Reads the report in an answer to a heartbeat; none if the sender does not report.
+    /// Reads the report from a heartbeat response; `None` if the sender includes none.
     pub(super) fn of(answer: &Message) -> Option<Self> {
         let promise = Duration::from_millis(answer.reject_hint);
         let has_room = answer.log_term & IS_FULL == 0;
@@ -39,14 +37,12 @@ impl Report {
 }
 
 impl<L: Log> Consensus<L> {
-    /// Whether the disk of another member has room for more entries, according to its last report; none if
-    /// there is none.
+    /// Whether another member's disk has space for more entries, according to its last report; `None` if it has not reported.
     pub fn has_room(&self, raft_id: u64) -> Option<bool> {
         self.reports.get(&raft_id).map(|report| report.has_room)
     }
 
-    /// Keeps what this replica may have promised before its restart; none if that is not known, and this
-    /// promise will not be stored either.
+    /// Honors the promise that this replica may have made before its restart. Pass `None` if that is unknown and the current promise will not be stored either.
     pub fn recall_promise(&mut self, former: Option<Duration>) {
         self.promise.recall(former);
     }
@@ -56,15 +52,15 @@ impl<L: Log> Consensus<L> {
         self.reports.values().any(|report| !report.has_room)
     }
 
-    /// Drops all reports, and makes a leader request new ones at once.
+    /// Drops all reports. A leader immediately requests new ones.
     pub fn ask_for_reports(&mut self) {
         self.reports.clear();
         self.node.ping();
         self.after_call();
     }
 
-    /// Takes the report of a member.
-    pub(super) fn heed(&mut self, from: u64, answer: &Message) {
+    /// Records the report in a member's heartbeat response.
+    pub(super) fn record_report(&mut self, from: u64, answer: &Message) {
         let report = Report::of(answer);
         match report {
             Some(report) => self.reports.insert(from, report),
@@ -83,9 +79,9 @@ impl<L: Log> Consensus<L> {
 mod tests {
     use super::*;
 
-    /// Zeros are what every build before this one sends.
+    /// Builds without reports send zeros.
     #[test]
-    fn report_survives_and_zeros_are_none() {
+    fn report_round_trips_and_zeros_mean_absent() {
         let mut answer = Message::default();
         assert_eq!(Report::of(&answer), None);
         for has_room in [true, false] {

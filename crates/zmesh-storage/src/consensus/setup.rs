@@ -1,4 +1,4 @@
-//! What a consensus starts from, and why it may refuse to start.
+//! Startup parameters and errors of the Raft layer.
 //!
 //! Pure.
 
@@ -9,26 +9,26 @@ use crate::id::Incarnation;
 use crate::time::Time;
 use crate::wal;
 
-/// What a replica starts from.
+/// The initial state and configuration of a replica.
 #[derive(Debug)]
 pub struct Setup<L> {
     /// Raft id of this replica.
     pub raft_id: u64,
-    /// The incarnation of the node, which marks the read rounds.
+    /// The node's incarnation, which makes read round contexts unique across restarts.
     pub incarnation: Incarnation,
     /// The initial members of the cluster.
     pub bootstrap: Bootstrap,
     /// Term, vote and commit index on disk.
     pub hard_state: wal::HardState,
-    /// The state of the machine: a snapshot, or that at [`Bootstrap::INDEX`].
+    /// The snapshot that the state machine starts from; `None` for the state at [`Bootstrap::INDEX`].
     pub snapshot: Option<Snapshot>,
-    /// The entries on disk, without a gap after the state of the machine.
+    /// The entries on disk. They must continue from that state without a gap.
     pub log: L,
-    /// Times and limits.
+    /// Timeouts and limits.
     pub options: Options,
     /// The source of random election timeouts.
     pub rng: fastrand::Rng,
-    /// The time of the start.
+    /// The current time.
     pub now: Time,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn raft_config(raft_id: u64, applied: u64, options: &Options) -> raft
     }
 }
 
-/// Bytes of committed entries in one output; a replica that starts applies its log in such steps.
+/// Maximum bytes of committed entries in one output. A starting replica replays its log in steps of this size.
 const COMMITTED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Why a replica cannot start.
@@ -65,13 +65,13 @@ pub enum StartError {
         /// The inconsistency.
         what: &'static str,
     },
-    /// A relation between the options does not hold.
+    /// The options violate a constraint.
     #[error(transparent)]
     Options(#[from] InvalidOptions),
-    /// The `raft` crate refused the configuration.
+    /// The `raft` crate rejected the configuration.
     #[error("raft refused to start: {reason}")]
     Raft {
-        /// The error of the crate.
+        /// The error from the `raft` crate.
         reason: String,
     },
 }

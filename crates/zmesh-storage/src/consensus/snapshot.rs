@@ -1,8 +1,6 @@
-//! What the consensus knows of a snapshot: its point in the log, the membership there, and how to recognize
-//! the body.
+//! Snapshot metadata for Raft: the log position, the membership at that position, and the size and checksum of the body.
 //!
-//! The body never passes through the consensus: the owner of this replica fetches it, and hands the [`Offer`]
-//! back when the whole body is on disk and checked.
+//! The body never passes through the Raft layer. The replica's owner fetches it, and passes the [`Offer`] back once the whole body is on disk and verified.
 //!
 //! Pure.
 
@@ -12,20 +10,20 @@ use raft::prelude::{Message, Snapshot as RaftSnapshot};
 use super::membership::Membership;
 use crate::wal::Point;
 
-/// A snapshot, as the replicas describe it to each other.
+/// The snapshot metadata that replicas exchange.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Snapshot {
-    /// The last entry in it.
+    /// The last entry that the snapshot includes.
     pub point: Point,
     /// The members after that entry.
     pub membership: Membership,
-    /// Bytes of its file.
+    /// The size of the snapshot file.
     pub bytes: u64,
     /// CRC32C over that file without its last four bytes, which contain this checksum.
     pub checksum: u32,
 }
 
-/// The offer of a leader that this replica continues from a snapshot.
+/// A leader's offer of a snapshot to this replica.
 #[derive(Clone, Debug)]
 pub struct Offer {
     /// Raft id of the leader.
@@ -43,8 +41,7 @@ impl Offer {
 }
 
 impl Snapshot {
-    /// Whether both are the same file. Two snapshots at the same point may not be: each replica writes its
-    /// own.
+    /// Whether both describe the same file. Two snapshots at the same point may differ, because each replica writes its own.
     pub fn is_same_file(&self, other: &Self) -> bool {
         let of = |it: &Self| (it.point, it.bytes, it.checksum);
         of(self) == of(other)
@@ -63,7 +60,7 @@ impl Snapshot {
         snapshot
     }
 
-    /// Reads what [`Self::to_raft`] has made the data of; `None` if it is anything else.
+    /// Decodes the `data` field produced by [`Self::to_raft`]; `None` if malformed.
     pub(super) fn decode(point: Point, data: &Bytes) -> Option<Self> {
         let mut input = data.clone();
         let (bytes, checksum) = (input.try_get_u64_le().ok()?, input.try_get_u32_le().ok()?);

@@ -1,11 +1,8 @@
-//! What Raft reads: the entries that are still being written, and before them the log on disk.
+//! Raft's storage: the log on disk, followed by the entries that are still being written.
 //!
-//! Raft must find an entry as soon as it has given it out for writing, so entries stay here until their write
-//! is confirmed; older ones are read from the [`Log`]. A failed read must not become a panic in the `raft`
-//! crate: it is kept in [`Window::failure`] and answered as if there were no entries, and the owner sends
-//! nothing after a failure.
+//! Raft must be able to read an entry as soon as it has submitted it for writing, so entries stay here until their write is confirmed; older ones are read from the [`Log`]. A failed read must not cause a panic in the `raft` crate: it is recorded in [`Window::failure`] and returns no entries, and the owner sends nothing after a failure.
 //!
-//! Pure but for the [`Log`], which may read a disk.
+//! Pure, except that the [`Log`] may read a disk.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -17,7 +14,7 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use super::snapshot::Snapshot;
 use crate::wal;
 
-/// The persisted log, as far as Raft reads it.
+/// Read access to the persisted log.
 pub trait Log {
     /// Entries with `low <= index < high`: as many as fit into `bytes_max`, at least one.
     ///
@@ -26,7 +23,7 @@ pub trait Log {
     /// [`LogError`]: the entries cannot be read; the replica must stop.
     fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<wal::Entry>, LogError>;
 
-    /// The term at `index`, also at the point before the first index; `None` outside.
+    /// The term at `index`, which may be the entry just before the first index; `None` if out of range.
     fn term(&self, index: u64) -> Option<u64>;
 
     /// The first index that can be read; one more than the last index if there are no entries.
@@ -40,32 +37,32 @@ pub trait Log {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("cannot read the log: {reason}")]
 pub struct LogError {
-    /// The error of the log.
+    /// The underlying error.
     pub reason: String,
 }
 
 /// The log as Raft sees it.
 pub(super) struct Window<L> {
     log: L,
-    /// Handed out for writing and not yet confirmed; consecutive.
+    /// Consecutive entries that were submitted for writing but are not yet confirmed.
     unconfirmed: VecDeque<Entry>,
     unconfirmed_bytes: u64,
     hard_state: HardState,
     conf_state: ConfState,
-    /// The snapshot for followers that lack old entries.
+    /// The snapshot for followers that lack compacted entries.
     snapshot: Option<Snapshot>,
     /// Whether a follower needs a snapshot and there is none to offer.
     snapshot_wanted: Cell<bool>,
     failure: RefCell<Option<LogError>>,
-    /// Bytes of entries that may still be read for followers in this portion.
-    portion: Cell<u64>,
-    /// Whether a follower has to wait for the next portion.
+    /// The remaining catch-up budget: bytes of entries that may still be read for followers.
+    budget: Cell<u64>,
+    /// Whether a follower is waiting for the budget to be renewed.
     postponed: Cell<bool>,
 }
 
-/// Bytes of entries that are read for lagging followers before other work has its turn.
-const PORTION_BYTES: u64 = 8 * 1024 * 1024;
-/// The least that an entry counts.
+/// Bytes of entries read for lagging followers before yielding to other work.
+const CATCH_UP_BUDGET_BYTES: u64 = 8 * 1024 * 1024;
+/// The fixed cost of an entry against the budget.
 const ENTRY_COST_BYTES: u64 = 64;
 
 impl<L: Log> Window<L> {
@@ -73,7 +70,7 @@ impl<L: Log> Window<L> {
         let wal::HardState { term, vote, commit } = hard_state;
         let hard_state = HardState { term, vote, commit, ..HardState::default() };
         let failure = RefCell::new(None);
-        let (portion, postponed) = (Cell::new(PORTION_BYTES), Cell::new(false));
+        let (budget, postponed) = (Cell::new(CATCH_UP_BUDGET_BYTES), Cell::new(false));
         Self {
             log,
             unconfirmed: VecDeque::new(),
@@ -83,12 +80,12 @@ impl<L: Log> Window<L> {
             snapshot: None,
             snapshot_wanted: Cell::new(false),
             failure,
-            portion,
+            budget,
             postponed,
         }
     }
 
-    /// Sets the snapshot for followers that lack old entries.
+    /// Sets the snapshot for followers that lack compacted entries.
     pub(super) fn set_snapshot(&mut self, snapshot: Option<Snapshot>) {
         self.snapshot = snapshot;
     }
@@ -98,13 +95,13 @@ impl<L: Log> Window<L> {
         self.snapshot_wanted.take()
     }
 
-    /// Drops all entries, because the log begins again after a snapshot.
+    /// Drops all entries, because the log restarts after a snapshot.
     pub(super) fn reset(&mut self) {
         self.unconfirmed.clear();
         self.unconfirmed_bytes = 0;
     }
 
-    /// Takes entries that are about to be written. They replace what has their index or more.
+    /// Adds entries that are about to be written, replacing those at the same or higher indexes.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         while self.unconfirmed.back().is_some_and(|last| last.index >= first.index) {
@@ -139,9 +136,9 @@ impl<L: Log> Window<L> {
         self.failure.borrow().clone()
     }
 
-    /// Begins the next portion; returns whether a follower still lacks entries.
-    pub(super) fn next_portion(&self) -> bool {
-        self.portion.set(PORTION_BYTES);
+    /// Renews the catch-up budget; returns whether a follower was waiting for it.
+    pub(super) fn renew_budget(&self) -> bool {
+        self.budget.set(CATCH_UP_BUDGET_BYTES);
         self.postponed.take()
     }
 
@@ -156,12 +153,12 @@ impl<L: Log> Window<L> {
         Ok(entries.into_iter().map(entry_from_log).collect())
     }
 
-    /// The first index that is still there.
-    pub(super) fn log_begins(&self) -> u64 {
+    /// The first index that has not been compacted.
+    pub(super) fn log_first_index(&self) -> u64 {
         self.log.first_index()
     }
 
-    /// Entries from the log and, behind them, those that are being written.
+    /// Entries from the persisted log, followed by those still being written.
     pub(super) fn joined(
         &self,
         low: u64,
@@ -203,9 +200,8 @@ impl<L: Log> Storage for Window<L> {
         if low < self.log.first_index() {
             return Err(StorageError::Compacted.into());
         }
-        // Only reads for a follower may be postponed. They may read one full window of messages at once,
-        // however large the messages are.
-        if context.can_async() && self.portion.get() == 0 {
+        // Only reads for a follower may be postponed. Without a budget they could read a full in-flight window in one go, however large the messages are.
+        if context.can_async() && self.budget.get() == 0 {
             self.postponed.set(true);
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
@@ -217,7 +213,7 @@ impl<L: Log> Storage for Window<L> {
         if context.can_async() {
             let cost = |entry: &Entry| entry.data.len() as u64 + ENTRY_COST_BYTES;
             let bytes: u64 = entries.iter().map(cost).sum();
-            self.portion.set(self.portion.get().saturating_sub(bytes));
+            self.budget.set(self.budget.get().saturating_sub(bytes));
         }
         Ok(entries)
     }
@@ -236,8 +232,7 @@ impl<L: Log> Storage for Window<L> {
         Ok(self.unconfirmed.back().map_or_else(|| self.log.last_index(), |last| last.index))
     }
 
-    /// The snapshot that was set, if the log continues from there. The follower need not be a member in it:
-    /// it became one later, and will find that in the log.
+    /// The configured snapshot, if the log continues from it. The follower need not be a member in it: it joined later, and will find that entry in the log.
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<RaftSnapshot> {
         let useful = |snapshot: &&Snapshot| {
             let index = snapshot.point.index;
@@ -251,8 +246,7 @@ impl<L: Log> Storage for Window<L> {
     }
 }
 
-/// Converts an entry for the log and the wire. A membership entry is stored in our own format, which is in
-/// its context; its data are protobuf, made for the `raft` crate's check of a proposal.
+/// Converts an entry for the WAL and the wire. A membership entry is stored in zmesh's own format, which is in its `context`; its `data` is protobuf that exists only for the `raft` crate's proposal check.
 pub(super) fn entry_to_log(entry: &Entry) -> wal::Entry {
     let (kind, data) = match entry.get_entry_type() {
         EntryType::EntryNormal => (wal::EntryKind::Normal, &entry.data),
@@ -263,8 +257,7 @@ pub(super) fn entry_to_log(entry: &Entry) -> wal::Entry {
     wal::Entry { term: entry.term, index: entry.index, kind, data: data.clone() }
 }
 
-/// The reverse of [`entry_to_log`]. Raft only looks at the kind of an entry in its log, not at its data, so
-/// the protobuf form is not restored.
+/// The inverse of [`entry_to_log`]. Raft inspects only the type of a stored entry, not its data, so the protobuf form is not restored.
 pub(super) fn entry_from_log(entry: wal::Entry) -> Entry {
     let wal::Entry { term, index, .. } = entry;
     let mut converted = Entry { term, index, ..Entry::default() };
@@ -278,7 +271,7 @@ pub(super) fn entry_from_log(entry: wal::Entry) -> Entry {
     converted
 }
 
-/// A proposed change of the membership.
+/// Builds the entry for a proposed membership change.
 pub(super) fn membership_entry(data: Bytes, context: Bytes) -> Entry {
     let mut entry = Entry { data, context, ..Entry::default() };
     entry.set_entry_type(EntryType::EntryConfChangeV2);
@@ -289,12 +282,12 @@ pub(super) fn membership_entry(data: Bytes, context: Bytes) -> Entry {
 pub(super) mod tests {
     use super::*;
 
-    /// A log in memory that can be told to fail.
+    /// An in-memory log with fault injection.
     #[derive(Default)]
     pub(in crate::consensus) struct VecLog {
         pub(in crate::consensus) entries: Vec<wal::Entry>,
         pub(in crate::consensus) broken: bool,
-        /// The last entry that was forgotten, if that is not the bootstrap.
+        /// The last compacted entry; `None` means the bootstrap entry.
         pub(in crate::consensus) base: Option<wal::Point>,
     }
 
@@ -344,9 +337,9 @@ pub(super) mod tests {
         entries.iter().map(|entry| (entry.index, entry.term)).collect()
     }
 
-    /// Raft reads a range that is half on disk and half on its way there.
+    /// Raft reads a range that is partly on disk and partly still being written.
     #[test]
-    fn entries_join_the_log_and_what_is_being_written() {
+    fn entries_span_persisted_and_unconfirmed() {
         let mut window = window(3);
         window.append(&[entry(4, 1), entry(5, 2)]);
         assert_eq!(indexes(&window, 2, 6, u64::MAX), [(2, 1), (3, 1), (4, 1), (5, 2)]);
@@ -366,10 +359,10 @@ pub(super) mod tests {
         assert_eq!(indexes(&window, 2, 4, u64::MAX), [(2, 1), (3, 2)]);
         assert_eq!(window.last_index().unwrap(), 3);
         window.confirm(6, 1);
-        assert_eq!(window.last_index().unwrap(), 3, "a late confirmation is of other entries");
+        assert_eq!(window.last_index().unwrap(), 3, "a stale confirmation is ignored");
     }
 
-    /// The `raft` crate panics on a failed read; it must see an empty one, and we must know.
+    /// The `raft` crate panics on a failed read, so it gets an empty result and the error is recorded.
     #[test]
     fn failed_read_is_remembered_and_does_not_panic() {
         let mut window = window(4);

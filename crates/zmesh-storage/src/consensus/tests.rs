@@ -15,7 +15,7 @@ mod snapshots;
 mod validate;
 mod writing;
 
-/// A log that the group writes and the consensus reads.
+/// A log that the test harness writes and the Raft layer reads.
 #[derive(Clone, Default)]
 struct SharedLog(Rc<RefCell<VecLog>>);
 
@@ -45,12 +45,12 @@ struct Replica {
     installed: Vec<wal::Point>,
 }
 
-/// Replicas 1 to n with a network that loses nothing, unless one is cut off.
+/// Replicas 1 to n on a lossless network, from which one replica can be isolated.
 struct Group {
     replicas: Vec<Replica>,
     now: Time,
-    cut_off: Option<u64>,
-    /// Whether whoever is offered a snapshot never hears of it.
+    isolated: Option<u64>,
+    /// Whether snapshot offers are dropped.
     lose_offers: bool,
 }
 
@@ -77,7 +77,7 @@ fn replica(raft_id: u64, voters: u64, seed: u64) -> Replica {
 }
 
 impl Replica {
-    /// Does all outputs, as a driver with an instant disk would.
+    /// Processes all outputs, like a driver with a zero-latency disk.
     fn drain(&mut self) {
         while let Some(output) = self.consensus.poll() {
             if let Some(persist) = output.persist {
@@ -107,7 +107,7 @@ impl Replica {
         self.consensus.persisted(persist.number);
     }
 
-    /// Installs a snapshot as if its body had come with the offer.
+    /// Installs a snapshot as if its body had arrived with the offer.
     fn install(&mut self, offer: Offer) {
         let point = offer.snapshot.point;
         let log = self.log.clone();
@@ -121,7 +121,7 @@ impl Replica {
         }
     }
 
-    /// Forgets everything that is applied, as if a snapshot with these members were on disk.
+    /// Compacts all applied entries, as if a snapshot with this membership were on disk.
     fn compact(&mut self, membership: Membership) {
         let last = self.applied.last().unwrap();
         let point = wal::Point { index: last.index, term: last.term };
@@ -143,19 +143,19 @@ impl Replica {
 impl Group {
     fn new(replicas: u64, voters: u64) -> Self {
         let replicas = (1..=replicas).map(|id| replica(id, voters, id)).collect();
-        Self { replicas, now: Time::ZERO, cut_off: None, lose_offers: false }
+        Self { replicas, now: Time::ZERO, isolated: None, lose_offers: false }
     }
 
     fn at(&mut self, raft_id: u64) -> &mut Replica {
         &mut self.replicas[usize::try_from(raft_id).unwrap() - 1]
     }
 
-    /// Delivers until nobody has anything to say.
-    fn talk(&mut self) {
+    /// Delivers messages until none are left.
+    fn deliver_all(&mut self) {
         while self.exchange() {}
     }
 
-    /// Delivers what all have to say now; returns whether there was anything.
+    /// Delivers all pending messages once; returns whether there were any.
     fn exchange(&mut self) -> bool {
         let mut frames = Vec::new();
         for replica in &mut self.replicas {
@@ -163,7 +163,7 @@ impl Group {
             let from = replica.consensus.raft_id();
             frames.extend(replica.consensus.take_frames().into_iter().map(|f| (from, f)));
         }
-        frames.retain(|(from, (to, _))| ![Some(*from), Some(*to)].contains(&self.cut_off));
+        frames.retain(|(from, (to, _))| ![Some(*from), Some(*to)].contains(&self.isolated));
         for (from, (receiver, frame)) in &frames {
             let to = self.at(*receiver);
             (1..=5).for_each(|raft_id| to.consensus.admit(raft_id));
@@ -187,7 +187,7 @@ impl Group {
             for replica in &mut self.replicas {
                 replica.consensus.tick(self.now);
             }
-            self.talk();
+            self.deliver_all();
         }
     }
 
@@ -195,7 +195,7 @@ impl Group {
         let leads = |replica: &&Replica| replica.consensus.role() == Role::Leader;
         let leaders: Vec<_> = self.replicas.iter().filter(leads).collect();
         let newest = leaders.iter().max_by_key(|replica| replica.consensus.term());
-        newest.expect("somebody leads").consensus.raft_id()
+        newest.expect("a leader was elected").consensus.raft_id()
     }
 
     fn elect(&mut self) -> u64 {
@@ -204,15 +204,14 @@ impl Group {
     }
 }
 
-/// Groups whose leaders were elected at different times have their heartbeats at the same moments,
-/// also after a pause, so that their messages to another node can travel together.
+/// Raft groups whose leaders were elected at different times send heartbeats simultaneously, even after a pause, so that their messages to another node can be batched.
 #[test]
-fn heartbeats_of_all_groups_fall_on_the_same_moments() {
+fn heartbeats_of_all_raft_groups_are_aligned() {
     let interval = Options::default().heartbeat_interval;
     for delay in 0..4 {
         let mut group = Group::new(3, 3);
         let ms = Duration::from_millis;
-        // What time it is when the cluster begins makes the leader's election odd or even.
+        // Vary the start time so that the election falls on an odd or an even tick.
         for _ in 0..delay {
             group.now = group.now + ms(50);
             for replica in &mut group.replicas {
@@ -243,84 +242,82 @@ fn heartbeats_of_all_groups_fall_on_the_same_moments() {
     }
 }
 
-/// The crate would leave a removed leader in office, where it drops proposals, and panics when it
-/// looks for its own progress.
+/// The `raft` crate would keep a removed leader in office, where it drops proposals and panics when it looks up its own progress.
 #[test]
-fn leader_that_is_removed_steps_down_at_once() {
+fn removed_leader_steps_down_immediately() {
     let mut group = Group::new(3, 3);
     let leader = group.elect();
     group.at(leader).consensus.propose_changes(&[Change::Remove(leader)]).unwrap();
-    group.talk();
+    group.deliver_all();
     assert_eq!(group.at(leader).consensus.role(), Role::Follower);
     assert!(!group.at(leader).consensus.membership().contains(leader));
     group.pass(Duration::from_secs(2));
     let next = group.leader();
     assert_ne!(next, leader);
     group.at(next).consensus.propose(vec![Bytes::from_static(b"x")]).unwrap();
-    group.talk();
+    group.deliver_all();
     assert_eq!(group.at(next).applied.last().unwrap().data.as_ref(), b"x");
 }
 
-/// A leader and another voter, which has all entries.
+/// Elects a leader and returns it with another, up-to-date voter.
 fn leader_and_successor(group: &mut Group) -> (u64, u64) {
     let leader = group.elect();
     (leader, (1..=3).find(|raft_id| *raft_id != leader).unwrap())
 }
 
 #[test]
-fn transfer_outlasts_the_loss_of_the_request_to_take_over() {
+fn transfer_survives_a_lost_timeout_now() {
     let mut group = Group::new(3, 3);
     let (leader, successor) = leader_and_successor(&mut group);
-    group.cut_off = Some(successor);
+    group.isolated = Some(successor);
     group.at(leader).consensus.transfer(successor);
-    group.talk();
+    group.deliver_all();
     assert_eq!(group.leader(), leader);
-    group.cut_off = None;
+    group.isolated = None;
     group.pass(Options::default().tick_interval);
     assert_eq!(group.leader(), successor);
 }
 
-/// The crate ignores the request to take over while a change of members waits to be applied.
+/// The `raft` crate ignores `MsgTimeoutNow` while a membership change is waiting to be applied.
 #[test]
-fn transfer_waits_for_a_successor_that_has_a_change_of_members_to_apply() {
+fn transfer_waits_for_transferee_to_apply_membership_change() {
     let mut group = Group::new(4, 3);
     let (leader, successor) = leader_and_successor(&mut group);
     group.at(leader).consensus.propose_changes(&[Change::Add(member(4, false))]).unwrap();
     while group.at(leader).consensus.commit() < group.at(leader).consensus.last_index() {
         assert!(group.exchange());
     }
-    // The successor learns in one frame that the change is committed, and that it should take over.
+    // One frame carries both the commit of the change and `MsgTimeoutNow`.
     group.at(leader).consensus.transfer(successor);
-    group.talk();
+    group.deliver_all();
     assert_eq!(group.leader(), leader);
     group.pass(Options::default().tick_interval);
     assert_eq!(group.leader(), successor);
 }
 
-/// The crate forgets at every check of the quorum who was active. Somebody who looks right then
-/// must not be told that the whole cluster is silent.
+/// The `raft` crate clears its activity flags at every quorum check. A status query at that moment must not report all followers as inactive.
 #[test]
-fn follower_is_active_until_an_election_timeout_without_a_word() {
+fn follower_is_active_until_silent_for_an_election_timeout() {
     let mut group = Group::new(3, 3);
     let leader = group.elect();
     let others: Vec<_> = (1..=3).filter(|raft_id| *raft_id != leader).collect();
     for _ in 0..100 {
-        // Between the tick and the answers to the heartbeats that it brings.
+        // Check between the tick and the responses to its heartbeats.
         let soon = group.now + Options::default().tick_interval;
         group.at(leader).consensus.tick(soon);
         assert_eq!(group.active(leader), others);
         group.pass(Duration::from_millis(50));
         assert_eq!(group.active(leader), others);
     }
-    group.cut_off = Some(others[0]);
+    group.isolated = Some(others[0]);
     group.pass(Duration::from_secs(1));
     assert_eq!(group.active(leader), others[1..]);
-    group.cut_off = None;
+    group.isolated = None;
     group.pass(Duration::from_secs(1));
     assert_eq!(group.active(leader), others);
 }
 
-/// A change of several members passes through a joint membership and comes out of it by itself.
+/// A change of several members enters joint consensus and leaves it automatically.
 #[test]
 fn joint_membership_is_entered_and_left() {
     let mut group = Group::new(5, 3);
@@ -339,9 +336,9 @@ fn joint_membership_is_entered_and_left() {
     }
 }
 
-/// The crate forgets the step out of a joint membership when the leader changes in between.
+/// The `raft` crate loses the entry that leaves joint consensus if the leader changes in between.
 #[test]
-fn new_leader_leaves_a_joint_membership_that_it_finds() {
+fn new_leader_leaves_inherited_joint_membership() {
     let mut group = Group::new(4, 3);
     let leader = group.elect();
     let changes = [Change::Add(member(4, true)), Change::Add(member(leader, false))];
@@ -355,10 +352,10 @@ fn new_leader_leaves_a_joint_membership_that_it_finds() {
             group.at(leader).consensus.handle_frame(to, &answer).unwrap();
         }
     }
-    // The leader enters the joint membership, and is lost before anybody hears of the next step.
+    // The leader enters joint consensus and is isolated before it replicates the next step.
     group.at(leader).drain();
     assert!(group.at(leader).consensus.membership().is_joint());
-    group.cut_off = Some(leader);
+    group.isolated = Some(leader);
     group.pass(Duration::from_secs(3));
     let next = group.leader();
     assert_ne!(next, leader);
@@ -366,27 +363,27 @@ fn new_leader_leaves_a_joint_membership_that_it_finds() {
     assert!(!membership.is_joint(), "{membership:?}");
 }
 
-/// A membership that was applied and then forgotten could elect a leader with its old quorum.
+/// If an applied membership change were lost in a crash, the old quorum could elect a leader.
 #[test]
 fn change_is_committed_durably_before_it_is_applied() {
-    let mut alone = replica(1, 1, 1);
-    alone.consensus.tick(Time::ZERO + Duration::from_millis(150));
+    let mut single = replica(1, 1, 1);
+    single.consensus.tick(Time::ZERO + Duration::from_millis(150));
     for step in 1..20 {
-        alone.consensus.tick(Time::ZERO + Duration::from_millis(150 + 50 * step));
-        alone.drain();
+        single.consensus.tick(Time::ZERO + Duration::from_millis(150 + 50 * step));
+        single.drain();
     }
-    assert_eq!(alone.consensus.role(), Role::Leader);
-    let (index, _) = alone.consensus.propose_changes(&[Change::Add(member(2, false))]).unwrap();
-    let written = alone.consensus.poll().unwrap().persist.unwrap();
-    alone.log.0.borrow_mut().entries.extend(written.entries);
-    alone.consensus.persisted(written.number);
-    let output = alone.consensus.poll().unwrap();
+    assert_eq!(single.consensus.role(), Role::Leader);
+    let (index, _) = single.consensus.propose_changes(&[Change::Add(member(2, false))]).unwrap();
+    let written = single.consensus.poll().unwrap().persist.unwrap();
+    single.log.0.borrow_mut().entries.extend(written.entries);
+    single.consensus.persisted(written.number);
+    let output = single.consensus.poll().unwrap();
     assert_eq!(output.committed.last().unwrap().index, index);
     assert!(output.apply_after_persist);
     assert_eq!(output.persist.unwrap().hard_state.unwrap().commit, index);
 }
 
-/// Proposals of one turn are one append, and their indexes are known before they are committed.
+/// A batch of proposals is one append, and their indexes are known before they are committed.
 #[test]
 fn proposals_are_committed_in_order_with_one_append() {
     let mut group = Group::new(3, 3);
@@ -409,32 +406,31 @@ fn proposals_are_committed_in_order_with_one_append() {
     }
 }
 
-/// Whoever waits at a follower does not wait for the clock, and under load nothing is sent for this
-/// alone: a lost message is repeated with the tick.
+/// Idle followers learn of a commit without waiting for the next tick. The commit index is broadcast only once; if that message is lost, the next tick resends it.
 #[test]
-fn idle_followers_are_told_of_a_commit_once_and_soon() {
+fn commit_is_broadcast_to_idle_followers_once_and_promptly() {
     let mut group = Group::new(3, 3);
     let leader = group.elect();
     let (index, _) = group.at(leader).consensus.propose(vec![Bytes::from_static(b"x")]).unwrap();
-    group.talk();
+    group.deliver_all();
     let began = group.now;
     group.at(leader).consensus.tick(began);
     let commits =
         |group: &Group| group.replicas.iter().filter(|it| it.consensus.commit() == index).count();
-    assert_eq!(commits(&group), 1, "the leader alone knows it");
+    assert_eq!(commits(&group), 1, "only the leader knows the commit");
     let due = group.at(leader).consensus.poll_timeout();
     assert_eq!(due, began + Duration::from_millis(1));
     group.at(leader).consensus.tick(due);
     group.at(leader).drain();
-    assert_eq!(group.at(leader).consensus.take_frames().len(), 2, "lost on the way");
+    assert_eq!(group.at(leader).consensus.take_frames().len(), 2, "frames that the test drops");
     group.at(leader).consensus.tick(due + Duration::from_millis(1));
-    group.talk();
-    assert_eq!(commits(&group), 1, "told twice");
+    group.deliver_all();
+    assert_eq!(commits(&group), 1, "broadcast twice");
     group.pass(Duration::from_millis(50));
-    assert_eq!(commits(&group), 3, "not repeated with the tick");
+    assert_eq!(commits(&group), 3, "not resent on the next tick");
 }
 
-/// A follower would forward a proposal, which could then happen twice or be lost unseen.
+/// A follower would forward a proposal, which could then be applied twice or lost silently.
 #[test]
 fn only_the_leader_proposes_and_reads() {
     let mut group = Group::new(3, 3);
@@ -446,25 +442,25 @@ fn only_the_leader_proposes_and_reads() {
     assert_eq!(consensus.leader(), Some(leader));
 }
 
-/// A read needs a quorum at the time of the read: a leader that is cut off does not confirm it.
+/// A read needs a quorum at the time of the read, so an isolated leader does not confirm it.
 #[test]
 fn read_round_is_confirmed_by_a_quorum_only() {
     let mut group = Group::new(3, 3);
     let leader = group.elect();
     let round = group.at(leader).consensus.begin_read().unwrap();
-    group.talk();
+    group.deliver_all();
     let commit = group.at(leader).consensus.commit();
     assert_eq!(group.at(leader).reads, [(round, commit)]);
 
-    group.cut_off = Some(leader);
+    group.isolated = Some(leader);
     let second = group.at(leader).consensus.begin_read().unwrap();
-    assert_ne!(second, round, "a mark was used twice");
+    assert_ne!(second, round, "a round number was reused");
     group.pass(Duration::from_secs(2));
     assert_eq!(group.at(leader).reads.len(), 1, "answered without a quorum");
     assert_ne!(group.at(leader).consensus.role(), Role::Leader, "check-quorum deposes it");
 }
 
-/// One that has run for so long that nothing is left of what a former self may have promised.
+/// A voter that has run long enough for any promise of a previous incarnation to have expired.
 fn free_voter() -> Replica {
     let mut voter = replica(1, 3, 1);
     voter.consensus.tick(Time::ZERO);
@@ -472,9 +468,9 @@ fn free_voter() -> Replica {
     voter
 }
 
-/// What a voter promised must be on its disk before the candidate hears of it.
+/// A vote must be on disk before it is sent to the candidate.
 #[test]
-fn vote_leaves_only_after_it_is_persisted() {
+fn vote_is_sent_only_after_it_is_persisted() {
     let mut voter = free_voter();
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgRequestVote);
@@ -483,13 +479,12 @@ fn vote_leaves_only_after_it_is_persisted() {
     voter.step(message).unwrap();
     let persist = voter.consensus.poll().unwrap().persist.unwrap();
     assert_eq!(persist.hard_state.unwrap().vote, 2);
-    assert!(voter.consensus.take_frames().is_empty(), "told before it was written");
+    assert!(voter.consensus.take_frames().is_empty(), "sent before it was persisted");
     voter.consensus.persisted(persist.number);
     assert_eq!(voter.consensus.take_frames().len(), 1);
 }
 
-/// A voter may learn of a term from somebody it does not vote for. The vote that it gives later in
-/// that term is as much a promise as one that comes with the term.
+/// A voter may learn of a term without voting in it. A later vote in that term must be persisted just like one that arrives with the term.
 #[test]
 fn vote_in_a_known_term_is_persisted_too() {
     let mut voter = free_voter();
@@ -500,10 +495,10 @@ fn vote_in_a_known_term_is_persisted_too() {
         (message.index, message.log_term) = (3, log_term);
         message
     };
-    let mut heard = request(3, 1);
-    heard.set_msg_type(MessageType::MsgRequestPreVoteResponse);
-    heard.reject = true;
-    voter.step(heard).unwrap();
+    let mut response = request(3, 1);
+    response.set_msg_type(MessageType::MsgRequestPreVoteResponse);
+    response.reject = true;
+    voter.step(response).unwrap();
     let persist = voter.consensus.poll().unwrap().persist.unwrap();
     assert_eq!(persist.hard_state.map(|state| (state.term, state.vote)), Some((3, 0)));
     voter.consensus.persisted(persist.number);
@@ -513,51 +508,51 @@ fn vote_in_a_known_term_is_persisted_too() {
     voter.step(request(2, 2)).unwrap();
     let persist = voter.consensus.poll().unwrap().persist.expect("a vote is written");
     assert_eq!(persist.hard_state.map(|state| (state.term, state.vote)), Some((3, 2)));
-    assert!(voter.consensus.take_frames().is_empty(), "told before it was written");
+    assert!(voter.consensus.take_frames().is_empty(), "sent before it was persisted");
     voter.consensus.persisted(persist.number);
     assert_eq!(voter.consensus.take_frames().len(), 1);
 }
 
-/// The crate's own generator must have no say in when elections begin.
+/// The `raft` crate's own random generator must not affect election timing.
 #[test]
 fn election_timeouts_follow_from_the_seed() {
     let timeline = |seed| {
-        let mut alone = replica(1, 3, seed);
+        let mut single = replica(1, 3, seed);
         let mut changes = Vec::new();
         for step in 1..400 {
-            alone.consensus.tick(Time::ZERO + Duration::from_millis(50 * step));
-            alone.drain();
-            let frames = alone.consensus.take_frames();
-            changes.push((alone.consensus.role(), frames.len()));
+            single.consensus.tick(Time::ZERO + Duration::from_millis(50 * step));
+            single.drain();
+            let frames = single.consensus.take_frames();
+            changes.push((single.consensus.role(), frames.len()));
         }
         changes
     };
     assert_eq!(timeline(3), timeline(3));
-    assert!((4..9).any(|seed| timeline(seed) != timeline(3)), "the seed has no say either");
+    assert!((4..9).any(|seed| timeline(seed) != timeline(3)), "the seed has no effect");
 }
 
-/// Time in which our own process stood still says nothing about the leader.
+/// A pause of the local process is no evidence that the leader has failed.
 #[test]
-fn pause_of_our_own_does_not_start_an_election() {
+fn local_pause_does_not_start_an_election() {
     let mut replica = replica(1, 3, 1);
     assert!(!replica.consensus.tick(Time::ZERO + Duration::from_millis(100)));
     assert!(replica.consensus.tick(Time::ZERO + Duration::from_secs(60)), "the pause is reported");
     assert_eq!(replica.consensus.role(), Role::Follower);
 }
 
-/// A disk that cannot be read stops the replica; it does not bring down the process.
+/// An unreadable disk stops the replica without crashing the process.
 #[test]
-fn unreadable_log_stops_everything_that_would_leave() {
+fn unreadable_log_stops_all_output() {
     let mut group = Group::new(3, 3);
     let leader = group.elect();
-    group.cut_off = Some(if leader == 1 { 2 } else { 1 });
-    let behind = group.cut_off.unwrap();
+    group.isolated = Some(if leader == 1 { 2 } else { 1 });
+    let behind = group.isolated.unwrap();
     for _ in 0..3 {
         group.at(leader).consensus.propose(vec![Bytes::from_static(b"x")]).unwrap();
-        group.talk();
+        group.deliver_all();
     }
     group.at(leader).log.0.borrow_mut().broken = true;
-    group.cut_off = None;
+    group.isolated = None;
     group.at(leader).consensus.unreachable(behind);
     group.pass(Duration::from_millis(400));
     let consensus = &mut group.at(leader).consensus;
@@ -566,14 +561,14 @@ fn unreadable_log_stops_everything_that_would_leave() {
     assert!(consensus.poll().is_none());
 }
 
-/// The log is whole, so that a replica that joins late follows it from its beginning.
+/// Nothing has been compacted, so a replica that joins late replays the log from the start.
 #[test]
 fn late_member_catches_up_from_the_log_without_a_snapshot() {
     let mut group = Group::new(4, 3);
     let leader = group.elect();
     for _ in 0..50 {
         group.at(leader).consensus.propose(vec![Bytes::from_static(b"x")]).unwrap();
-        group.talk();
+        group.deliver_all();
     }
     group.at(leader).consensus.propose_changes(&[Change::Add(member(4, false))]).unwrap();
     group.pass(Duration::from_secs(1));

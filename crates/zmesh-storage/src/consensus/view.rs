@@ -1,6 +1,6 @@
-//! Read-only access to the state of the consensus.
+//! Read-only access to the Raft state.
 //!
-//! Pure, but for reading the [`Log`].
+//! Pure, except that it reads the [`Log`].
 
 use raft::StateRole;
 use uuid::Uuid;
@@ -11,7 +11,7 @@ use super::{Consensus, Follower, Log, LogError, Refusals, Role, progress};
 use crate::wal;
 
 impl<L: Log> Consensus<L> {
-    /// Why this replica has stopped, if it has. It sends nothing any more.
+    /// The error that stopped this replica, if any. A stopped replica sends nothing.
     pub fn failure(&self) -> Option<LogError> {
         self.node.store().failure()
     }
@@ -25,8 +25,7 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Whether this replica leads, knows everything that was committed before its term, and is a majority of
-    /// the voters with these others.
+    /// Whether this replica is the leader, has committed an entry in its term, and forms a majority of the voters together with `others`.
     #[doc(hidden)]
     pub fn leads_with(&self, others: &[u64]) -> bool {
         let voters = &self.membership.conf_state().voters;
@@ -37,7 +36,7 @@ impl<L: Log> Consensus<L> {
             && voters.iter().filter(is_among).count() > voters.len() / 2
     }
 
-    /// The present term.
+    /// The current term.
     pub fn term(&self) -> u64 {
         self.node.raft.term
     }
@@ -70,7 +69,7 @@ impl<L: Log> Consensus<L> {
 
     /// The first index that can be read; one more than the last index if there are no entries.
     pub fn first_index(&self) -> u64 {
-        self.node.store().log_begins()
+        self.node.store().log_first_index()
     }
 
     /// Entries with `low <= index < high`, whether they are persisted or not: as many as fit into
@@ -100,23 +99,23 @@ impl<L: Log> Consensus<L> {
         &self.membership
     }
 
-    /// How often the members have changed since the start.
+    /// The number of membership changes since startup.
     pub fn membership_changes(&self) -> u64 {
         self.membership_changes
     }
 
-    /// Messages that validation refused since the start.
+    /// Counts of messages rejected by validation since startup.
     pub fn refusals(&self) -> Refusals {
         self.refusals
     }
 
-    /// How far each other member is, by raft id, as the leader knows it; empty on other replicas.
+    /// The replication progress of each other member, sorted by raft id. Empty unless this replica is the leader.
     pub fn followers(&self) -> Vec<Follower> {
         if self.role() != Role::Leader {
             return Vec::new();
         }
         let oldest = self.ticks.saturating_sub(self.options.election_ticks_min());
-        let active = |raft_id| self.heard.get(&raft_id).is_some_and(|tick| *tick >= oldest);
+        let active = |raft_id| self.last_heard.get(&raft_id).is_some_and(|tick| *tick >= oldest);
         progress::followers(self.raft_id, self.node.raft.prs(), self.last_index(), active)
     }
 }

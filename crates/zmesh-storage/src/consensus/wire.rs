@@ -1,6 +1,6 @@
-//! Raft messages as bytes: our own codec, so that no byte of the network reaches a protobuf parser.
+//! The codec for Raft messages. It is hand-written so that no network input reaches a protobuf parser.
 //!
-//! One frame carries all messages that one replica has for another at a time. Numbers are little endian.
+//! One frame carries all pending messages from one replica to another. Numbers are little endian.
 //!
 //! ```text
 //! frame    version u8 | flags u8 (1: the sender does not sync every write)
@@ -12,13 +12,9 @@
 //! entry    term u64 | data bytes u32 | kind u8 | 0 [3] | data
 //! ```
 //!
-//! The index of an entry is not sent: it follows from the message's, so a gap cannot be expressed. A snapshot
-//! is only named, by its point in `index` and `log term`; its body is transferred separately. Messages that
-//! never leave a replica (proposals, read requests, transfers and Raft's local messages) have no number here,
-//! so they cannot be expressed either.
+//! Entry indexes are not sent: they follow from the message's index, so a gap cannot be expressed. A snapshot message carries only metadata, with its point in `index` and `log term`; the body is transferred separately. Messages that never leave a replica (proposals, read requests, transfers and Raft's local messages) have no wire number, so they cannot be expressed either.
 //!
-//! Pure. Decoding never panics, allocates no more than a small multiple of the frame, and copies
-//! no entry: data are slices of the frame.
+//! Pure. Decoding never panics, allocates at most a small multiple of the frame size, and copies no entry data: it slices the frame.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft::prelude::{Entry, EntryType, Message, MessageType};
@@ -35,28 +31,26 @@ const FRAME_HEADER_BYTES: usize = 1 + 1 + 2 + 16 + 8 + 8;
 const MESSAGE_HEADER_BYTES: usize = 1 + 1 + 2 + 4 + 6 * 8;
 /// Bytes of an entry without its data.
 const ENTRY_HEADER_BYTES: usize = 8 + 4 + 1 + 3;
-/// The kind of the entry with which the members agree on a feature level. In the log it is a change of the
-/// membership. On the wire it has a kind of its own, so that a build that knows no levels refuses it: that
-/// build must not continue after it.
+/// The wire kind of a feature level entry. In the log it is a membership entry. On the wire it has a separate kind, so that a build without feature levels rejects it instead of continuing past it.
 const ENTRY_LEVEL: u8 = 2;
 /// The version of this format.
 const VERSION: u8 = 1;
-/// A context is the mark of a read round; it has a fixed, small size.
+/// A context identifies a read round, and has a small, fixed size.
 pub(super) const CONTEXT_BYTES_MAX: usize = 64;
-/// A frame is closed when it has this many bytes; one message may go over it.
+/// The soft size limit of a frame; a single message may exceed it.
 const FRAME_BYTES_SOFT_MAX: usize = 2 * 1024 * 1024;
 
 /// The position of the sender's raft id in a frame.
 const SENDER_AT: usize = 20;
-/// The sender does not sync every write, so it may lose entries that it has confirmed.
+/// The sender does not sync every write, so it may lose entries that it has acknowledged.
 const FRAME_UNSYNCED: u8 = 1;
 const FLAG_REJECT: u8 = 1;
-/// The vote belongs to a transfer of leadership, which may depose a leader that is alive.
+/// The vote request is part of a leadership transfer, which may depose a live leader.
 const FLAG_TRANSFER: u8 = 2;
-/// What the `raft` crate puts into the context of a vote that belongs to a transfer.
+/// The context that the `raft` crate sets on a vote request for a leadership transfer.
 const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
 
-/// Sender, receiver and cluster of a frame; the receiver compares them with what it knows.
+/// Sender, receiver and cluster of a frame. The receiver checks them against the expected values.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Envelope {
     /// The cluster that both belong to.
@@ -67,7 +61,7 @@ pub struct Envelope {
     pub to: u64,
 }
 
-/// Marks a frame: its sender does not sync every write.
+/// Flags a frame as sent by a replica that does not sync every write.
 pub fn mark_unsynced(frame: Bytes) -> Bytes {
     // A frame that was just encoded has one owner, so this copies nothing.
     let mut frame = frame.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
@@ -77,58 +71,56 @@ pub fn mark_unsynced(frame: Bytes) -> Bytes {
     frame.freeze()
 }
 
-/// Whether a frame says that its sender does not sync every write.
+/// Whether a frame is flagged as sent by a replica that does not sync every write.
 pub fn is_unsynced(frame: &Bytes) -> bool {
     frame.get(1).is_some_and(|flags| flags & FRAME_UNSYNCED != 0)
 }
 
-/// The raft id that a frame names as its sender, before the frame is checked; none if it is too short. This
-/// also works for frames about snapshots.
+/// The unverified sender raft id of a frame; `None` if the frame is too short. This also works for snapshot transfer frames.
 pub fn sender(frame: &Bytes) -> Option<u64> {
     let from = frame.get(SENDER_AT..)?.first_chunk::<8>()?;
     Some(u64::from_le_bytes(*from))
 }
 
-/// Why a frame was refused. Nothing of it was used.
+/// Why a frame was rejected. None of its messages was processed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
     /// A context is longer than any that a replica sends.
-    #[error("context of {bytes} bytes")]
+    #[error("context of {bytes} bytes is too long")]
     ContextTooLong {
-        /// Bytes of the context.
+        /// The length of the context.
         bytes: usize,
     },
-    /// The description of a snapshot is invalid.
-    #[error("snapshot cannot be")]
+    /// The snapshot metadata is invalid.
+    #[error("invalid snapshot metadata")]
     MalformedSnapshot,
-    /// A number that has to be zero is not, or a flag does not exist.
+    /// A reserved field is not zero, or an unknown flag is set.
     #[error("reserved bits are set")]
     Reserved,
-    /// Bytes follow after the last message.
+    /// There are bytes after the last message.
     #[error("{bytes} bytes after the last message")]
     Trailing {
-        /// Bytes that follow.
+        /// The number of trailing bytes.
         bytes: usize,
     },
-    /// The frame ends before what it announces.
-    #[error("frame is cut short")]
+    /// The frame is shorter than its headers declare.
+    #[error("frame is truncated")]
     Truncated,
-    /// A kind of message or entry that does not exist or may not be sent.
+    /// A message or entry kind is unknown or may not be sent.
     #[error("unknown kind {kind}")]
     UnknownKind {
         /// The number on the wire.
         kind: u8,
     },
-    /// This build does not know the version of the format.
+    /// This build does not support the format version.
     #[error("unknown version {version}")]
     UnknownVersion {
         /// The version on the wire.
         version: u8,
     },
-    /// The frame is for another cluster or another receiver, or its sender is not the one that the link
-    /// belongs to.
-    #[error("frame is for or from somebody else")]
+    /// The frame is for another cluster or receiver, or its sender is not the link's authenticated peer.
+    #[error("frame has the wrong cluster, sender or receiver")]
     WrongEnvelope,
 }
 
@@ -138,9 +130,9 @@ impl From<bytes::TryGetError> for WireError {
     }
 }
 
-/// Encodes messages of one replica for one other, in order, as few frames as possible.
+/// Encodes messages from one replica to another, in order, into as few frames as possible.
 ///
-/// Messages of kinds that never leave a replica are left out.
+/// Local-only message kinds are omitted.
 pub fn encode(envelope: Envelope, messages: &[Message]) -> Vec<Bytes> {
     let mut frames = Vec::with_capacity(1);
     let mut rest = messages;
@@ -162,11 +154,11 @@ pub fn encode(envelope: Envelope, messages: &[Message]) -> Vec<Bytes> {
     frames
 }
 
-/// Decodes a frame that came from the replica `expected.from`, as its link was authenticated.
+/// Decodes a frame received on the authenticated link of replica `expected.from`.
 ///
 /// # Errors
 ///
-/// [`WireError`]: the frame is not one of ours, or not for us; nothing of it may be used.
+/// [`WireError`]: the frame is malformed or misaddressed; none of it may be used.
 pub fn decode(frame: &Bytes, expected: Envelope) -> Result<Vec<Message>, WireError> {
     let mut input = frame.clone();
     let version = input.try_get_u8()?;
@@ -240,7 +232,7 @@ fn is_transfer(message: &Message) -> bool {
     message.context == TRANSFER_CONTEXT
 }
 
-/// Whether the message requests a vote, and not because the leader told its sender to take over.
+/// Whether the message is a vote request that is not part of a leadership transfer.
 pub(super) fn is_ordinary_vote(message: &Message) -> bool {
     let kind = message.get_msg_type();
     let votes = [MessageType::MsgRequestPreVote, MessageType::MsgRequestVote];
@@ -344,14 +336,14 @@ fn decode_snapshot(input: &mut Bytes, message: &mut Message) -> Result<(), WireE
 }
 
 fn decode_entries(input: &mut Bytes, index: u64, count: usize) -> Result<Vec<Entry>, WireError> {
-    // Checked before allocating: the count is only a claim of the sender, the remaining bytes are there.
+    // Check the sender's untrusted count against the remaining bytes before allocating.
     if input.remaining() / ENTRY_HEADER_BYTES < count {
         return Err(WireError::Truncated);
     }
     let mut entries = Vec::with_capacity(count);
     let mut index = index;
     for _ in 0..count {
-        // An index at the end of the range is refused by validation, together with the message's own.
+        // Validation rejects an index near the end of the range, via the message's own index.
         index = index.saturating_add(1);
         let term = input.try_get_u64_le()?;
         let bytes = usize::try_from(input.try_get_u32_le()?).map_err(|_| WireError::Truncated)?;
@@ -380,7 +372,7 @@ fn take(input: &mut Bytes, bytes: usize) -> Result<Bytes, WireError> {
     Ok(input.split_to(bytes))
 }
 
-/// The number of a kind that may travel.
+/// The wire number of a message kind; `None` if it is local-only.
 fn kind_number(kind: MessageType) -> Option<u8> {
     SENDABLE.iter().find(|(_, sendable)| *sendable == kind).map(|(number, _)| *number)
 }

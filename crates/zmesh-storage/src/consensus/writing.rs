@@ -1,8 +1,6 @@
-//! What is being written to this replica's disk, and what waits for it.
+//! Tracks in-flight disk writes and the messages that wait for them.
 //!
-//! A message that promises something leaves when everything up to the write that it depends on is on disk.
-//! Committed entries need not wait for that: what a quorum of the others has on disk is safe, so a leader
-//! applies it even if its own disk is slow or full.
+//! A message that depends on a write is sent once that write and all earlier ones are on disk. Committed entries do not wait: an entry that a quorum of other replicas has persisted is safe, so a leader applies it even if its own disk is slow or full.
 //!
 //! Pure.
 
@@ -13,7 +11,7 @@ use super::{Consensus, Log, Persist, Role};
 use crate::wal;
 
 impl<L: Log> Consensus<L> {
-    /// Confirms a write, and all before it: they are on disk. Then call [`Self::poll`].
+    /// Confirms that a write and all earlier ones are on disk. Call [`Self::poll`] afterwards.
     pub fn persisted(&mut self, number: u64) {
         while self.writing.front().is_some_and(|(written, _)| *written <= number) {
             if let Some((_, Some((index, term)))) = self.writing.pop_front() {
@@ -22,11 +20,10 @@ impl<L: Log> Consensus<L> {
         }
         self.release();
         self.after_call();
-        self.tell_commit(self.now);
+        self.broadcast_commit(self.now);
     }
 
-    /// Says that term and vote are on disk up to this write, although the disk has no room for its entries.
-    /// Votes and answers to heartbeats need nothing else.
+    /// Reports that the term and vote of this write are on disk, although its entries did not fit. This releases vote and heartbeat responses, which depend on nothing else.
     pub fn promised(&mut self, number: u64) {
         let mut free = Vec::new();
         for (_, messages) in self.held.iter_mut().take_while(|(held, _)| *held <= number) {
@@ -42,30 +39,29 @@ impl<L: Log> Consensus<L> {
         self.post(free);
     }
 
-    /// Whether more bytes wait for this replica's own disk than may wait for the quorum.
+    /// Whether the bytes waiting for the local disk exceed the limit for uncommitted bytes.
     pub fn is_disk_behind(&self) -> bool {
         self.node.store().unconfirmed_bytes() > self.options.uncommitted_bytes_max
     }
 
-    /// The last index up to which the log is on this replica's own disk.
+    /// The last index persisted on the local disk.
     pub fn persisted_index(&self) -> u64 {
         let known = self.node.raft.raft_log.persisted;
         self.node.store().first_unconfirmed().map_or(known, |first| known.min(first - 1))
     }
 
-    /// Whether the log has entries that are not on this replica's own disk.
+    /// Whether the log has entries that are not on the local disk.
     pub(super) fn is_behind(&self) -> bool {
         self.persisted_index() < self.last_index()
     }
 
-    /// Whether the present term and vote are on this replica's own disk.
+    /// Whether the current term and vote are on the local disk.
     pub(super) fn is_term_durable(&self) -> bool {
         self.writing.front().is_none_or(|(number, _)| *number > self.durable_with)
     }
 
-    /// The crate only returns committed entries that it takes for persisted here. The leader's own copy
-    /// counts for the quorum by another number, which this does not change.
-    pub(super) fn rely_on_others(&mut self) {
+    /// Lets a leader apply committed entries before its own write completes. The `raft` crate returns only committed entries that it considers persisted locally. The leader's contribution to the quorum uses a separate index, which this does not change.
+    pub(super) fn expose_committed(&mut self) {
         if self.role() == Role::Leader {
             let log = &mut self.node.raft.raft_log;
             let handed_out = log.unstable.offset - 1;
@@ -73,7 +69,7 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Creates the write of one step, if anything has to be durable.
+    /// Builds the write for one step, if anything must be persisted.
     pub(super) fn write(
         &mut self,
         number: u64,
@@ -82,8 +78,7 @@ impl<L: Log> Consensus<L> {
     ) -> Option<Persist> {
         let raft = &self.node.raft;
         let durable = (raft.term, raft.vote);
-        // A commit index need not be synced, with one exception: an applied change of members must not be
-        // forgotten, or the old quorum could elect a leader again.
+        // The commit index need not be synced, with one exception: if an applied membership change were lost, the old quorum could elect a leader again.
         let must = durable != self.durable || changes;
         let hard_state = must.then(|| wal::HardState {
             term: raft.term,
@@ -100,7 +95,7 @@ impl<L: Log> Consensus<L> {
         Some(Persist { number, hard_state, entries: entries.iter().map(entry_to_log).collect() })
     }
 
-    /// Confirms writes to the crate, and releases the messages that wait for no write any more.
+    /// Confirms completed writes to the `raft` crate, and releases the messages that were waiting for them.
     pub(super) fn release(&mut self) {
         let through = self.writing.front().map_or(self.newest, |(number, _)| number - 1);
         self.node.on_persist_ready(through);

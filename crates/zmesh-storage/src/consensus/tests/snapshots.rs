@@ -1,20 +1,19 @@
-//! Snapshots: to whom they are offered, how they end, and what must not happen in between.
+//! Tests of offering, installing and rejecting snapshots.
 
 use super::*;
 
-/// What the log has forgotten a late member gets by a snapshot, and goes on from there with entries;
-/// once the leader was told that it has arrived, it is sent entries again.
+/// A late member receives compacted entries as a snapshot. Once its arrival is reported, the leader resumes sending entries.
 #[test]
-fn late_member_catches_up_by_a_snapshot_and_goes_on_with_entries() {
+fn late_member_catches_up_by_snapshot_then_entries() {
     let mut group = Group::new(4, 3);
     let leader = group.elect();
     group.at(leader).consensus.propose_changes(&[Change::Add(member(4, false))]).unwrap();
-    group.cut_off = Some(4);
+    group.isolated = Some(4);
     group.pass(Duration::from_secs(1));
     let membership = group.at(leader).consensus.membership().clone();
     group.at(leader).compact(membership.clone());
     let point = group.at(leader).log.0.borrow().base.unwrap();
-    group.cut_off = None;
+    group.isolated = None;
     group.pass(Duration::from_secs(1));
     assert_eq!(group.at(4).installed, [point]);
     assert_eq!(*group.at(4).consensus.membership(), membership);
@@ -26,20 +25,18 @@ fn late_member_catches_up_by_a_snapshot_and_goes_on_with_entries() {
     assert_eq!(group.at(4).applied.last().unwrap().data.as_ref(), b"after");
 }
 
-/// The crate refuses a snapshot that does not have its own replica. An old snapshot is offered all
-/// the same: a new member was nobody then, and finds the changes since, its own joining among them,
-/// in the log. It can vote and lead afterwards, and be removed.
+/// The `raft` crate rejects a snapshot that omits the receiver, but an old snapshot is offered anyway. The new member finds the later changes, including its own addition, in the log. It can then vote, lead and be removed.
 #[test]
-fn member_begins_with_a_snapshot_from_before_it_joined_and_finds_itself_in_the_log() {
+fn member_installs_a_snapshot_that_predates_its_addition() {
     let mut group = Group::new(5, 3);
     let leader = group.elect();
     let before = group.at(leader).consensus.membership().clone();
     group.at(leader).compact(before);
     let point = group.at(leader).log.0.borrow().base.unwrap();
     let gone = (1..=3).find(|raft_id| *raft_id != leader).unwrap();
-    group.cut_off = Some(5);
+    group.isolated = Some(5);
     let add = |raft_id, voter| vec![Change::Add(member(raft_id, voter))];
-    // Two voters change at once, so these go through a joint membership, too.
+    // Two voters change together, so this also exercises joint consensus.
     let swap = vec![Change::Remove(gone), Change::Add(member(4, true))];
     for changes in [add(4, false), swap, add(5, false)] {
         group.at(leader).consensus.propose_changes(&changes).unwrap();
@@ -48,7 +45,7 @@ fn member_begins_with_a_snapshot_from_before_it_joined_and_finds_itself_in_the_l
     }
     assert_eq!(group.at(4).installed, [point]);
     assert_eq!(group.at(5).installed, []);
-    group.cut_off = None;
+    group.isolated = None;
     group.pass(Duration::from_secs(1));
     assert_eq!(group.at(5).installed, [point]);
     group.at(leader).consensus.report_snapshot(5, true);
@@ -68,9 +65,9 @@ fn member_begins_with_a_snapshot_from_before_it_joined_and_finds_itself_in_the_l
     assert!(!group.at(5).consensus.membership().contains(4));
 }
 
-/// A snapshot may have been taken between the two steps of a change.
+/// A snapshot may have been taken during joint consensus.
 #[test]
-fn member_begins_with_a_joint_membership_that_it_is_not_in() {
+fn member_installs_a_joint_membership_that_omits_it() {
     let mut replica = replica(9, 3, 1);
     let bytes = |roles: [u8; 3]| {
         let mut bytes = vec![3, 1];
@@ -79,7 +76,7 @@ fn member_begins_with_a_joint_membership_that_it_is_not_in() {
         }
         Bytes::from(bytes)
     };
-    // The first goes, the second stays, the third becomes a learner.
+    // The first is removed, the second remains a voter, and the third becomes a learner.
     let membership = Membership::decode(&bytes([2, 3, 10])).unwrap();
     assert!(membership.is_joint());
     let point = wal::Point { index: 50, term: 3 };
@@ -105,7 +102,7 @@ fn member_begins_with_a_joint_membership_that_it_is_not_in() {
         };
         members.iter().map(member).collect::<Vec<_>>()
     };
-    assert_eq!(apply(51, Bytes::new()), members(&[(2, true), (3, false)]), "nobody added it yet");
+    assert_eq!(apply(51, Bytes::new()), members(&[(2, true), (3, false)]), "not added yet");
     let us = Member { raft_id: 9, node: "j".parse().unwrap(), voter: false };
     for (index, voter) in [(52, false), (53, false), (54, true)] {
         let us = Member { voter, ..us.clone() };
@@ -116,21 +113,20 @@ fn member_begins_with_a_joint_membership_that_it_is_not_in() {
     assert_eq!(gone, members(&[(2, true), (3, false)]));
 }
 
-/// Until the leader hears how a snapshot ended, it sends that follower nothing. A failed one is
-/// offered again.
+/// The leader sends a follower nothing until the snapshot's outcome is reported. A failed snapshot is offered again.
 #[test]
 fn failed_snapshot_is_offered_again() {
     let mut group = Group::new(3, 3);
     let leader = group.elect();
     let away = leader % 3 + 1;
-    group.cut_off = Some(away);
+    group.isolated = Some(away);
     group.at(leader).consensus.propose(vec![Bytes::from_static(b"x")]).unwrap();
     group.pass(Duration::from_millis(100));
     let membership = group.at(leader).consensus.membership().clone();
     group.at(leader).compact(membership);
-    // It answers, but the offer is lost on its way.
+    // The follower responds, but the offer is lost.
     for arrived in [false, true] {
-        group.cut_off = None;
+        group.isolated = None;
         for _ in 0..10 {
             group.now = group.now + Duration::from_millis(50);
             for replica in &mut group.replicas {
@@ -138,7 +134,7 @@ fn failed_snapshot_is_offered_again() {
             }
             group.at(away).consensus.take_offer();
             group.lose_offers = !arrived;
-            group.talk();
+            group.deliver_all();
         }
         let state = |group: &mut Group| {
             let followers = group.at(leader).consensus.followers();
@@ -152,8 +148,7 @@ fn failed_snapshot_is_offered_again() {
     assert!(group.at(leader).consensus.take_offered().len() >= 2);
 }
 
-/// Between a snapshot that was taken over and its application the crate must not be asked anything:
-/// an election in that time would be fatal. Here it comes right after.
+/// The `raft` crate must not be used between accepting and applying a snapshot: an election in that window would be fatal. Here the election follows immediately afterwards.
 #[test]
 fn election_right_after_a_snapshot_does_no_harm() {
     let mut replica = replica(1, 3, 1);
@@ -177,17 +172,17 @@ fn election_right_after_a_snapshot_does_no_harm() {
     assert_eq!(replica.installed, [point]);
 }
 
-/// A snapshot that contradicts what is committed would be fatal in the crate.
+/// A snapshot that contradicts committed entries would make the `raft` crate panic.
 #[test]
-fn impossible_snapshots_are_refused_at_the_door() {
+fn impossible_snapshots_are_rejected_by_validation() {
     let mut replica = replica(1, 3, 1);
     let members = replica.consensus.membership().clone();
     let cases = [
-        ("of nothing", 0, 1, members.clone()),
-        ("of no term", 5, 0, members.clone()),
-        ("of a term to come", 5, 5, members.clone()),
-        ("against the bootstrap", 1, 4, members.clone()),
-        ("beyond all numbers", u64::MAX, 4, members),
+        ("index 0", 0, 1, members.clone()),
+        ("term 0", 5, 0, members.clone()),
+        ("future term", 5, 5, members.clone()),
+        ("contradicts the bootstrap", 1, 4, members.clone()),
+        ("maximum index", u64::MAX, 4, members),
     ];
     for (what, index, term, membership) in cases {
         let point = wal::Point { index, term };

@@ -1,10 +1,10 @@
-//! What broken and hostile members say, and that it changes nothing.
+//! Messages from faulty or malicious members have no effect.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Every message that the crate would panic on, or that only a broken member sends.
+/// Covers every message that the `raft` crate would panic on, or that only a faulty member sends.
 #[test]
 fn impossible_messages_are_refused_and_counted() {
     let mut replica = replica(1, 3, 1);
@@ -16,7 +16,7 @@ fn impossible_messages_are_refused_and_counted() {
     };
     let mut beyond = message(MessageType::MsgHeartbeat, 1);
     beyond.commit = 2;
-    let far = message(MessageType::MsgHeartbeat, u64::MAX);
+    let term_jump = message(MessageType::MsgHeartbeat, u64::MAX);
     let local = message(MessageType::MsgHeartbeat, 0);
     let mut gap = message(MessageType::MsgAppend, 1);
     gap.index = 1_000_000;
@@ -27,7 +27,7 @@ fn impossible_messages_are_refused_and_counted() {
     falling.set_entries(vec![entry].into());
     let mut end = message(MessageType::MsgAppend, 1);
     (end.index, end.log_term) = (u64::MAX, 1);
-    let refused = [beyond, far, local, gap, falling, end];
+    let refused = [beyond, term_jump, local, gap, falling, end];
     let count = refused.len() as u64;
     for message in refused {
         let description = format!("{message:?}");
@@ -38,15 +38,15 @@ fn impossible_messages_are_refused_and_counted() {
     assert_eq!(replica.consensus.term(), 1, "a refused message had an effect");
 }
 
-/// A leader hears answers, and must not believe in what it never sent.
+/// A leader must not accept acknowledgements of entries it never sent.
 #[test]
-fn leader_refuses_acknowledgements_of_what_it_does_not_have() {
+fn leader_rejects_acknowledgements_beyond_its_log() {
     let mut group = Group::new(3, 3);
     while group.elect() != 1 {
         group.at(1).consensus.admit(1);
         let leader = group.leader();
         group.at(leader).consensus.transfer(1);
-        group.talk();
+        group.deliver_all();
     }
     let term = group.at(1).consensus.term();
     let last = group.at(1).consensus.last_index();
@@ -64,9 +64,9 @@ fn leader_refuses_acknowledgements_of_what_it_does_not_have() {
     assert_eq!(group.at(1).consensus.role(), Role::Leader);
 }
 
-/// Somebody who is no member, and for whom nobody vouches, is not heard.
+/// Frames are rejected unless the sender is a member or has been admitted.
 #[test]
-fn frame_of_a_stranger_is_refused() {
+fn frame_from_a_non_member_is_rejected() {
     let mut replica = replica(1, 3, 1);
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgHeartbeat);
@@ -77,7 +77,7 @@ fn frame_of_a_stranger_is_refused() {
     assert_eq!(replica.step(message), Ok(()));
 }
 
-/// One thing that a hostile member, the clock or a client does to a replica.
+/// One input from a malicious member, the clock or a client.
 #[derive(Clone, Debug)]
 enum Hostile {
     Message(Message),
@@ -131,10 +131,9 @@ fn hostile() -> impl Strategy<Value = Hostile> {
 }
 
 proptest! {
-    /// A member may be broken or hostile in any way: it can cost a replica its office, its time
-    /// and its belief in terms, but not bring it down.
+    /// A faulty or malicious member can depose a replica, waste its time and inflate its term, but cannot crash it.
     #[test]
-    fn hostile_member_cannot_bring_a_replica_down(inputs in prop::collection::vec(hostile(), 1..80)) {
+    fn hostile_member_cannot_crash_a_replica(inputs in prop::collection::vec(hostile(), 1..80)) {
         let mut replica = replica(1, 3, 1);
         let mut now = Time::ZERO;
         for input in inputs {

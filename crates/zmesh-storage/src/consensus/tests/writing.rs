@@ -1,4 +1,4 @@
-//! What waits for a replica's own disk, and what does not.
+//! Which outputs wait for a replica's own disk.
 
 use super::*;
 
@@ -20,9 +20,9 @@ fn single(raft_id: u64, members: Vec<Member>) -> Replica {
     Replica { consensus, log, applied, reads, installed }
 }
 
-/// The disks of two others are as good as its own and one other's.
+/// Two followers' disks form a quorum without the leader's.
 #[test]
-fn leader_applies_what_the_others_have_before_its_own_disk_has_it() {
+fn leader_applies_quorum_committed_entries_before_its_own_write() {
     let mut group = Group::new(3, 3);
     let leader = group.elect();
     let consensus = &mut group.at(leader).consensus;
@@ -40,15 +40,15 @@ fn leader_applies_what_the_others_have_before_its_own_disk_has_it() {
     let committed = consensus.poll().expect("a quorum has it").committed;
     assert_eq!(committed.last().map(|entry| (entry.index, entry.term)), Some((index, term)));
     assert_eq!(consensus.persisted_index(), index - 1);
-    assert!(!consensus.has_persisted(index, term), "it is claimed to be on this disk");
+    assert!(!consensus.has_persisted(index, term), "reported as persisted locally");
     consensus.applied(index);
     group.at(leader).write(&persist);
     assert!(group.at(leader).consensus.has_persisted(index, term));
 }
 
-/// Without the others, the leader's own disk counts only when it has written.
+/// When the quorum needs the leader, its copy counts only after it is written.
 #[test]
-fn leader_alone_waits_for_its_own_disk() {
+fn leader_needed_for_quorum_waits_for_its_own_disk() {
     let mut group = Group::new(2, 2);
     let leader = group.elect();
     let consensus = &mut group.at(leader).consensus;
@@ -69,9 +69,9 @@ fn leader_alone_waits_for_its_own_disk() {
     assert_eq!(committed.last().unwrap().index, index);
 }
 
-/// A voter that elects itself might forget the term again, and lead it once more with another log.
+/// A self-elected voter could lose an unpersisted term, and lead that term again with a different log.
 #[test]
-fn single_voter_tells_a_learner_of_a_term_when_it_is_on_disk() {
+fn single_voter_announces_a_term_only_once_it_is_on_disk() {
     let mut voter = single(1, vec![member(1, true), member(2, false)]);
     let consensus = &mut voter.consensus;
     let persist = (1..100).find_map(|tick| {
@@ -81,13 +81,13 @@ fn single_voter_tells_a_learner_of_a_term_when_it_is_on_disk() {
     let persist = persist.expect("it elects itself");
     assert_eq!((consensus.role(), persist.hard_state.unwrap().term), (Role::Leader, 2));
     while consensus.poll().is_some() {}
-    assert!(consensus.take_frames().is_empty(), "told before the term was on disk");
+    assert!(consensus.take_frames().is_empty(), "sent before the term was on disk");
     consensus.persisted(persist.number);
     while consensus.poll().is_some() {}
-    assert!(!consensus.take_frames().is_empty(), "never told");
+    assert!(!consensus.take_frames().is_empty(), "never sent");
 }
 
-/// Entries that a full disk does not take must not stand before the votes that others need.
+/// Entries stuck behind a full disk must not block votes that other replicas need.
 #[test]
 fn vote_waits_for_term_and_vote_and_not_for_entries() {
     let mut group = Group::new(3, 3);
@@ -113,15 +113,15 @@ fn vote_waits_for_term_and_vote_and_not_for_entries() {
     let consensus = &mut group.at(voter).consensus;
     let persist = consensus.poll().unwrap().persist.expect("a vote is written");
     assert_eq!(persist.hard_state.unwrap().vote, candidate);
-    assert!(consensus.take_frames().is_empty(), "a vote left before it was on disk");
+    assert!(consensus.take_frames().is_empty(), "a vote was sent before it was on disk");
     consensus.promised(persist.number);
-    let told: Vec<u64> = consensus.take_frames().into_iter().map(|(to, _)| to).collect();
-    assert_eq!(told, [candidate], "the vote, and not that the entries are there");
+    let receivers: Vec<u64> = consensus.take_frames().into_iter().map(|(to, _)| to).collect();
+    assert_eq!(receivers, [candidate], "only the vote is sent, not the append response");
 }
 
-/// Several writes that had to wait for each other are one, and leave the same behind.
+/// Merging queued writes gives the same result as applying them in order.
 #[test]
-fn writes_that_wait_become_one() {
+fn queued_writes_are_merged() {
     let entry = |index, term| wal::Entry {
         term,
         index,

@@ -1,4 +1,4 @@
-//! Round trips, golden bytes, every cut and any damage.
+//! Round trips, golden bytes, truncation and corruption.
 
 use proptest::prelude::*;
 
@@ -26,7 +26,7 @@ fn encode_one(messages: &[Message]) -> Bytes {
     frames[0].clone()
 }
 
-/// The bytes are a promise to every other version.
+/// The encoding must stay compatible with every other version.
 #[test]
 fn frame_has_these_bytes() {
     let mut message = Message::default();
@@ -45,7 +45,7 @@ fn frame_has_these_bytes() {
     assert_eq!(encode_one(&[message]), expected);
 }
 
-/// All of one turn for one peer is one frame, and entries are slices of it.
+/// All pending messages for one peer share a frame, and entry data is sliced from it.
 #[test]
 fn several_messages_share_a_frame_and_data_are_not_copied() {
     let frame = encode_one(&[append(), append()]);
@@ -62,9 +62,9 @@ fn snapshot(index: u64, term: u64) -> Snapshot {
     Snapshot { point: wal::Point { index, term }, membership, bytes: 300, checksum: 7 }
 }
 
-/// A snapshot is named by its point, its file and its membership, to the byte.
+/// Golden bytes of a snapshot message: its point, file size, checksum and membership.
 #[test]
-fn snapshot_is_named_in_these_bytes() {
+fn snapshot_message_has_these_bytes() {
     let snapshot = snapshot(40, 4);
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgSnapshot);
@@ -86,8 +86,7 @@ fn snapshot_is_named_in_these_bytes() {
     }
 }
 
-/// The mark that lets a transfer depose a living leader must survive, and nothing else be taken
-/// for it.
+/// The flag that lets a transfer depose a live leader round-trips, and nothing else is mistaken for it.
 #[test]
 fn transfer_survives_the_round_trip() {
     let mut message = Message::default();
@@ -100,9 +99,9 @@ fn transfer_survives_the_round_trip() {
     assert_eq!(end, FRAME_HEADER_BYTES + MESSAGE_HEADER_BYTES, "the context itself is not sent");
 }
 
-/// What is local to a replica cannot leave it.
+/// Local-only messages are neither encoded nor decoded.
 #[test]
-fn kinds_that_never_travel_are_not_encoded() {
+fn local_only_kinds_are_not_encoded() {
     for kind in [
         MessageType::MsgPropose,
         MessageType::MsgReadIndex,
@@ -120,9 +119,9 @@ fn kinds_that_never_travel_are_not_encoded() {
     }
 }
 
-/// A build that does not understand what the members agree on must not go on behind it.
+/// A build that does not support the agreed feature level must not continue past its entry.
 #[test]
-fn agreement_on_a_level_travels_as_a_kind_of_its_own() {
+fn level_entry_has_a_separate_wire_kind() {
     let mut message = append();
     let (kind, data) = (wal::EntryKind::Membership, membership::encode_level(2));
     message.set_entries(vec![entry_from_log(wal::Entry { term: 5, index: 10, kind, data })].into());
@@ -135,9 +134,9 @@ fn agreement_on_a_level_travels_as_a_kind_of_its_own() {
     assert_eq!(decode(&newer.into(), ENVELOPE), Err(WireError::UnknownKind { kind: 2 }));
 }
 
-/// A frame of another cluster, for another replica, or from another than the link's is refused.
+/// A frame with the wrong cluster, receiver or sender is rejected.
 #[test]
-fn frame_of_somebody_else_is_refused() {
+fn frame_with_wrong_envelope_is_rejected() {
     let frame = encode_one(&[append()]);
     for other in [
         Envelope { cluster: Uuid::from_u128(8), ..ENVELOPE },
@@ -148,9 +147,9 @@ fn frame_of_somebody_else_is_refused() {
     }
 }
 
-/// A frame that was cut anywhere is refused, as is one that goes on.
+/// A frame that is truncated anywhere, or has trailing bytes, is rejected.
 #[test]
-fn every_cut_is_refused() {
+fn every_truncation_is_rejected() {
     let frame = encode_one(&[append(), append()]);
     for cut in 0..frame.len() {
         assert_eq!(
@@ -164,7 +163,7 @@ fn every_cut_is_refused() {
     assert_eq!(decode(&long.into(), ENVELOPE), Err(WireError::Trailing { bytes: 1 }));
 }
 
-/// Catching up must not become one frame of everything.
+/// Catch-up traffic must not become one huge frame.
 #[test]
 fn large_messages_are_spread_over_frames() {
     let mut message = append();
@@ -177,7 +176,7 @@ fn large_messages_are_spread_over_frames() {
 }
 
 proptest! {
-    /// A peer may send anything. Starting from a whole frame reaches deeper than chance would.
+    /// A peer may send anything. Mutating a valid frame reaches more code than random bytes would.
     #[test]
     fn decoding_never_panics(cuts in prop::collection::vec((0usize..400, any::<u8>()), 0..6),
                              noise in prop::collection::vec(any::<u8>(), 0..300)) {
@@ -190,7 +189,7 @@ proptest! {
         let _ = decode(&noise.into(), ENVELOPE);
     }
 
-    /// Whatever Raft says is understood on the other side.
+    /// Every sendable Raft message round-trips.
     #[test]
     fn messages_survive_the_round_trip(
         kind in 0usize..SENDABLE.len(), reject: bool, numbers: [u32; 6],
@@ -211,7 +210,7 @@ proptest! {
         });
         message.set_entries(entries.collect::<Vec<_>>().into());
         if SENDABLE[kind].1 == MessageType::MsgSnapshot {
-            // The point takes the place of these, and there are no entries.
+            // The snapshot's point replaces these fields, and there are no entries.
             (message.log_term, message.index) = (0, 0);
             message.set_entries(vec![].into());
             message.set_snapshot(snapshot(index, log_term).to_raft());
