@@ -1,33 +1,20 @@
-//! Moves whole messages between nodes: one listener that many peers connect to, and one link for each address
-//! that we dial.
+//! Moves whole messages between nodes: one listener that accepts many peers, and one link for each dialed address.
 //!
-//! A transport knows routes and bytes. What a message means, who a peer is, and whether it is alive is for
-//! the layers above. They do not depend on libzmq, so the implementation can be chosen by configuration.
+//! A transport deals only in routes and bytes. Message semantics, peer identity and liveness belong to the layers above. Those do not depend on libzmq, so the implementation is configurable.
 //!
 //! # Contract
 //!
-//! 1. Nothing blocks. [`Transport::send`] takes a message or says at once why not.
-//! 2. A message arrives whole or not at all, and at most once. Messages of one route arrive in the
-//!    order in which they were sent, as long as the connection lasts.
-//! 3. After [`SendError::Full`] an [`Event::Writable`] of that route follows when it is worth trying again.
-//!    (It may come early: trying again may fail again.)
-//! 4. A dialed link reports [`Event::Ready`] when messages can pass, [`Event::NotReady`] when the connection
-//!    is lost, and keeps trying to connect by itself, waiting longer each time. While it is not ready, `send`
-//!    fails with [`SendError::NotConnected`]: nothing is kept for later, and nothing that was accepted before
-//!    a loss is delivered after it.
-//! 5. No event tells that a peer of the listener is gone, but a [`Report`] may; `send` to a route that is gone
-//!    fails with [`SendError::NotConnected`].
-//! 6. A message that is larger than [`Options::message_bytes_max`] never reaches the receiver.
-//! 7. Each connection of a link has a routing id of its own: the one given to [`Transport::dial`] for the
-//!    first, [`RoutingId::for_connection`] for the next ones. A listener that has not yet noticed the end of
-//!    a connection would not read from a second one with the same id.
-//! 8. After any other call, the caller calls [`Transport::poll_event`] before its task sleeps.
+//! 1. Nothing blocks. [`Transport::send`] accepts a message or fails immediately.
+//! 2. A message arrives whole or not at all, and at most once. Messages on one route arrive in the order they were sent, for the lifetime of the connection.
+//! 3. [`SendError::Full`] is followed by an [`Event::Writable`] for that route when a retry is worthwhile. The event may be spurious: the retry can fail again.
+//! 4. A dialed link reports [`Event::Ready`] when it can carry messages and [`Event::NotReady`] when the connection is lost, and reconnects automatically with backoff. While it is not ready, `send` fails with [`SendError::NotConnected`]: nothing is queued, and nothing accepted before a loss is delivered after it.
+//! 5. No event signals that a peer of the listener has disconnected, but a [`Report`] may. `send` to a closed route fails with [`SendError::NotConnected`].
+//! 6. A message larger than [`Options::message_bytes_max`] never reaches the receiver.
+//! 7. Each connection of a link has a distinct routing id: the one passed to [`Transport::dial`] for the first, and [`RoutingId::for_connection`] for later ones. A listener that has not yet noticed a lost connection would ignore a second one with the same id.
+//! 8. After any other call, the caller must call [`Transport::poll_event`] before its task sleeps.
 //! 9. An implementation may move bytes, accept and connect only while it is polled.
-//! 10. Dropping the transport closes everything at once and does not wait for peers.
-//! 11. A link to an address with a key is encrypted, and ready only once the listener has proved that it has
-//!     that key; a link to an address without a key is neither. The listener of a transport with keys accepts
-//!     only peers that have proved a key of the allow-list, and says with each message which one. Taking a
-//!     key off the list ends no connection.
+//! 10. Dropping the transport closes everything immediately, without waiting for peers.
+//! 11. A link to an address with a key is encrypted, and is ready only once the listener has proved that it owns that key. A link to an address without a key is neither encrypted nor authenticated. The listener of a transport with keys accepts only peers that prove a key on the allow-list, and reports that key with each message. Removing a key from the list does not close existing connections.
 
 use std::fmt;
 use std::sync::Arc;
@@ -50,7 +37,7 @@ mod resolving;
 mod wakers;
 
 pub use address::{Address, InvalidAddress};
-/// The name that it had in earlier releases.
+/// The name of this module in earlier releases.
 #[doc(hidden)]
 #[cfg(feature = "libzmq")]
 pub use libzmq as zmq;
@@ -58,23 +45,21 @@ pub use report::Report;
 
 use crate::keys::{AllowList, PublicKey};
 
-/// A way to move messages. See the [module](self) for the contract.
+/// Sends and receives messages. The [module documentation](self) defines the contract.
 pub trait Transport: Send {
-    /// Starts listening on `address` and returns the address that peers can dial, in which a
-    /// wildcard port has become a real one.
+    /// Starts listening on `address` and returns the address that peers can dial, with a wildcard port replaced by the actual one.
     ///
     /// # Errors
     ///
-    /// [`BindError`]: nothing listens. A transport listens on at most one address at a time.
+    /// [`BindError`]: binding failed. A transport listens on at most one address at a time.
     fn bind(&mut self, address: &Address) -> Result<Address, BindError>;
 
-    /// Stops listening, and closes the routes of all peers that dialed us.
+    /// Stops listening, and closes all inbound connections.
     fn unbind(&mut self);
 
-    /// Opens a link to `address`, under the name `link`, announcing ourselves as `routing_id`.
+    /// Opens a link to `address`, identified locally by `link` and to the listener by `routing_id`.
     ///
-    /// Returns at once; [`Event::Ready`] reports when the link is connected. A host name is resolved in the
-    /// background, and again after every failure.
+    /// Returns immediately; [`Event::Ready`] reports when the link is connected. A host name is resolved in the background, and again after every failure.
     ///
     /// # Errors
     ///
@@ -86,10 +71,10 @@ pub trait Transport: Send {
         routing_id: RoutingId,
     ) -> Result<(), DialError>;
 
-    /// Closes a link. Unknown links are ignored, and no event of it follows.
+    /// Closes a link; no further events are reported for it. Unknown links are ignored.
     fn hang_up(&mut self, link: LinkId);
 
-    /// Passes on one message, without waiting.
+    /// Sends one message without blocking.
     ///
     /// # Errors
     ///
@@ -98,45 +83,40 @@ pub trait Transport: Send {
 
     /// The next event, or `Pending` with the waker registered.
     ///
-    /// The caller decides how many events make a turn of its loop, and yields to the runtime every
-    /// few turns: an implementation over descriptors learns of news only when the runtime runs.
-    /// Routes take turns, so that a flood over one does not hold up the others.
+    /// The caller decides how many events to handle per loop iteration, and must yield to the runtime every few iterations: a descriptor-based implementation learns of readiness only when the runtime runs. Routes are served round-robin, so a flood on one does not delay the others.
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event>;
 
-    /// The next report, if there is one. They belong behind the events that were polled before.
+    /// The next report, if any. Reports are ordered after the events already polled.
     fn next_report(&mut self) -> Option<Report> {
         None
     }
 
-    /// From now on, only accepts peers on this list; before the first call, none. Does nothing on a transport
-    /// without keys.
+    /// Sets the allow-list for new connections. Until the first call, no peer is accepted. Has no effect on a transport without keys.
     fn allow(&mut self, allowed: Arc<AllowList>) {
         drop(allowed);
     }
 
-    /// What was counted since the start.
+    /// The transport's cumulative counters.
     fn counters(&self) -> Counters;
 }
 
-/// Names a link that we dialed. Chosen by the caller, never reused.
+/// Identifies a dialed link. Chosen by the caller and never reused.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct LinkId(pub u64);
 
-/// The id by which a listener knows a connection that we dialed.
+/// The id by which a listener identifies an inbound connection.
 ///
-/// 16 bytes: a marker, the node's incarnation and a number that is never reused. It routes replies
-/// and proves nothing about who sent a message.
+/// It has 16 bytes: a marker, the dialer's incarnation and a number that is never reused. It routes replies and does not authenticate the sender.
 #[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct RoutingId(pub [u8; Self::BYTES]);
 
 impl RoutingId {
-    /// Bytes of a routing id.
+    /// The length of a routing id.
     pub const BYTES: usize = 16;
-    /// The first byte; never zero, which ZeroMQ keeps for the ids it makes up.
+    /// The first byte. It is non-zero because ZeroMQ reserves a leading zero for generated ids.
     const MARKER: u8 = b'z';
 
-    /// The routing id of the `number`th link of this incarnation (32 bits of `number` count; the
-    /// 16 bits above them number the connections of the link).
+    /// The routing id of the `number`th link of this incarnation. Only the low 32 bits of `number` are used; the 16 bits above them number the link's connections.
     pub fn new(incarnation: crate::id::Incarnation, number: u64) -> Self {
         let mut bytes = [0; Self::BYTES];
         bytes[0] = Self::MARKER;
@@ -153,7 +133,7 @@ impl RoutingId {
         self
     }
 
-    /// Takes the bytes of a received routing id, if they have our shape.
+    /// Parses a received routing id; `None` if it is not in zmesh's format.
     pub fn from_wire(bytes: &[u8]) -> Option<Self> {
         let bytes: [u8; Self::BYTES] = bytes.try_into().ok()?;
         (bytes[0] == Self::MARKER && bytes[1] == 1).then_some(Self(bytes))
@@ -166,7 +146,7 @@ impl fmt::Debug for RoutingId {
     }
 }
 
-/// Where a message comes from or goes to.
+/// The source or destination of a message.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Route {
     /// A peer that dialed our listener.
@@ -175,30 +155,29 @@ pub enum Route {
     Upstream(LinkId),
 }
 
-/// After this many connections in a row were closed before any message, a link counts as hopeless.
-const TURNED_AWAY_MAX: u32 = 3;
+/// A link is closed permanently after this many consecutive connections were closed during the handshake.
+const HANDSHAKE_CLOSES_MAX: u32 = 3;
 
-/// What a transport reports.
+/// An event from a transport.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Event {
-    /// A link can never be used again, such as after an authentication failure.
+    /// A link has failed permanently, for example because authentication failed.
     Closed {
         /// The link.
         link: LinkId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// A message arrived.
     Message {
-        /// Where it came from.
+        /// The route it arrived on.
         route: Route,
-        /// The key that the sender has proved; none if the listener has no keys, or if we dialed the link:
-        /// then the key is in the address.
+        /// The sender's authenticated key. `None` if the listener has no keys, or on a dialed link, whose key is in the address.
         sender: Option<PublicKey>,
         /// Its bytes.
         message: Bytes,
     },
-    /// A link lost its connection; it is being dialed again.
+    /// A link lost its connection and is reconnecting.
     NotReady {
         /// The link.
         link: LinkId,
@@ -208,14 +187,14 @@ pub enum Event {
         /// The link.
         link: LinkId,
     },
-    /// A route that was full may have room.
+    /// A route that was full may be writable again.
     Writable {
         /// The route.
         route: Route,
     },
 }
 
-/// Why a message was not taken.
+/// Why a message was not accepted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
@@ -228,26 +207,26 @@ pub enum SendError {
     /// The message is larger than the limit.
     #[error("message of {bytes} bytes is over the limit of {max}")]
     TooLarge {
-        /// Bytes of the message.
+        /// The size of the message.
         bytes: usize,
         /// The limit.
         max: usize,
     },
 }
 
-/// Why nothing listens.
+/// Why binding failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
-    /// The transport listens already.
+    /// The transport is already listening.
     #[error("already bound to {0}")]
     AlreadyBound(Address),
-    /// The operating system or the library refused.
+    /// The operating system or the library rejected the address.
     #[error("cannot bind {address}: {reason}")]
     Refused {
-        /// What was to be bound.
+        /// The requested address.
         address: Address,
-        /// The error in words.
+        /// A human-readable reason.
         reason: String,
     },
 }
@@ -256,12 +235,12 @@ pub enum BindError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DialError {
-    /// The operating system or the library refused, such as for want of descriptors.
+    /// The operating system or the library rejected the call, for example because it ran out of descriptors.
     #[error("cannot dial {address}: {reason}")]
     Refused {
-        /// What was to be dialed.
+        /// The requested address.
         address: Address,
-        /// The error in words.
+        /// A human-readable reason.
         reason: String,
     },
 }
@@ -269,10 +248,9 @@ pub enum DialError {
 /// Limits of a transport.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Messages that may wait in each direction of each connection [default: 256]. Larger: a
-    /// slow peer costs more memory. Smaller: bursts stall.
+    /// Maximum queued messages in each direction of each connection [default: 256]. Larger: a slow peer costs more memory. Smaller: bursts stall.
     pub queue_messages_max: u32,
-    /// Bytes a message may have [default: 8 MiB and 4 KiB]. A larger one closes the connection.
+    /// Maximum message size [default: 8 MiB + 4 KiB]. Receiving a larger message closes the connection.
     pub message_bytes_max: usize,
 }
 
@@ -282,30 +260,27 @@ impl Default for Options {
     }
 }
 
-/// The transports over real networks, to choose from. Their nodes understand each other.
+/// The available transports for real networks. They interoperate with each other.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Kind {
-    /// The library of that name: in use everywhere; has an I/O thread and `inproc` addresses.
+    /// The widely used ZeroMQ library; has an I/O thread and supports `inproc` addresses.
     Libzmq,
-    /// Reads and writes the sockets itself, without another thread, which is several times faster.
-    /// TCP and Unix sockets only, and a node that is not polled for ten seconds loses its
-    /// connections.
+    /// Reads and writes sockets directly, without an I/O thread, which is several times faster. Supports only TCP and Unix sockets, and a node that is not polled for ten seconds loses its connections.
     #[default]
     Native,
 }
 
 impl Kind {
-    /// The default for a node with these addresses: the one that is faster, if it has them.
+    /// The default transport for a node with these addresses: the fastest one that supports them all.
     pub fn for_addresses<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> Self {
         let is_inproc = |address: &Address| matches!(address, Address::Inproc { .. });
         if addresses.into_iter().any(is_inproc) { Self::Libzmq } else { Self::Native }
     }
 
-    /// The longest that a node looks for more before it sleeps, unless it was told otherwise. libzmq's
-    /// own thread sleeps whatever the node does, and needs the processor that looking would take.
+    /// The default limit on how long a node busy-polls before it sleeps. It is zero for libzmq, whose I/O thread sleeps regardless and needs the CPU that polling would use.
     pub const fn busy_poll(self) -> Duration {
         match self {
             Self::Libzmq => Duration::ZERO,
@@ -314,7 +289,7 @@ impl Kind {
     }
 }
 
-/// The name as it stands in flags and files.
+/// The name used in flags and configuration files.
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -324,17 +299,17 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What a transport counted since the start.
+/// Cumulative counters of a transport.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Counters {
-    /// Messages received and handed on.
+    /// Messages received and delivered to the caller.
     pub received: u64,
-    /// Messages taken for sending.
+    /// Messages accepted for sending.
     pub sent: u64,
-    /// Messages dropped because they had not one routing id of our shape and one body.
+    /// Messages dropped because they were not exactly one valid routing id and one body.
     pub dropped_malformed: u64,
     /// Connections accepted by the listener.
     pub accepted: u64,
-    /// Connections that failed the transport's own handshake, such as for want of an allowed key.
+    /// Connections that failed the transport's handshake, for example because their key is not allowed.
     pub handshakes_failed: u64,
 }

@@ -6,15 +6,12 @@ use std::str::FromStr;
 
 use crate::keys::PublicKey;
 
-/// The longest name of an `ipc` path or an `inproc` name; a Unix socket path holds 107 bytes.
+/// Maximum length of an `ipc` path or `inproc` name; a Unix socket path holds 107 bytes.
 const NAME_BYTES_MAX: usize = 107;
 
 /// Where a node listens or can be dialed.
 ///
-/// A port of 0 or `*` means any free port, a host of `*` every interface; both are for binding only. IPv6
-/// addresses are in brackets, and may name the network to which a link-local one belongs: `[fe80::1%eth0]`.
-/// After a `#` comes the public key of the listener, which it has to prove; links to such an address are
-/// encrypted. On Linux, an `ipc` name that begins with `@` is no file.
+/// Port 0 or `*` means any free port, and host `*` means every interface; both are for binding only. IPv6 addresses are written in brackets, and link-local ones may have a zone: `[fe80::1%eth0]`. A `#` is followed by the listener's public key, which the listener must prove it owns; links to such an address are encrypted. On Linux, an `ipc` name that starts with `@` is an abstract socket and has no file.
 ///
 /// # Examples
 ///
@@ -29,21 +26,21 @@ const NAME_BYTES_MAX: usize = 107;
 pub enum Address {
     /// Within one process (and one transport).
     Inproc {
-        /// Any text.
+        /// An arbitrary name.
         name: String,
     },
     /// A Unix socket.
     Ipc {
-        /// Where the socket is in the file system.
+        /// The socket's path in the file system.
         path: String,
     },
     /// TCP.
     Tcp {
         /// A host name, an IPv4 or IPv6 address without brackets, or `*`.
         host: String,
-        /// The port; 0 stands for any free one.
+        /// The port; 0 means any free port.
         port: u16,
-        /// The key of the listener; none where links are not encrypted.
+        /// The listener's public key; `None` for unencrypted links.
         key: Option<PublicKey>,
     },
 }
@@ -54,7 +51,7 @@ impl Address {
         Self::Tcp { host: host.into(), port, key: None }
     }
 
-    /// The key of the listener.
+    /// The listener's public key, if the address has one.
     pub const fn key(&self) -> Option<PublicKey> {
         match self {
             Self::Tcp { key, .. } => *key,
@@ -62,7 +59,7 @@ impl Address {
         }
     }
 
-    /// The same place with this key, or with none. Only TCP has keys.
+    /// The same address with the key replaced or removed. Only TCP addresses have keys.
     #[must_use]
     pub fn with_key(self, key: Option<PublicKey>) -> Self {
         match self {
@@ -71,7 +68,7 @@ impl Address {
         }
     }
 
-    /// Whether peers can dial this address: it names a host and a port.
+    /// Whether peers can dial this address: it has no wildcard host or port.
     pub fn is_dialable(&self) -> bool {
         match self {
             Self::Tcp { host, port, .. } => {
@@ -83,7 +80,7 @@ impl Address {
         }
     }
 
-    /// Whether the address names a network of this machine, which means nothing on another.
+    /// Whether the address has an IPv6 zone, which is meaningful only on this machine.
     #[doc(hidden)]
     pub fn has_zone(&self) -> bool {
         matches!(self, Self::Tcp { host, .. } if host.contains('%'))
@@ -127,40 +124,41 @@ impl FromStr for Address {
 }
 
 fn parse_tcp(rest: &str) -> Result<Address, &'static str> {
-    let (place, key) = match rest.split_once('#') {
-        Some((place, key)) => {
-            let key = key.parse().map_err(|_| "after # stands a key of 64 hexadecimal digits")?;
-            (place, Some(key))
+    let (host_port, key) = match rest.split_once('#') {
+        Some((host_port, key)) => {
+            let key =
+                key.parse().map_err(|_| "# must be followed by a key of 64 hexadecimal digits")?;
+            (host_port, Some(key))
         }
         None => (rest, None),
     };
-    let (host, port) = place.rsplit_once(':').ok_or("no port")?;
+    let (host, port) = host_port.rsplit_once(':').ok_or("no port")?;
     let port = match port {
         "*" => 0,
         number => number.parse().map_err(|_| "the port must be 0 to 65535 or *")?,
     };
     let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(host) if is_ipv6(host) => host,
-        Some(_) => return Err("what stands in brackets is no IPv6 address"),
-        None if host.contains(':') => return Err("an IPv6 address must stand in brackets"),
+        Some(_) => return Err("the host in brackets is not an IPv6 address"),
+        None if host.contains(':') => return Err("an IPv6 address must be in brackets"),
         None if host.contains('%') => return Err("only an IPv6 address has a zone"),
         None => host,
     };
     let allowed =
         |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':' | '*' | '%');
     match host.is_empty() || host.len() > 253 || !host.chars().all(allowed) {
-        true => Err("the host is empty, too long or has characters that no host name has"),
+        true => Err("the host is empty, too long or has invalid characters"),
         false => Ok(Address::Tcp { host: plain(host), port, key }),
     }
 }
 
-/// Whether this is an IPv6 address, perhaps with the zone that it belongs to.
+/// Whether `host` is an IPv6 address, optionally with a zone.
 pub(super) fn is_ipv6(host: &str) -> bool {
     let (ip, zone) = host.split_once('%').unwrap_or((host, "-"));
     !zone.is_empty() && ip.parse::<Ipv6Addr>().is_ok()
 }
 
-/// An IPv4 address in IPv6 clothes, which a socket that takes both reports, as people know it.
+/// Converts an IPv4-mapped IPv6 address, as dual-stack sockets report it, to plain IPv4.
 fn plain(host: &str) -> String {
     let mapped = host.parse::<Ipv6Addr>().ok().and_then(|ip| ip.to_ipv4_mapped());
     mapped.map_or_else(|| host.to_owned(), |ip| ip.to_string())
@@ -195,11 +193,11 @@ impl<'de> serde::Deserialize<'de> for Address {
     }
 }
 
-/// Why a text is no address.
+/// Why a string is not a valid address.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("invalid address {address:?}: {reason}")]
 pub struct InvalidAddress {
-    /// The text.
+    /// The rejected string.
     pub address: String,
     /// What is wrong with it.
     pub reason: &'static str,
@@ -209,9 +207,9 @@ pub struct InvalidAddress {
 mod tests {
     use super::*;
 
-    /// What people really type, right and wrong.
+    /// Realistic valid and invalid input.
     #[test]
-    fn addresses_parse_or_say_why_not() {
+    fn addresses_parse_or_fail_with_a_reason() {
         for good in [
             "tcp://127.0.0.1:7001",
             "tcp://[::1]:1",
@@ -222,42 +220,43 @@ mod tests {
             "inproc://a",
         ] {
             assert_eq!(good.parse::<Address>().unwrap().to_string(), good);
-            let loud = good.replace("tcp", "TCP").replace("ipc", "Ipc").replace("inproc", "INPROC");
-            assert_eq!(loud.parse::<Address>().unwrap().to_string(), good);
+            let uppercase =
+                good.replace("tcp", "TCP").replace("ipc", "Ipc").replace("inproc", "INPROC");
+            assert_eq!(uppercase.parse::<Address>().unwrap().to_string(), good);
         }
         for (bad, reason) in [
             ("127.0.0.1:7001", "no scheme such as tcp://"),
             ("udp://a:1", "the scheme must be tcp, ipc or inproc"),
             ("tcp://localhost", "no port"),
             ("tcp://localhost:65536", "the port must be 0 to 65535 or *"),
-            ("tcp://::1:7001", "an IPv6 address must stand in brackets"),
-            ("tcp://[a]:7001", "what stands in brackets is no IPv6 address"),
-            ("tcp://[fe80::1%]:7001", "what stands in brackets is no IPv6 address"),
+            ("tcp://::1:7001", "an IPv6 address must be in brackets"),
+            ("tcp://[a]:7001", "the host in brackets is not an IPv6 address"),
+            ("tcp://[fe80::1%]:7001", "the host in brackets is not an IPv6 address"),
             ("tcp://10.0.0.1%eth0:7001", "only an IPv6 address has a zone"),
             ("ipc://", "the name is empty"),
             ("ipc://@", "the name after @ is empty"),
-            ("tcp://a:1#12", "after # stands a key of 64 hexadecimal digits"),
-            ("tcp://a#12:1", "after # stands a key of 64 hexadecimal digits"),
+            ("tcp://a:1#12", "# must be followed by a key of 64 hexadecimal digits"),
+            ("tcp://a#12:1", "# must be followed by a key of 64 hexadecimal digits"),
         ] {
             assert_eq!(bad.parse::<Address>().unwrap_err().reason, reason, "{bad}");
         }
     }
 
     #[test]
-    fn keys_stand_after_the_port() {
+    fn key_follows_the_port() {
         let text = format!("tcp://[::1]:7001#{}", "0f".repeat(32));
         let address: Address = text.parse().unwrap();
         assert_eq!(address.to_string(), text);
         assert_eq!(address.with_key(None).to_string(), "tcp://[::1]:7001");
     }
 
-    /// A wildcard is for binding; handing it to others would send them to themselves.
+    /// A wildcard is only for binding; peers that dialed it would connect to themselves.
     #[test]
     fn wildcards_are_not_dialable() {
         for (text, dialable) in [
             ("tcp://*:1", false),
             ("tcp://0.0.0.0:1", false),
-            // What libzmq says when it was told to listen on 0.0.0.0.
+            // What libzmq reports after binding to 0.0.0.0.
             ("tcp://[::ffff:0.0.0.0]:1", false),
             ("tcp://a:0", false),
             ("tcp://a:1", true),

@@ -1,4 +1,4 @@
-//! The contract of [`Transport`](super::Transport) as tests, which every implementation has to pass.
+//! Conformance tests for the [`Transport`](super::Transport) contract, which every implementation must pass.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use super::native::NativeTransport;
 use super::*;
 use crate::id::Incarnation;
 
-mod claims;
+mod contract;
 mod driven;
 mod keys;
 mod networks;
@@ -21,16 +21,16 @@ mod stall;
 
 use driven::Driven;
 
-/// What never takes so long unless it is broken.
+/// A timeout that only a broken transport reaches.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Makes transports that can reach each other, and addresses to reach them at.
-trait World {
+/// Creates transports that can reach each other, and addresses for them to bind.
+trait Fixture {
     type Transport: Transport;
 
     fn transport(&self, options: Options) -> Self::Transport;
 
-    /// An address to bind that nobody else uses.
+    /// An unused address to bind.
     fn address(&self) -> Address;
 }
 
@@ -40,7 +40,7 @@ fn parse(address: &str) -> Address {
 
 struct Memory(Network);
 
-impl World for Memory {
+impl Fixture for Memory {
     type Transport = MemoryTransport;
 
     fn transport(&self, options: Options) -> MemoryTransport {
@@ -52,10 +52,10 @@ impl World for Memory {
     }
 }
 
-/// libzmq over TCP, on the address that the text says.
+/// libzmq over TCP, bound to the given address.
 struct Tcp(&'static str);
 
-impl World for Tcp {
+impl Fixture for Tcp {
     type Transport = ZmqTransport;
 
     fn transport(&self, options: Options) -> ZmqTransport {
@@ -67,18 +67,18 @@ impl World for Tcp {
     }
 }
 
-/// Unix sockets that have a name of their own and no file.
+/// A unique abstract Unix socket address.
 #[cfg(target_os = "linux")]
 fn abstract_address() -> Address {
     parse(&format!("ipc://@zmesh-{}-{}", std::process::id(), unique()))
 }
 
-/// libzmq over them.
+/// libzmq over abstract Unix sockets.
 #[cfg(target_os = "linux")]
 struct AbstractIpc;
 
 #[cfg(target_os = "linux")]
-impl World for AbstractIpc {
+impl Fixture for AbstractIpc {
     type Transport = ZmqTransport;
 
     fn transport(&self, options: Options) -> ZmqTransport {
@@ -90,12 +90,12 @@ impl World for AbstractIpc {
     }
 }
 
-/// The native transport over them.
+/// The native transport over abstract Unix sockets.
 #[cfg(target_os = "linux")]
 struct NativeAbstractIpc;
 
 #[cfg(target_os = "linux")]
-impl World for NativeAbstractIpc {
+impl Fixture for NativeAbstractIpc {
     type Transport = Driven<NativeTransport>;
 
     fn transport(&self, options: Options) -> Driven<NativeTransport> {
@@ -109,7 +109,7 @@ impl World for NativeAbstractIpc {
 
 struct Ipc(tempfile::TempDir);
 
-impl World for Ipc {
+impl Fixture for Ipc {
     type Transport = ZmqTransport;
 
     fn transport(&self, options: Options) -> ZmqTransport {
@@ -123,7 +123,7 @@ impl World for Ipc {
 
 struct Inproc;
 
-impl World for Inproc {
+impl Fixture for Inproc {
     type Transport = ZmqTransport;
 
     fn transport(&self, options: Options) -> ZmqTransport {
@@ -135,10 +135,10 @@ impl World for Inproc {
     }
 }
 
-/// TCP with keys, all of whose nodes have the same one.
+/// TCP with CURVE, where all nodes share one key pair.
 struct Curve<K>(std::marker::PhantomData<K>);
 
-impl<K: keys::Keyed> World for Curve<K> {
+impl<K: keys::Keyed> Fixture for Curve<K> {
     type Transport = Driven<K::Transport>;
 
     fn transport(&self, options: Options) -> Driven<K::Transport> {
@@ -150,10 +150,10 @@ impl<K: keys::Keyed> World for Curve<K> {
     }
 }
 
-/// The native transport over TCP, on the address that the text says.
+/// The native transport over TCP, bound to the given address.
 struct NativeTcp(&'static str);
 
-impl World for NativeTcp {
+impl Fixture for NativeTcp {
     type Transport = Driven<NativeTransport>;
 
     fn transport(&self, options: Options) -> Driven<NativeTransport> {
@@ -167,7 +167,7 @@ impl World for NativeTcp {
 
 struct NativeIpc(tempfile::TempDir);
 
-impl World for NativeIpc {
+impl Fixture for NativeIpc {
     type Transport = Driven<NativeTransport>;
 
     fn transport(&self, options: Options) -> Driven<NativeTransport> {
@@ -184,13 +184,13 @@ fn unique() -> String {
     format!("name-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// A routing id that nobody else has.
+/// A unique routing id.
 fn routing_id() -> RoutingId {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     RoutingId::new(Incarnation(7), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// The next event, which must come.
+/// The next event; panics on timeout.
 async fn next(transport: &mut impl Transport) -> Event {
     let event = poll_fn(|cx| transport.poll_event(cx));
     tokio::time::timeout(DEADLINE, event).await.expect("an event within the deadline")
@@ -210,9 +210,9 @@ async fn until(transport: &mut impl Transport, wanted: Event) {
     while next(transport).await != wanted {}
 }
 
-/// Binds, again and again while the address is not free yet; whether that worked.
+/// Retries binding until the address is free; returns whether it succeeded.
 ///
-/// It may never: a free port is given to whoever asks for any port, such as the dialer itself.
+/// It may never succeed: the OS can assign the freed port to any socket, including the dialer's.
 async fn bind_again(transport: &mut impl Transport, address: &Address) -> bool {
     let bound = async {
         while transport.bind(address).is_err() {
@@ -222,7 +222,7 @@ async fn bind_again(transport: &mut impl Transport, address: &Address) -> bool {
     tokio::time::timeout(DEADLINE / 10, bound).await.is_ok()
 }
 
-/// Waits until the link is ready; not so if a listener of somebody else had its address meanwhile.
+/// Waits until the link is ready. Returns false if an unrelated listener took the address meanwhile.
 async fn is_ready_again(transport: &mut impl Transport) -> bool {
     loop {
         match next(transport).await {
@@ -233,24 +233,24 @@ async fn is_ready_again(transport: &mut impl Transport) -> bool {
     }
 }
 
-/// Runs a claim that has to get its address back, or has to be done in time, until that is so.
-async fn until_circumstances_allow(mut claim: impl AsyncFnMut() -> bool) {
+/// Retries a test that depends on rebinding its address or on timing, until it returns true.
+async fn retry_until_conclusive(mut case: impl AsyncFnMut() -> bool) {
     for _ in 0..10 {
-        if claim().await {
+        if case().await {
             return;
         }
     }
-    panic!("an address never becomes free again, nobody is found there, or all takes too long");
+    panic!("every attempt failed: the address stayed in use, was unreachable, or timed out");
 }
 
 /// A listener and a dialer whose link 1 is ready, and the dialer's routing id.
-async fn pair<W: World>(
-    world: &W,
+async fn pair<W: Fixture>(
+    fixture: &W,
     options: Options,
 ) -> (W::Transport, W::Transport, Address, RoutingId) {
-    let mut listener = world.transport(options);
-    let mut dialer = world.transport(options);
-    let address = listener.bind(&world.address()).unwrap();
+    let mut listener = fixture.transport(options);
+    let mut dialer = fixture.transport(options);
+    let address = listener.bind(&fixture.address()).unwrap();
     let id = routing_id();
     dialer.dial(LINK, &address, id).unwrap();
     assert_eq!(next(&mut dialer).await, Event::Ready { link: LINK });
@@ -261,7 +261,7 @@ async fn pair<W: World>(
 const LINK: LinkId = LinkId(1);
 const UP: Route = Route::Upstream(LINK);
 
-/// Sends messages from one transport to the other, waiting for room, and returns what arrived.
+/// Sends messages from one transport to the other, respecting backpressure, and returns those received.
 async fn transfer(
     from: &mut impl Transport,
     route: Route,
@@ -298,27 +298,24 @@ async fn transfer(
     received
 }
 
-/// For how long a transport that is not polled keeps its connections at least.
-const STANDSTILL: Duration = Duration::from_secs(10);
+/// The minimum time for which an unpolled transport keeps its connections.
+const UNPOLLED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends until the route stays full; returns how many messages were taken. The next one was refused,
-/// and its sender has not heard since that there is room.
+/// Sends until the route stays full, and returns how many messages were accepted. The next one was rejected, and no `Writable` event has followed yet.
 ///
-/// The receiver stands still meanwhile. On a busy machine that may take so long that it loses the connection: then
-/// there is no result.
+/// The receiver is not polled meanwhile. On a busy machine that can last long enough to lose the connection, in which case this returns `None`.
 async fn fill(
     from: &mut impl Transport,
     route: Route,
     message: impl Fn(usize) -> Bytes,
 ) -> Option<usize> {
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let (mut taken, mut refused) = (0, 0);
     loop {
         match from.send(route, &message(taken)) {
             Ok(()) => (taken, refused) = (taken + 1, 0),
             Err(SendError::Full) => {
-                // A downstream route is reported writable every millisecond, so it counts as full
-                // after many reports without success; an upstream one after a while without a report.
+                // A downstream route is reported writable every millisecond, so it counts as full after many failed retries. An upstream route counts as full after a period without a report.
                 refused += 1;
                 let writable = until(from, Event::Writable { route });
                 if refused == 100
@@ -327,7 +324,7 @@ async fn fill(
                     return Some(taken);
                 }
             }
-            Err(SendError::NotConnected) if begun.elapsed() >= STANDSTILL => return None,
+            Err(SendError::NotConnected) if started.elapsed() >= UNPOLLED_TIMEOUT => return None,
             Err(error) => panic!("message {taken}: {error}"),
         }
         assert!(taken < 100_000, "a receiver that does not read must fill the route");
@@ -335,46 +332,46 @@ async fn fill(
 }
 
 macro_rules! conformance {
-    ($world:ident, $make:expr, $from:ident [$($claim:ident),* $(,)?]) => {
-        mod $world {
+    ($fixture:ident, $make:expr, $from:ident [$($case:ident),* $(,)?]) => {
+        mod $fixture {
             use super::*;
             $(
                 #[tokio::test]
-                async fn $claim() {
-                    $from::$claim(&$make).await;
+                async fn $case() {
+                    $from::$case(&$make).await;
                 }
             )*
         }
     };
 }
 
-macro_rules! all_worlds {
-    ($($claim:ident),* $(,)?) => {
-        conformance!(memory, Memory(Network::new(1)), claims [$($claim),*]);
-        conformance!(tcp, Tcp("tcp://127.0.0.1:0"), claims [$($claim),*]);
-        conformance!(tcp_ipv6, Tcp("tcp://[::1]:0"), claims [$($claim),*]);
-        conformance!(ipc, Ipc(tempfile::tempdir().unwrap()), claims [$($claim),*]);
-        conformance!(inproc, Inproc, claims [$($claim),*]);
-        conformance!(tcp_curve, Curve::<keys::Zmq>(Default::default()), claims [$($claim),*]);
-        conformance!(native_tcp, NativeTcp("tcp://127.0.0.1:0"), claims [$($claim),*]);
-        conformance!(native_tcp_ipv6, NativeTcp("tcp://[::1]:0"), claims [$($claim),*]);
-        conformance!(native_curve, Curve::<keys::Native>(Default::default()), claims [$($claim),*]);
-        conformance!(native_ipc, NativeIpc(tempfile::tempdir().unwrap()), claims [$($claim),*]);
+macro_rules! all_fixtures {
+    ($($case:ident),* $(,)?) => {
+        conformance!(memory, Memory(Network::new(1)), contract [$($case),*]);
+        conformance!(tcp, Tcp("tcp://127.0.0.1:0"), contract [$($case),*]);
+        conformance!(tcp_ipv6, Tcp("tcp://[::1]:0"), contract [$($case),*]);
+        conformance!(ipc, Ipc(tempfile::tempdir().unwrap()), contract [$($case),*]);
+        conformance!(inproc, Inproc, contract [$($case),*]);
+        conformance!(tcp_curve, Curve::<keys::Zmq>(Default::default()), contract [$($case),*]);
+        conformance!(native_tcp, NativeTcp("tcp://127.0.0.1:0"), contract [$($case),*]);
+        conformance!(native_tcp_ipv6, NativeTcp("tcp://[::1]:0"), contract [$($case),*]);
+        conformance!(native_curve, Curve::<keys::Native>(Default::default()), contract [$($case),*]);
+        conformance!(native_ipc, NativeIpc(tempfile::tempdir().unwrap()), contract [$($case),*]);
         #[cfg(target_os = "linux")]
-        conformance!(abstract_ipc, AbstractIpc, claims [$($claim),*]);
+        conformance!(abstract_ipc, AbstractIpc, contract [$($case),*]);
         #[cfg(target_os = "linux")]
-        conformance!(native_abstract_ipc, NativeAbstractIpc, claims [$($claim),*]);
+        conformance!(native_abstract_ipc, NativeAbstractIpc, contract [$($case),*]);
     };
 }
 
-all_worlds![
+all_fixtures![
     busy_listener_does_not_starve_a_link,
     connections_of_a_link_have_different_routing_ids,
     dialing_before_binding_becomes_ready,
-    drop_with_unsent_messages_returns_at_once,
+    drop_with_unsent_messages_returns_immediately,
     full_route_becomes_writable_and_loses_nothing,
     hang_up_silences_a_link,
-    lost_listener_is_reported_and_found_again,
+    lost_listener_is_reported_and_reconnected,
     messages_are_whole_at_every_size,
     messages_stay_in_order,
     oversized_messages_never_arrive,
@@ -386,26 +383,26 @@ all_worlds![
 ];
 
 macro_rules! real_networks {
-    ($($claim:ident),* $(,)?) => {
-        conformance!(network, Tcp("tcp://127.0.0.1:0"), networks [$($claim),*]);
-        conformance!(native_network, NativeTcp("tcp://127.0.0.1:0"), networks [$($claim),*]);
+    ($($case:ident),* $(,)?) => {
+        conformance!(network, Tcp("tcp://127.0.0.1:0"), networks [$($case),*]);
+        conformance!(native_network, NativeTcp("tcp://127.0.0.1:0"), networks [$($case),*]);
     };
 }
 
 real_networks![
-    a_forwarder_is_waited_for,
+    dialer_waits_for_the_backend_of_a_proxy,
     another_server_behind_a_name_does_not_hide_the_node,
-    foreign_sockets_stay_away,
-    handshakes_have_a_limit,
-    silence_is_no_other_protocol,
+    foreign_sockets_stop_reconnecting,
+    handshakes_time_out,
+    silent_server_is_not_a_protocol_mismatch,
 ];
 
-// On Linux, the first interface is the one of this machine alone.
+// On Linux, interface 1 is the loopback interface.
 #[cfg(target_os = "linux")]
-conformance!(zone, Tcp("tcp://[::1%1]:0"), claims[ready_comes_before_the_first_message]);
+conformance!(zone, Tcp("tcp://[::1%1]:0"), contract[ready_comes_before_the_first_message]);
 #[cfg(target_os = "linux")]
 conformance!(
     native_zone,
     NativeTcp("tcp://[::1%1]:0"),
-    claims[ready_comes_before_the_first_message]
+    contract[ready_comes_before_the_first_message]
 );

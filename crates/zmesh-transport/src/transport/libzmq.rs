@@ -1,17 +1,12 @@
-//! Shell: The transport over libzmq: one ROUTER that listens, one DEALER per dialed link.
+//! Shell: The libzmq transport: one listening ROUTER, and one DEALER per dialed link.
 //!
-//! No thread polls the sockets, because waking another thread costs more than everything else on the way of a
-//! message. The caller that polls the transport uses the sockets itself, and the runtime watches their
-//! descriptors. Those are edge-triggered, and any call on a socket may consume the edge: see `readiness` for
-//! the order that loses no wake-up.
+//! There is no polling thread, because waking another thread costs more than the rest of a message's path. The task that polls the transport uses the sockets directly, and the runtime watches their descriptors. These are edge-triggered, and any call on a socket may consume the edge: see `readiness` for the order that avoids lost wake-ups.
 //!
-//! Shell: sockets, and the clock for limits of logging and for how fresh a look at a monitor is.
+//! Shell: uses sockets, and the clock to rate-limit log output and to decide when to recheck a monitor.
 //!
-//! Invariants: a link or the listener that may have something to do is in the queue, or its waker is
-//! registered; the cost of a turn depends on what there is to do, not on the number of sockets; sockets are
-//! closed before their contexts, and contexts end in a thread of their own.
+//! Invariants: a link or listener that may have work is queued or has its waker registered; the cost of a turn depends on the pending work, not on the number of sockets; sockets are closed before their contexts, and contexts are terminated on a separate thread.
 //!
-//! Over `inproc` no connection is counted as accepted or failed: libzmq reports neither.
+//! `inproc` connections are not counted as accepted or failed, because libzmq reports neither.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
@@ -50,17 +45,17 @@ use super::{
 };
 use crate::keys::{AllowList, KeyPair};
 
-/// The version of libzmq that is linked, and whether it can encrypt.
+/// The linked libzmq version, and whether it supports CURVE encryption.
 pub fn version() -> (String, bool) {
     let (major, minor, patch) = zmq::version();
     (format!("{major}.{minor}.{patch}"), zmq::has("curve").unwrap_or(false))
 }
 
-/// Messages taken from one socket before the next one's turn.
+/// Messages received from one socket before moving to the next.
 const BURST: u32 = 32;
-/// Steps without an event before the caller's task yields, so that dropped messages do not hold it up.
+/// Steps without an event before the caller's task yields, so that dropped messages cannot monopolize it.
 const STEPS_MAX: u32 = 1_024;
-/// When a full downstream route is tried again; a ROUTER cannot say which of its peers has room.
+/// Retry interval for a full downstream route; a ROUTER cannot report which peer became writable.
 const RETRY: Duration = Duration::from_millis(1);
 
 /// A [`Transport`] over ZeroMQ.
@@ -71,7 +66,7 @@ const RETRY: Duration = Duration::from_millis(1);
 /// After [`Transport::unbind`] or dropping, the operating system may take a moment to free the
 /// address.
 pub struct ZmqTransport {
-    // Sockets are closed before the contexts they live in: fields are dropped in this order.
+    // Fields are dropped in order, so sockets are closed before their contexts.
     links: BTreeMap<LinkId, Link>,
     listener: Option<Listener>,
     retry: Retry,
@@ -82,18 +77,18 @@ pub struct ZmqTransport {
     keys: Option<KeyPair>,
     allowed: Arc<AllowList>,
     ready: Arc<Woken<Key>>,
-    /// What may have something to do, each once, in turns.
+    /// Round-robin queue of keys that may have work, without duplicates.
     queue: VecDeque<Key>,
-    /// Reused for what the ready list has.
+    /// Reusable buffer for the woken keys.
     collected: Vec<Key>,
     burst_left: u32,
 }
 
 /// The result of checking a link or the listener.
 enum Step {
-    /// Something was done, and there may be more.
+    /// Progress was made, and there may be more work.
     Again,
-    /// The link must go, after this event.
+    /// The link must be removed after this event is reported.
     Closed(Event),
     /// This event has to be reported, and there may be more.
     Event(Event),
@@ -122,15 +117,14 @@ impl ZmqTransport {
         }
     }
 
-    /// Encrypts with these keys, if there are any: listeners that are bound from now on, and links to
-    /// addresses with a key.
+    /// Enables encryption with these keys, if given, for listeners bound afterwards and for links to addresses with a key.
     #[must_use]
     pub fn with_keys(mut self, keys: impl Into<Option<KeyPair>>) -> Self {
         self.keys = keys.into();
         self
     }
 
-    /// Puts `key` in the queue, unless it is there.
+    /// Queues `key` unless it is already queued.
     fn schedule(&mut self, key: Key, woken: bool) {
         let scheduled = match key {
             Key::Link(id) => self.links.get_mut(&id).map(|link| {
@@ -150,7 +144,7 @@ impl ZmqTransport {
         }
     }
 
-    /// Takes what was woken into the queue.
+    /// Queues all woken keys.
     fn collect_woken(&mut self) {
         let mut collected = std::mem::take(&mut self.collected);
         self.ready.collect(&mut collected);
@@ -177,7 +171,7 @@ impl ZmqTransport {
         }
     }
 
-    /// Takes the first key out of the queue.
+    /// Removes the first key from the queue.
     fn finish(&mut self, key: Key) {
         self.queue.pop_front();
         self.burst_left = BURST;
@@ -196,7 +190,7 @@ impl ZmqTransport {
         }
     }
 
-    /// Gives the next socket its turn after a burst.
+    /// Moves to the next socket at the end of a burst.
     fn rotate(&mut self) {
         self.burst_left -= 1;
         if self.burst_left == 0 {
@@ -244,12 +238,14 @@ impl Transport for ZmqTransport {
             return Err(refused("a wildcard is for binding only".into()));
         }
         if self.links.contains_key(&link) {
-            return Err(refused("the link exists".into()));
+            return Err(refused("the link already exists".into()));
         }
         let keys = match (address.key(), &self.keys) {
             (None, _) => None,
             (Some(theirs), Some(ours)) => Some((ours.clone(), theirs)),
-            (Some(_), None) => return Err(refused("it asks for a key, and we have none".into())),
+            (Some(_), None) => {
+                return Err(refused("the address has a key, but this node has none".into()));
+            }
         };
         let waker = self.ready.waker(Key::Link(link));
         let mut new = Link::new(link, address, keys, routing_id, waker);
@@ -282,7 +278,7 @@ impl Transport for ZmqTransport {
                 (Key::Link(id), link.send(message, &mut self.receiver))
             }
         };
-        // The call may have eaten the edge of an arriving message, so the socket gets a turn.
+        // The call may have consumed the edge of an incoming message, so recheck the socket.
         self.schedule(key, false);
         self.receiver.counters.sent += u64::from(sent.is_ok());
         sent
@@ -335,7 +331,7 @@ impl Transport for ZmqTransport {
     }
 }
 
-/// Downstream routes that were full, and when to try them again.
+/// Downstream routes that were full, and their retry timer.
 struct Retry {
     waker: Waker,
     timer: Option<Pin<Box<Sleep>>>,
@@ -379,7 +375,7 @@ impl Retry {
     }
 }
 
-/// The clock, for what no test needs to steer.
+/// The real clock, for timing that tests do not need to control.
 #[expect(clippy::disallowed_methods, reason = "a shell; libzmq's own timers run on this clock")]
 fn now() -> Instant {
     Instant::now()

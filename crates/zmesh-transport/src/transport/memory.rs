@@ -1,11 +1,8 @@
-//! Shell: A network inside one process, for simulations and for users' tests.
+//! Shell: An in-process network for simulations and for users' tests.
 //!
-//! Each [`Network`] is separate, and any [`Address`] is just a name in it. It can delay and lose messages and
-//! cut stations off from each other; all random choices come from its seed. Delays use tokio's clock, so that
-//! a test with paused time does not wait; or that of a simulation, which has several runtimes and sets the
-//! time itself.
+//! Each [`Network`] is independent, and an [`Address`] is only a name within it. It can delay and drop messages and partition stations; all random choices derive from its seed. Delays use tokio's clock, so a test with paused time does not wait. A simulation with several runtimes can set the time manually instead.
 //!
-//! This file is the shell; `core` decides, and is pure.
+//! This file is the I/O shell; the logic is in `core`, which is pure.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,16 +25,16 @@ use super::{
 };
 use crate::time::{Clock, Time};
 
-/// Names a transport within its network.
+/// Identifies a transport within its network.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Station(u64);
 
-/// The faults of every connection.
+/// The faults injected into every connection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Faults {
-    /// The least time a message, or an attempt to connect, takes [default: 0].
+    /// The minimum delay of a message or connection attempt [default: 0].
     pub delay_min: Duration,
-    /// The most time it takes [default: 0]. Messages of one direction stay in order.
+    /// The maximum delay [default: 0]. Messages in one direction stay in order.
     pub delay_max: Duration,
     /// The probability that a message is lost, 0 to 1 [default: 0].
     pub loss: f64,
@@ -49,7 +46,7 @@ impl Default for Faults {
     }
 }
 
-/// A network; clones are the same network.
+/// A simulated network. Clones share the same network.
 #[derive(Clone)]
 pub struct Network {
     hub: Arc<Mutex<Hub>>,
@@ -58,21 +55,21 @@ pub struct Network {
 struct Hub {
     core: Core,
     wakers: BTreeMap<Station, Waker>,
-    pace: Pace,
+    time_source: TimeSource,
 }
 
-/// Where the time comes from.
-enum Pace {
-    /// The caller of [`Network::advance`].
-    ByHand(Time),
-    /// The runtime, whose clock is read for the first time when something happens.
+/// The source of the network's time.
+enum TimeSource {
+    /// Set manually through [`Network::advance`].
+    Manual(Time),
+    /// The runtime's clock, started on first use.
     Runtime(Option<Clock>),
 }
 
-impl Pace {
+impl TimeSource {
     fn now(&mut self) -> Time {
         match self {
-            Self::ByHand(now) => *now,
+            Self::Manual(now) => *now,
             Self::Runtime(clock) => clock.get_or_insert_with(Clock::start).now(),
         }
     }
@@ -81,24 +78,22 @@ impl Pace {
 impl Network {
     /// A network without faults that draws every random choice from `seed`.
     pub fn new(seed: u64) -> Self {
-        Self::with_pace(seed, Pace::Runtime(None))
+        Self::with_time_source(seed, TimeSource::Runtime(None))
     }
 
-    /// As [`new`](Self::new), but its time stands still until it is [advanced](Self::advance):
-    /// transports on several runtimes then agree on it.
+    /// Like [`new`](Self::new), but with a manual clock that moves only when [advanced](Self::advance), so that transports on several runtimes agree on the time.
     pub fn by_hand(seed: u64) -> Self {
-        Self::with_pace(seed, Pace::ByHand(Time::ZERO))
+        Self::with_time_source(seed, TimeSource::Manual(Time::ZERO))
     }
 
-    fn with_pace(seed: u64, pace: Pace) -> Self {
-        let hub = Hub { core: Core::new(seed), wakers: BTreeMap::new(), pace };
+    fn with_time_source(seed: u64, time_source: TimeSource) -> Self {
+        let hub = Hub { core: Core::new(seed), wakers: BTreeMap::new(), time_source };
         Self { hub: Arc::new(Mutex::new(hub)) }
     }
 
-    /// Advances a network [by hand](Self::by_hand) to this time, and wakes the transports that have received
-    /// something. Does nothing to other networks.
+    /// Sets a [manual clock](Self::by_hand) to this time, and wakes the transports that have received something. Has no effect on other networks.
     pub fn advance(&self, to: Time) {
-        if let Pace::ByHand(now) = &mut self.hub.lock().pace {
+        if let TimeSource::Manual(now) = &mut self.hub.lock().time_source {
             *now = to;
         }
         self.with(|core, now| core.handle(now));
@@ -110,38 +105,36 @@ impl Network {
         MemoryTransport { network: self.clone(), station, sleep: None }
     }
 
-    /// From here on, `faults` happen.
+    /// Injects `faults` from now on.
     pub fn set_faults(&self, faults: Faults) {
         self.hub.lock().core.faults = faults;
     }
 
-    /// From here on, each direction of a connection carries so many bytes a second; before the first call,
-    /// any number.
+    /// Limits the bandwidth of each direction of each connection. It is unlimited by default.
     pub fn set_rate(&self, bytes_per_second: u32) {
         self.hub.lock().core.rate = Some(bytes_per_second.max(1));
     }
 
-    /// Lets nothing through from one station to the other; the way back stays open. Links between
-    /// the two stop being ready after three seconds, as heartbeats would find out.
+    /// Drops all traffic from one station to the other, but not in the reverse direction. Links between the two become not ready after three seconds, simulating a heartbeat timeout.
     pub fn cut(&self, from: Station, to: Station) {
         self.with(|core, now| core.cut(now, from, to));
     }
 
-    /// Cuts both ways between two stations.
+    /// Cuts both directions between two stations.
     pub fn partition(&self, one: Station, other: Station) {
         self.cut(one, other);
         self.cut(other, one);
     }
 
-    /// Ends all cuts. Faults stay.
+    /// Removes all cuts. Configured faults remain.
     pub fn heal(&self) {
         self.with(|core, now| core.heal(now));
     }
 
-    /// Runs `action` at the present time and wakes whom it concerns.
+    /// Runs `action` at the current time and wakes the affected transports.
     fn with<T>(&self, action: impl FnOnce(&mut Core, Time) -> T) -> T {
         let mut hub = self.hub.lock();
-        let now = hub.pace.now();
+        let now = hub.time_source.now();
         let result = action(&mut hub.core, now);
         let touched = hub.core.take_touched();
         let wakers: Vec<Waker> =
@@ -169,15 +162,16 @@ pub struct MemoryTransport {
 }
 
 impl MemoryTransport {
-    /// The name of this transport, for [`Network::cut`].
+    /// The id of this transport, for [`Network::cut`].
     pub fn station(&self) -> Station {
         self.station
     }
 
-    /// Sleeps until the network has something to do; `Pending` when it sleeps.
+    /// Polls a timer for the network's next deadline.
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let hub = self.network.hub.lock();
-        let (Pace::Runtime(Some(clock)), Some(deadline)) = (&hub.pace, hub.core.next_deadline())
+        let (TimeSource::Runtime(Some(clock)), Some(deadline)) =
+            (&hub.time_source, hub.core.next_deadline())
         else {
             return Poll::Pending;
         };
@@ -234,7 +228,7 @@ impl Transport for MemoryTransport {
                 let mut hub = self.network.hub.lock();
                 hub.wakers.insert(self.station, cx.waker().clone());
             }
-            // What came in between the two locks found no waker, so look once more at once.
+            // An event that arrived between the two locks found no waker, so check again.
             let event = self.network.with(|core, _| core.next_event(self.station));
             if let Some(event) = event {
                 return Poll::Ready(event);
@@ -258,7 +252,7 @@ impl Drop for MemoryTransport {
     fn drop(&mut self) {
         self.network.hub.lock().wakers.remove(&self.station);
         // Without a runtime there is no clock, and no task that waits for it.
-        let by_hand = matches!(self.network.hub.lock().pace, Pace::ByHand(_));
+        let by_hand = matches!(self.network.hub.lock().time_source, TimeSource::Manual(_));
         if by_hand || tokio::runtime::Handle::try_current().is_ok() {
             self.network.with(|core, now| core.leave(now, self.station));
         } else {
@@ -266,7 +260,7 @@ impl Drop for MemoryTransport {
             let now = hub.core.next_deadline().unwrap_or(Time::ZERO);
             hub.core.leave(now, self.station);
         }
-        // Another transport must take over the deadline that this one slept for.
+        // Another transport must take over the deadline that this one was waiting for.
         let wakers = std::mem::take(&mut self.network.hub.lock().wakers);
         wakers.into_values().for_each(Waker::wake);
     }

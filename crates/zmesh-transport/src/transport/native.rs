@@ -1,24 +1,16 @@
-//! Shell: A transport that speaks ZMTP itself: compatible with libzmq, but without its I/O thread.
+//! Shell: A native ZMTP implementation: wire-compatible with libzmq, but without its I/O thread.
 //!
-//! libzmq hands each message to a thread of its own and back, which costs two wake-ups a hop. Here the caller
-//! that polls the transport reads and writes the sockets. Peers may use libzmq: a connection is that of a
-//! ROUTER or a DEALER.
+//! libzmq passes each message to its I/O thread and back, which costs two wake-ups per hop. Here the task that polls the transport reads and writes the sockets directly. Each connection acts as a ROUTER or a DEALER, so peers may use libzmq.
 //!
-//! Why not an existing crate: a route needs a send that fails at once, message limits that apply before
-//! anything is allocated, and an event for each connection that is lost. According to their sources, `zeromq`
-//! 0.7 has no setting for a message's size, the sends of `rzmq` 0.5 are async calls to tasks of its own, and
-//! `celerity` 0.1 knows neither ROUTER nor DEALER.
+//! No existing crate fits: a route needs a send that fails immediately, size limits that apply before allocation, and an event for each lost connection. According to their sources, `zeromq` 0.7 has no message size limit, `rzmq` 0.5 sends through async calls to internal tasks, and `celerity` 0.1 supports neither ROUTER nor DEALER.
 //!
-//! With keys it encrypts as libzmq does, so that either end may be libzmq's. It has TCP and Unix sockets;
-//! `inproc` addresses are refused.
+//! With keys it uses the same encryption as libzmq, so either end may be libzmq. It supports TCP and Unix sockets, and rejects `inproc` addresses.
 //!
-//! Bytes move only while the transport is polled, so a node that does not run sends no heartbeats: unlike
-//! with libzmq, its peers close the connection after ten seconds.
+//! Bytes move only while the transport is polled, so a stalled node sends no heartbeats. Unlike with libzmq, its peers then close the connection after ten seconds.
 //!
-//! Sockets, timers and the clock.
+//! Uses sockets, timers and the clock.
 //!
-//! Invariants: whatever may have something to do is in the queue, or its waker is registered; at most
-//! `HALF_OPEN_MAX` handshakes are unfinished, and the oldest of them makes way for the next.
+//! Invariants: everything that may have work is queued or has its waker registered; at most `HALF_OPEN_MAX` handshakes are incomplete, and the oldest is evicted to admit a new one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
@@ -48,28 +40,28 @@ use super::refusal_log::RefusalLog;
 use super::report::Reports;
 use super::wakers::Woken;
 use super::{
-    Address, BindError, Counters, DialError, Event, LinkId, Options, Report, Route, RoutingId,
-    SendError, TURNED_AWAY_MAX, Transport,
+    Address, BindError, Counters, DialError, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Report,
+    Route, RoutingId, SendError, Transport,
 };
 
 use crate::keys::{AllowList, KeyPair, Role as KeyRole};
 
-/// Messages taken from one connection before the next one's turn.
+/// Messages received from one connection before moving to the next.
 const BURST: u32 = 32;
-/// Things done without an event before the caller's task yields.
+/// Steps without an event before the caller's task yields.
 const STEPS_MAX: u32 = 1_024;
-/// Time between two looks at the deadlines of all connections.
+/// Interval between timeout checks of all connections.
 const TICK: Duration = Duration::from_millis(500);
-/// Connections to the listener whose handshake is not done.
+/// Maximum inbound connections with an incomplete handshake.
 const HALF_OPEN_MAX: usize = 256;
-/// Connections to the listener in all; more are closed at once.
+/// Maximum inbound connections in total; further ones are closed immediately.
 const ACCEPTED_MAX: usize = 16_384;
-/// Errors in a row after which the listener rests until the next tick.
+/// Consecutive accept errors after which the listener pauses until the next tick.
 const ACCEPT_ERRORS_MAX: u32 = 8;
-/// A connection that stood for so long was a good one: the next failure is the first again.
+/// A connection that lasted this long resets the backoff.
 const STABLE: Duration = Duration::from_millis(500);
 
-/// A [`Transport`] that needs no libzmq and understands it. See the [module](self).
+/// A [`Transport`] that interoperates with libzmq without depending on it. See the [module](self).
 ///
 /// All calls must be made within a tokio runtime that has I/O and time enabled; they panic
 /// elsewhere.
@@ -86,11 +78,11 @@ pub struct NativeTransport {
     woken: Arc<Woken<Key>>,
     /// Reused for the keys that were woken.
     collected: Vec<Key>,
-    /// What may have something to do, each once, in turns.
+    /// Round-robin queue of keys that may have work, without duplicates.
     queue: VecDeque<Key>,
     queued: BTreeSet<Key>,
     burst_left: u32,
-    /// Errors in a row of the listening socket.
+    /// Consecutive errors of the listening socket.
     accept_errors: u32,
     /// Connections with something to write.
     unflushed: Vec<u64>,
@@ -109,16 +101,16 @@ struct Listener {
     failures: Failures,
 }
 
-/// What can have something to do.
+/// A source of work.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Key {
     /// The listening socket.
     Accept,
-    /// A connection, either way.
+    /// An inbound or outbound connection.
     Connection(u64),
     /// A link that is being dialed.
     Dial(LinkId),
-    /// The check of all deadlines.
+    /// The periodic timeout check.
     Tick,
 }
 
@@ -156,8 +148,7 @@ impl NativeTransport {
         }
     }
 
-    /// Encrypts with these keys, if there are any: listeners that are bound from now on, and links to
-    /// addresses with a key.
+    /// Enables encryption with these keys, if given, for listeners bound afterwards and for links to addresses with a key.
     #[must_use]
     pub fn with_keys(mut self, keys: impl Into<Option<KeyPair>>) -> Self {
         self.keys = keys.into();
@@ -182,7 +173,7 @@ impl NativeTransport {
             Key::Accept => self.accept(),
             Key::Connection(id) => self.receive(id),
             Key::Dial(link) => self.dialed(link),
-            Key::Tick => self.look_at_deadlines(),
+            Key::Tick => self.check_timeouts(),
         }
     }
 
@@ -193,23 +184,24 @@ impl NativeTransport {
             Poll::Pending => return Step::Idle,
             Poll::Ready(Ok(stream)) => {
                 self.counters.accepted += 1;
-                let has_room = listener.routes.len() + listener.half_open.len() < ACCEPTED_MAX;
+                let has_capacity = listener.routes.len() + listener.half_open.len() < ACCEPTED_MAX;
                 let keys = listener.keys.clone();
                 let may_try = |from| listener.failures.may_try(now(), from);
-                // Without keys a failure costs next to nothing; with them the work begins here.
-                let is_heard = has_room && (keys.is_none() || stream.ip().is_none_or(may_try));
-                match is_heard.then(|| keys.map(Curve::server).transpose()) {
+                // Without keys a failed handshake is cheap. With keys, the cryptographic work starts here.
+                let is_accepted =
+                    has_capacity && (keys.is_none() || stream.ip().is_none_or(may_try));
+                match is_accepted.then(|| keys.map(Curve::server).transpose()) {
                     Some(Ok(curve)) => self.open(stream, Owner::Listener, Role::Listener, curve),
                     Some(Err(_)) | None => self.counters.handshakes_failed += 1,
                 }
             }
-            // Most errors are those of one connection, and the next may be a good one.
+            // Most errors affect only one connection, so the next accept may succeed.
             Poll::Ready(Err(error)) if self.accept_errors < ACCEPT_ERRORS_MAX => {
                 self.accept_errors += 1;
-                tracing::debug!(%error, "a connection ended before it was accepted");
+                tracing::debug!(%error, "a connection closed before it was accepted");
                 return Step::Again;
             }
-            // A want of descriptors lasts: the next look is the tick's, not a loop.
+            // Descriptor exhaustion persists, so retry on the next tick instead of spinning.
             Poll::Ready(Err(error)) => {
                 self.accept_errors = 0;
                 tracing::warn!(%error, "cannot accept a connection");
@@ -236,7 +228,7 @@ impl NativeTransport {
                 if listener.half_open.len() > HALF_OPEN_MAX
                     && let Some(oldest) = listener.half_open.first().copied()
                 {
-                    // It is a stranger's, so there is nothing to report.
+                    // The peer is unauthenticated, so there is nothing to report.
                     let _ = self.lose(oldest, &Loss::Silence);
                 }
             }
@@ -258,7 +250,7 @@ impl NativeTransport {
         let Some((stream, name)) = dialed else { return Step::Idle };
         match link.curve() {
             Ok(curve) => self.open(stream, Owner::Link(id), Role::Dialer(name), curve),
-            // Without randomness there is no safe connection.
+            // A secure connection is impossible without randomness.
             Err(_) => link.lost(false),
         }
         Step::Again
@@ -276,7 +268,7 @@ impl NativeTransport {
         match connection.receive(now()) {
             Err(loss) => self.lose(id, &loss),
             Ok(None) => {
-                // The waker is one for both directions: it may have been woken by room to write.
+                // One waker serves both directions, so this wake-up may mean that the socket is writable.
                 self.mark_unflushed(id);
                 Step::Idle
             }
@@ -296,17 +288,17 @@ impl NativeTransport {
                 Step::Again
             }
             Ok(Some(Item::Other)) => Step::Again,
-            Ok(Some(Item::Say(step))) => {
-                connection.say(&step);
+            Ok(Some(Item::Handshake(step))) => {
+                connection.put_handshake(&step);
                 self.mark_unflushed(id);
                 Step::Again
             }
             Ok(Some(Item::Proved(key, name))) => {
                 let allowed = self.allowed.role(&key) > KeyRole::Revoked;
                 if !allowed {
-                    self.refusals.of_key(&connection.place(), key, &self.allowed);
+                    self.refusals.of_key(&connection.socket_addr(), key, &self.allowed);
                 }
-                match connection.judge(key, allowed) {
+                match connection.authorize(key, allowed) {
                     Ok(()) => {
                         self.mark_unflushed(id);
                         self.establish(id, owner, Some(name))
@@ -339,10 +331,10 @@ impl NativeTransport {
         }
     }
 
-    /// Removes a connection that is lost.
+    /// Removes a lost connection.
     fn lose(&mut self, id: u64, loss: &Loss) -> Step {
         let Some(mut connection) = self.connections.remove(&id) else { return Step::Idle };
-        connection.explain(loss);
+        connection.send_error(loss);
         tracing::debug!(owner = ?connection.owner, %loss, "connection lost");
         let established = connection.established;
         match (connection.owner, &mut self.listener) {
@@ -363,7 +355,7 @@ impl NativeTransport {
         Step::Again
     }
 
-    /// Dials again after the connection of a link is lost, unless that is hopeless.
+    /// Redials after a link lost its connection, unless the failure is permanent.
     fn lose_link(&mut self, link: LinkId, connection: &Connection, loss: &Loss) -> Step {
         self.schedule(Key::Dial(link));
         let Some(known) = self.links.get_mut(&link) else { return Step::Again };
@@ -371,19 +363,19 @@ impl NativeTransport {
             known.lost(now().duration_since(connection.since) >= STABLE);
             return Step::Event(Event::NotReady { link });
         }
-        // Who refuses our key has proved its own: it is the right one.
+        // A listener that rejects our key has proved its own, so it is the intended node.
         let is_known = connection.is_encrypted() && matches!(loss, Loss::Wire(WireError::Refused));
-        if known.has_another() && !is_known {
+        if known.has_untried_address() && !is_known {
             known.try_another();
             self.reports.push(Report::DialFailed { link, reason: loss.to_string() });
             return Step::Again;
         }
-        let turned_away = known.turned_away(connection.has_spoken());
-        if let Some(reason) = hopeless(loss, connection.is_encrypted(), turned_away) {
+        let handshake_closes = known.handshake_closed(connection.has_received());
+        if let Some(reason) = permanent_failure(loss, connection.is_encrypted(), handshake_closes) {
             self.links.remove(&link);
             return Step::Event(Event::Closed { link, reason: reason.to_owned() });
         }
-        // Who was silent has been waited for already, and may go on at any moment.
+        // After a timeout, reset the backoff: we have already waited, and the peer may resume at any moment.
         known.lost(matches!(loss, Loss::Silence));
         self.reports.push(Report::DialFailed { link, reason: loss.to_string() });
         Step::Again
@@ -396,7 +388,7 @@ impl NativeTransport {
         }
     }
 
-    fn look_at_deadlines(&mut self) -> Step {
+    fn check_timeouts(&mut self) -> Step {
         let Some(tick) = &mut self.tick else { return Step::Idle };
         if tick.as_mut().poll(&mut Context::from_waker(&self.tick_waker)).is_pending() {
             return Step::Idle;
@@ -425,7 +417,7 @@ impl NativeTransport {
             self.start_ticking();
         }
         for id in lost {
-            // The connection itself reports its end at its next turn.
+            // The connection reports its closure the next time it is serviced.
             if let Some(connection) = self.connections.get_mut(&id) {
                 connection.end();
             }
@@ -441,7 +433,7 @@ impl NativeTransport {
         }
     }
 
-    /// Writes what was sent since the last time: one call for all of it.
+    /// Writes the messages queued since the last flush, batched per connection.
     fn flush(&mut self) {
         while let Some(id) = self.unflushed.pop() {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
@@ -453,14 +445,14 @@ impl NativeTransport {
         }
     }
 
-    /// Takes the first key out of the queue.
+    /// Removes the first key from the queue.
     fn finish(&mut self, key: Key) {
         self.queue.pop_front();
         self.queued.remove(&key);
         self.burst_left = BURST;
     }
 
-    /// Gives the next key its turn after a burst.
+    /// Moves to the next key at the end of a burst.
     fn rotate(&mut self) {
         self.burst_left -= 1;
         if self.burst_left == 0 {
@@ -478,17 +470,19 @@ impl NativeTransport {
     }
 }
 
-/// Why a dialed link has no hope, if it has none: the same words as libzmq's.
-fn hopeless(loss: &Loss, encrypted: bool, turned_away: u32) -> Option<&'static str> {
-    let not_it = match encrypted {
-        true => "it has not proved to have the key in the address",
-        false => "it speaks another protocol, or asks for a key: HOST:PORT#KEY",
+/// Why a dialed link has failed permanently, if it has. The wording matches the libzmq transport.
+fn permanent_failure(loss: &Loss, encrypted: bool, handshake_closes: u32) -> Option<&'static str> {
+    let wrong_peer = match encrypted {
+        true => "the peer did not prove the key in the address",
+        false => "the peer uses another protocol, or requires a key: HOST:PORT#KEY",
     };
     match loss {
-        Loss::Wire(WireError::Refused) if encrypted => Some("it does not allow our key"),
-        Loss::Wire(_) => Some(not_it),
-        // A peer that cannot read our first message greets and hangs up. Once is no proof: it may just have died.
-        Loss::Closed | Loss::Io(_) => (turned_away >= TURNED_AWAY_MAX).then_some(not_it),
+        Loss::Wire(WireError::Refused) if encrypted => Some("the peer does not allow our key"),
+        Loss::Wire(_) => Some(wrong_peer),
+        // A peer that cannot read our first message sends its greeting and disconnects. One occurrence proves nothing: it may have crashed.
+        Loss::Closed | Loss::Io(_) => {
+            (handshake_closes >= HANDSHAKE_CLOSES_MAX).then_some(wrong_peer)
+        }
         Loss::Key | Loss::Silence | Loss::Taken => None,
     }
 }
@@ -507,7 +501,7 @@ impl Transport for NativeTransport {
         }
         let refused = |reason| BindError::Refused { address: address.clone(), reason };
         if self.keys.is_some() && !matches!(address, Address::Tcp { .. }) {
-            return Err(refused("only tcp has keys".to_owned()));
+            return Err(refused("keys are supported only over tcp".to_owned()));
         }
         let (acceptor, bound) = Acceptor::bind(address).map_err(refused)?;
         let bound = bound.with_key(self.keys.as_ref().map(KeyPair::public));
@@ -545,12 +539,12 @@ impl Transport for NativeTransport {
             return refused("a wildcard is for binding only");
         }
         if self.links.contains_key(&link) {
-            return refused("the link exists");
+            return refused("the link already exists");
         }
         let keys = match (address.key(), &self.keys) {
             (None, _) => None,
             (Some(theirs), Some(ours)) => Some((ours.clone(), theirs)),
-            (Some(_), None) => return refused("it asks for a key, and we have none"),
+            (Some(_), None) => return refused("the address has a key, but this node has none"),
         };
         let waker = self.woken.waker(Key::Dial(link)).into();
         self.links.insert(link, Link::new(address, keys, routing_id, waker));
@@ -614,7 +608,7 @@ impl Transport for NativeTransport {
     }
 }
 
-/// The clock, for deadlines that no test needs to steer.
+/// The real clock, for timeouts that tests do not need to control.
 #[expect(clippy::disallowed_methods, reason = "a shell: real peers, real time")]
 fn now() -> Instant {
     Instant::now()

@@ -1,16 +1,15 @@
-//! Shell: Logs peers that were refused: enough to find them, but not so much that strangers can flood the
-//! log.
+//! Shell: Logs rejected peers, rate-limited so that unauthenticated peers cannot flood the log output.
 //!
-//! Shell: writes to the log, and reads the clock to do so rarely.
+//! Writes log output and reads the clock.
 
 use std::time::{Duration, Instant};
 
 use crate::keys::{AllowList, PublicKey};
 
-/// At most one line in this time.
+/// Minimum interval between log lines.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// See the [module](self).
+/// A rate-limited logger for rejected keys.
 #[derive(Debug, Default)]
 pub(super) struct RefusalLog {
     warned: Option<Instant>,

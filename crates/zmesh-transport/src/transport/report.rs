@@ -1,40 +1,38 @@
-//! What a transport tells besides its events: why a peer cannot be reached, who has hung up, and who is in the
-//! middle of a message.
+//! Advisory reports from a transport: why a dial failed, which peer disconnected, and which route is partway through a message.
 //!
-//! Nothing has to be done with a report. Without them the layers above find out later, from silence.
+//! Reports may be ignored. Without them, the layers above find out later through timeouts.
 
 use std::collections::VecDeque;
 
 use super::{LinkId, Route, RoutingId};
 
-/// Reports that wait for somebody who never asks. More than a listener has connections.
+/// Maximum queued reports, in case the caller never collects them. Exceeds the listener's connection limit.
 const WAITING_MAX: usize = 32_768;
 
-/// Something that a transport knows and no [`Event`](super::Event) says.
+/// Advisory information that no [`Event`](super::Event) carries.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Report {
-    /// Part of a message has come by this route since the last report, and not yet all of it. Over a slow line a
-    /// large one takes longer than a peer may be silent, so this is a sign of life.
+    /// Part of a message has arrived on this route since the last report. On a slow connection a large message can take longer than the peer's idle timeout, so this counts as activity.
     Arriving {
         /// The route.
         route: Route,
     },
-    /// An attempt to connect a link has failed. The transport tries again by itself.
+    /// A connection attempt failed. The transport retries automatically.
     DialFailed {
         /// The link.
         link: LinkId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// The connection of a peer that dialed us has ended. Everything that came over it was reported before.
+    /// An inbound connection has closed. All messages received on it were reported earlier.
     Disconnected {
-        /// The route that it had.
+        /// The routing id of the connection.
         peer: RoutingId,
     },
 }
 
-/// Reports that nobody has taken yet.
+/// Reports that have not been collected yet.
 #[derive(Debug, Default)]
 pub(super) struct Reports(VecDeque<Report>);
 
@@ -50,10 +48,10 @@ impl Reports {
     }
 }
 
-/// Why there is no connection to a host whose name has no address.
+/// The error message for a host name that does not resolve.
 pub(super) fn unknown_host(host: &str, error: &std::io::Error) -> String {
     let text = error.to_string();
-    // The standard library puts this in front of what the resolver says.
-    let said = text.strip_prefix("failed to lookup address information: ").unwrap_or(&text);
-    format!("unknown host {host}: it does not resolve ({said})")
+    // The standard library adds this prefix to the resolver's message.
+    let detail = text.strip_prefix("failed to lookup address information: ").unwrap_or(&text);
+    format!("unknown host {host}: it does not resolve ({detail})")
 }

@@ -1,11 +1,8 @@
-//! Wakers that note which socket they woke.
+//! Wakers that record which socket became ready.
 //!
-//! Asking every socket costs a system call per socket and turn; with this list a turn costs as much as there
-//! are sockets with something to do. Each socket has a [`KeyWaker`], given to tokio in place of the caller's
-//! waker. It puts itself on the list and wakes the caller.
+//! Checking every socket would cost one system call per socket per turn; with this list, the cost depends only on the ready sockets. Each socket has a [`KeyWaker`], which is given to tokio instead of the caller's waker. It adds itself to the list and wakes the caller.
 //!
-//! Shell only in that wakers are called from other threads. Invariant: between two looks, a key that was
-//! woken is on the list exactly once, and a parked caller is woken after the first.
+//! Shell only in that wakers are called from other threads. Invariant: between two collections, a woken key is on the list exactly once, and the first one wakes a parked caller.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +10,7 @@ use std::task::{Wake, Waker};
 
 use parking_lot::Mutex;
 
-/// The keys whose wakers were woken since the last look.
+/// The keys woken since the last collection.
 #[derive(Debug)]
 pub(super) struct Woken<K>(Mutex<Inner<K>>);
 
@@ -36,7 +33,7 @@ impl<K: Copy> Woken<K> {
     /// Moves the keys that were woken into `keys`.
     pub(super) fn collect(&self, keys: &mut Vec<K>) {
         for waker in self.0.lock().wakers.drain(..) {
-            // This comes before the key is handled, so that later wake-ups are noted again.
+            // Clear the flag before the key is handled, so that later wake-ups are recorded again.
             waker.listed.store(false, Ordering::Release);
             keys.push(waker.key);
         }
@@ -57,7 +54,7 @@ impl<K: Copy> Woken<K> {
     }
 }
 
-/// Notes its key when it is woken, once until the next look.
+/// A waker that records its key, at most once per collection.
 #[derive(Debug)]
 pub(super) struct KeyWaker<K> {
     key: K,

@@ -1,8 +1,6 @@
-//! A transport that is polled whenever it wants to be, as a node's driver does it.
+//! A test wrapper that polls a transport in the background, as a node's driver does.
 //!
-//! The tests poll one transport at a time. A transport without threads only moves bytes while it is polled,
-//! so a task polls it here. The task stops while a message waits to be taken, so that a receiver that does
-//! not read still does not read. Other events wait in a queue and block nothing.
+//! The tests poll one transport at a time, but a transport without threads moves bytes only while it is polled, so a task polls it here. The task pauses while a message is waiting to be consumed, so that a receiver that does not read still causes backpressure. Other events are queued and block nothing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// See the [module](self).
+/// A transport that a background task keeps polling.
 pub(super) struct Driven<T> {
     inner: Arc<Mutex<Inner<T>>>,
     task: JoinHandle<()>,
@@ -21,9 +19,9 @@ pub(super) struct Driven<T> {
 
 struct Inner<T> {
     transport: Option<T>,
-    /// Of which only the last can be a message.
+    /// Buffered events; only the last can be a message.
     events: VecDeque<Event>,
-    /// Of the task that drives it.
+    /// The waker of the background task.
     driver: Option<Waker>,
     caller: Option<Waker>,
 }
@@ -87,7 +85,7 @@ impl<T: Transport + 'static> Transport for Driven<T> {
 
     fn hang_up(&mut self, link: LinkId) {
         self.call(|transport| transport.hang_up(link));
-        // What the task took before is of the past.
+        // Discard the events already buffered for this link.
         let mut inner = self.inner.lock();
         let of_link = |event: &Event| match event {
             Event::Closed { link: of, .. }

@@ -1,16 +1,16 @@
-//! Tests of what keys add to the contract, for every transport that has them.
+//! Tests of the authentication and encryption contract, for every transport that supports keys.
 
 use std::time::Instant;
 
 use super::*;
 use crate::keys::{Allowed, KeyPair, Role};
 
-/// The key pair of this number.
+/// A deterministic key pair derived from `number`.
 fn pair(number: u8) -> KeyPair {
     KeyPair::from_secret(&[number; 32]).unwrap()
 }
 
-/// A list with the keys of these numbers.
+/// An allow-list with the keys derived from `numbers`.
 fn allowed(numbers: &[u8]) -> Arc<AllowList> {
     let mut list = AllowList::default();
     for number in numbers {
@@ -20,13 +20,13 @@ fn allowed(numbers: &[u8]) -> Arc<AllowList> {
     Arc::new(list)
 }
 
-/// Makes transports with keys.
+/// Creates transports with keys.
 pub(super) trait Keyed {
     type Transport: Transport + 'static;
 
     fn make(options: Options, keys: KeyPair) -> Self::Transport;
 
-    /// One with the keys of this number, that lets in those of these numbers.
+    /// A transport with the key pair of `number` that accepts the keys of `allows`.
     fn transport_with(options: Options, number: u8, allows: &[u8]) -> Driven<Self::Transport> {
         let mut transport = Driven::new(Self::make(options, pair(number)));
         transport.allow(allowed(allows));
@@ -62,7 +62,7 @@ fn listen(transport: &mut impl Transport) -> Address {
     transport.bind(&parse("tcp://127.0.0.1:0")).unwrap()
 }
 
-/// The reason for which the link of [`LINK`] is closed, which must happen.
+/// Expects [`LINK`] to be closed, and returns the reason.
 async fn closed(dialer: &mut impl Transport) -> String {
     match next(dialer).await {
         Event::Closed { link: LINK, reason } => reason,
@@ -74,14 +74,14 @@ async fn closed(dialer: &mut impl Transport) -> String {
     }
 }
 
-/// Nothing that a listener reports in a while.
+/// Asserts that the listener reports no event for a short time.
 async fn assert_silent(listener: &mut impl Transport) {
     let event = poll_fn(|cx| listener.poll_event(cx));
     let event = tokio::time::timeout(Duration::from_millis(300), event).await;
     assert!(event.is_err(), "{event:?}");
 }
 
-async fn messages_say_whose_they_are<L: Keyed, D: Keyed>() {
+async fn messages_carry_the_sender_key<L: Keyed, D: Keyed>() {
     let mut listener = L::transport(1, &[2, 3]);
     let address = listen(&mut listener);
     assert_eq!(address.key(), Some(pair(1).public()));
@@ -104,12 +104,12 @@ async fn messages_say_whose_they_are<L: Keyed, D: Keyed>() {
     }
 }
 
-async fn keys_that_are_not_allowed_stay_out<L: Keyed, D: Keyed>() {
+async fn unlisted_keys_are_rejected<L: Keyed, D: Keyed>() {
     let mut listener = L::transport(1, &[2]);
     let address = listen(&mut listener);
     let mut dialer = D::transport(3, &[]);
     dialer.dial(LINK, &address, routing_id()).unwrap();
-    assert_eq!(closed(&mut dialer).await, "it does not allow our key");
+    assert_eq!(closed(&mut dialer).await, "the peer does not allow our key");
     assert_silent(&mut listener).await;
     let counters = listener.counters();
     assert_eq!((counters.received, counters.handshakes_failed), (0, 1), "{counters:?}");
@@ -120,29 +120,29 @@ async fn wrong_listeners_are_never_ready<L: Keyed, D: Keyed>() {
     let address = listen(&mut listener).with_key(Some(pair(4).public()));
     let mut dialer = D::transport(2, &[]);
     dialer.dial(LINK, &address, routing_id()).unwrap();
-    assert_eq!(closed(&mut dialer).await, "it has not proved to have the key in the address");
+    assert_eq!(closed(&mut dialer).await, "the peer did not prove the key in the address");
     assert_silent(&mut listener).await;
 }
 
 /// Neither side falls back to clear text.
-async fn keyless_stay_out_and_are_not_believed<L: Keyed, D: Keyed>() {
+async fn keyless_dialers_and_listeners_are_rejected<L: Keyed, D: Keyed>() {
     let mut listener = L::transport(1, &[2]);
     let address = listen(&mut listener);
     let mut dialer = D::transport(2, &[]);
     dialer.dial(LINK, &address.with_key(None), routing_id()).unwrap();
     let reason = closed(&mut dialer).await;
-    assert_eq!(reason, "it speaks another protocol, or asks for a key: HOST:PORT#KEY");
+    assert_eq!(reason, "the peer uses another protocol, or requires a key: HOST:PORT#KEY");
     assert_silent(&mut listener).await;
 
     let mut keyless = ZmqTransport::new(Options::default());
     let address = listen(&mut keyless).with_key(Some(pair(1).public()));
     let mut dialer = D::transport(2, &[]);
     dialer.dial(LINK, &address, routing_id()).unwrap();
-    assert_eq!(closed(&mut dialer).await, "it has not proved to have the key in the address");
+    assert_eq!(closed(&mut dialer).await, "the peer did not prove the key in the address");
     assert_silent(&mut keyless).await;
 }
 
-/// As a node does it, whose list is read again while it runs.
+/// Models a node that reloads its allow-list while running.
 async fn lists_take_effect_for_the_next_connection<L: Keyed, D: Keyed>() {
     let mut listener = L::transport(1, &[]);
     let address = listen(&mut listener);
@@ -160,8 +160,8 @@ async fn lists_take_effect_for_the_next_connection<L: Keyed, D: Keyed>() {
     }
 }
 
-/// What is written on the wire tells nothing, and what is changed there is not taken.
-async fn the_wire_tells_and_takes_nothing<L: Keyed, D: Keyed>() {
+/// Traffic on the wire is unreadable, and tampered traffic is rejected.
+async fn traffic_is_encrypted_and_tamper_proof<L: Keyed, D: Keyed>() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const SECRET: &[u8] = b"a marked value that nobody may see";
@@ -200,7 +200,7 @@ async fn the_wire_tells_and_takes_nothing<L: Keyed, D: Keyed>() {
     dialer.send(UP, &Bytes::from_static(SECRET)).unwrap();
     assert_eq!(&next_message(&mut listener).await.1[..], SECRET);
     let found = |bytes: &[u8]| bytes.windows(16).any(|window| window == &SECRET[..16]);
-    assert!(!found(&seen.lock().0), "the wire tells");
+    assert!(!found(&seen.lock().0), "plaintext on the wire");
     seen.lock().1 = true;
     dialer.send(UP, &Bytes::from_static(b"to be changed")).unwrap();
     assert_silent(&mut listener).await;
@@ -209,16 +209,16 @@ async fn the_wire_tells_and_takes_nothing<L: Keyed, D: Keyed>() {
     forth.abort();
 }
 
-/// Somebody who tries again and again costs little, and holds nobody up.
+/// Repeated unauthorized attempts are cheap and do not delay other dialers.
 async fn refused_dialers_do_not_hold_up_the_others<L: Keyed, D: Keyed>() {
     let mut listener = L::transport(1, &[2]);
     let address = listen(&mut listener);
-    let begun = begin();
-    let mut strangers = Vec::new();
+    let started = start();
+    let mut unauthorized = Vec::new();
     for number in 0..50 {
-        let mut stranger = D::transport(9, &[]);
-        stranger.dial(LINK, &address, routing_id()).unwrap();
-        strangers.push(stranger);
+        let mut dialer = D::transport(9, &[]);
+        dialer.dial(LINK, &address, routing_id()).unwrap();
+        unauthorized.push(dialer);
         if number % 10 == 0 {
             let mut dialer = D::transport(2, &[]);
             dialer.dial(LINK, &address, routing_id()).unwrap();
@@ -227,29 +227,29 @@ async fn refused_dialers_do_not_hold_up_the_others<L: Keyed, D: Keyed>() {
             assert_eq!(&next_message(&mut listener).await.1[..], b"hello");
         }
     }
-    for mut stranger in strangers {
-        closed(&mut stranger).await;
+    for mut dialer in unauthorized {
+        closed(&mut dialer).await;
     }
-    assert!(begun.elapsed() < DEADLINE);
+    assert!(started.elapsed() < DEADLINE);
     assert_eq!(listener.counters().received, 5);
 }
 
 #[expect(clippy::disallowed_methods, reason = "real sockets")]
-fn begin() -> Instant {
+fn start() -> Instant {
     Instant::now()
 }
 
 macro_rules! keyed {
-    ($($world:ident: $listener:ty, $dialer:ty, $claims:tt;)+) => {
-        $(keyed!(@ $world, $listener, $dialer, $claims);)+
+    ($($fixture:ident: $listener:ty, $dialer:ty, $contract:tt;)+) => {
+        $(keyed!(@ $fixture, $listener, $dialer, $contract);)+
     };
-    (@ $world:ident, $listener:ty, $dialer:ty, [$($claim:ident),* $(,)?]) => {
-        mod $world {
+    (@ $fixture:ident, $listener:ty, $dialer:ty, [$($case:ident),* $(,)?]) => {
+        mod $fixture {
             use super::*;
             $(
                 #[tokio::test]
-                async fn $claim() {
-                    super::$claim::<$listener, $dialer>().await;
+                async fn $case() {
+                    super::$case::<$listener, $dialer>().await;
                 }
             )*
         }
@@ -257,14 +257,14 @@ macro_rules! keyed {
 }
 
 macro_rules! all_pairs {
-    ($($world:ident: $listener:ty, $dialer:ty;)+) => {
-        keyed!($($world: $listener, $dialer, [
-            keyless_stay_out_and_are_not_believed,
-            keys_that_are_not_allowed_stay_out,
+    ($($fixture:ident: $listener:ty, $dialer:ty;)+) => {
+        keyed!($($fixture: $listener, $dialer, [
+            keyless_dialers_and_listeners_are_rejected,
+            unlisted_keys_are_rejected,
             lists_take_effect_for_the_next_connection,
-            messages_say_whose_they_are,
+            messages_carry_the_sender_key,
             refused_dialers_do_not_hold_up_the_others,
-            the_wire_tells_and_takes_nothing,
+            traffic_is_encrypted_and_tamper_proof,
             wrong_listeners_are_never_ready,
         ];)+);
     };

@@ -1,4 +1,4 @@
-//! Tests of what real networks do to a transport: names with several addresses, forwarders, strangers.
+//! Tests of real network conditions: names with several addresses, TCP proxies and foreign clients.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
-/// Longer than a handshake may take, with what it takes to notice.
+/// Longer than the handshake timeout plus the time to detect it.
 const HANDSHAKE: Duration = Duration::from_secs(6);
 
 fn port(address: &Address) -> u16 {
@@ -16,11 +16,11 @@ fn port(address: &Address) -> u16 {
     *port
 }
 
-/// `localhost` may stand for `::1` first, where something else answers.
-pub(super) async fn another_server_behind_a_name_does_not_hide_the_node(world: &impl World) {
-    let mut listener = world.transport(Options::default());
-    let port = port(&listener.bind(&world.address()).unwrap());
-    // Where there is no IPv6, the name has one address.
+/// `localhost` may resolve to `::1` first, where another server responds.
+pub(super) async fn another_server_behind_a_name_does_not_hide_the_node(fixture: &impl Fixture) {
+    let mut listener = fixture.transport(Options::default());
+    let port = port(&listener.bind(&fixture.address()).unwrap());
+    // Without IPv6, the name has only one address.
     if let Ok(web) = TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = web.accept().await {
@@ -29,39 +29,39 @@ pub(super) async fn another_server_behind_a_name_does_not_hide_the_node(world: &
             }
         });
     }
-    let mut dialer = world.transport(Options::default());
+    let mut dialer = fixture.transport(Options::default());
     dialer.dial(LINK, &Address::tcp("localhost", port), routing_id()).unwrap();
     assert_eq!(next(&mut dialer).await, Event::Ready { link: LINK });
 }
 
-/// A forwarder takes connections before the program behind it does, and closes them.
-pub(super) async fn a_forwarder_is_waited_for(world: &impl World) {
-    let mut listener = world.transport(Options::default());
-    let port = port(&listener.bind(&world.address()).unwrap());
+/// A proxy accepts and closes connections until its backend is up.
+pub(super) async fn dialer_waits_for_the_backend_of_a_proxy(fixture: &impl Fixture) {
+    let mut listener = fixture.transport(Options::default());
+    let port = port(&listener.bind(&fixture.address()).unwrap());
     let forwarder = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = Address::tcp("127.0.0.1", forwarder.local_addr().unwrap().port());
     tokio::spawn(async move {
         for closed in 0.. {
             let (mut stream, _) = forwarder.accept().await.unwrap();
-            if closed >= 2 * TURNED_AWAY_MAX {
+            if closed >= 2 * HANDSHAKE_CLOSES_MAX {
                 let mut behind = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
                 tokio::spawn(async move { copy_bidirectional(&mut stream, &mut behind).await });
             }
         }
     });
-    let mut dialer = world.transport(Options::default());
+    let mut dialer = fixture.transport(Options::default());
     dialer.dial(LINK, &address, routing_id()).unwrap();
     assert_eq!(next(&mut dialer).await, Event::Ready { link: LINK });
 }
 
-/// A process that is stopped takes connections, and may go on at any moment.
-pub(super) async fn silence_is_no_other_protocol(world: &impl World) {
+/// A stopped process still accepts TCP connections, and may resume at any moment.
+pub(super) async fn silent_server_is_not_a_protocol_mismatch(fixture: &impl Fixture) {
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = Address::tcp("127.0.0.1", silent.local_addr().unwrap().port());
-    let mut dialer = world.transport(Options::default());
+    let mut dialer = fixture.transport(Options::default());
     dialer.dial(LINK, &address, routing_id()).unwrap();
     let mut taken = Vec::new();
-    while taken.len() <= TURNED_AWAY_MAX as usize {
+    while taken.len() <= HANDSHAKE_CLOSES_MAX as usize {
         tokio::select! {
             connection = silent.accept() => taken.push(connection.unwrap()),
             event = poll_fn(|cx| dialer.poll_event(cx)) => panic!("{event:?}"),
@@ -69,11 +69,11 @@ pub(super) async fn silence_is_no_other_protocol(world: &impl World) {
     }
 }
 
-/// Whatever trickles in, a stranger does not keep its place.
-pub(super) async fn handshakes_have_a_limit(world: &impl World) {
-    let mut listener = world.transport(Options::default());
-    let port = port(&listener.bind(&world.address()).unwrap());
-    let mut stranger = std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+/// The handshake timeout applies even if an unauthenticated peer keeps sending bytes slowly.
+pub(super) async fn handshakes_time_out(fixture: &impl Fixture) {
+    let mut listener = fixture.transport(Options::default());
+    let port = port(&listener.bind(&fixture.address()).unwrap());
+    let mut slow_peer = std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
     let trickle = async {
         let greeting =
             [&[0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0x7f, 3, 1][..], b"NULL", &[0; 48]].concat();
@@ -83,20 +83,20 @@ pub(super) async fn handshakes_have_a_limit(world: &impl World) {
             if listener.counters().handshakes_failed == 1 {
                 return;
             }
-            // Once it is disconnected this may fail.
-            drop(stranger.write_all(&[byte]));
+            // This may fail once the listener has disconnected.
+            drop(slow_peer.write_all(&[byte]));
         }
-        panic!("it may take as long as it likes");
+        panic!("the handshake did not time out");
     };
     tokio::time::timeout(HANDSHAKE, trickle).await.unwrap();
 }
 
-/// A libzmq client comes back for ever after it was only hung up on.
-pub(super) async fn foreign_sockets_stay_away(world: &impl World) {
-    let mut listener = world.transport(Options::default());
-    let address = listener.bind(&world.address()).unwrap();
+/// A libzmq client reconnects forever if it is only disconnected, without an ERROR command.
+pub(super) async fn foreign_sockets_stop_reconnecting(fixture: &impl Fixture) {
+    let mut listener = fixture.transport(Options::default());
+    let address = listener.bind(&fixture.address()).unwrap();
     let context = ::zmq::Context::new();
-    let strangers = [::zmq::REQ, ::zmq::SUB, ::zmq::DEALER].map(|kind| {
+    let foreign_sockets = [::zmq::REQ, ::zmq::SUB, ::zmq::DEALER].map(|kind| {
         let socket = context.socket(kind).unwrap();
         socket.set_linger(0).unwrap();
         socket.set_reconnect_ivl(10).unwrap();
@@ -106,5 +106,5 @@ pub(super) async fn foreign_sockets_stay_away(world: &impl World) {
     let event = poll_fn(|cx| listener.poll_event(cx));
     assert!(tokio::time::timeout(Duration::from_secs(1), event).await.is_err());
     let accepted = listener.counters().accepted;
-    assert!((3..=6).contains(&accepted), "{accepted} connections of {}", strangers.len());
+    assert!((3..=6).contains(&accepted), "{accepted} connections of {}", foreign_sockets.len());
 }

@@ -1,21 +1,19 @@
-//! The stall test: finds lost wake-ups, which show only under bursts and silence, and only sometimes.
+//! The stall test: detects lost wake-ups, which occur only intermittently, between bursts and idle periods.
 //!
-//! Two transports dial each other. Each sends bursts of requests over its link, with at most a window of them
-//! unanswered, and answers those of the other. After a lost wake-up both wait forever. `ZMESH_STALL_ROUNDS`
-//! makes it a soak test.
+//! Two transports dial each other. Each sends bursts of requests over its link, with a bounded window in flight, and responds to the other's. After a lost wake-up both wait forever. `ZMESH_STALL_ROUNDS` turns it into a soak test.
 
 use std::sync::Arc;
 
 use super::*;
 
-/// How long nothing may happen while something is under way.
+/// The maximum time without an event while requests are in flight.
 const PROGRESS: Duration = Duration::from_secs(5);
 
 struct Side<T> {
     transport: T,
     rng: fastrand::Rng,
-    /// Answers for which there was no room.
-    owed: Vec<(Route, Bytes)>,
+    /// Responses that could not be sent yet because the route was full.
+    unsent: Vec<(Route, Bytes)>,
     outstanding: usize,
     answered: u64,
 }
@@ -37,29 +35,29 @@ impl<T: Transport> Side<T> {
         }
     }
 
-    /// Takes one event in.
+    /// Waits for one event and handles it.
     async fn turn(&mut self) {
         let event = poll_fn(|cx| self.transport.poll_event(cx));
         let event = tokio::time::timeout(PROGRESS, event).await.expect("no stall");
-        self.take_in(event);
+        self.handle(event);
     }
 
-    fn take_in(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) {
         match event {
             Event::Message { message, .. } if message[0] == b'!' => {
                 self.outstanding -= 1;
                 self.answered += 1;
             }
-            Event::Message { route, .. } => self.owed.push((route, Bytes::from_static(b"!"))),
+            Event::Message { route, .. } => self.unsent.push((route, Bytes::from_static(b"!"))),
             Event::Writable { .. } => {}
             event @ (Event::Closed { .. } | Event::NotReady { .. } | Event::Ready { .. }) => {
                 panic!("{event:?}")
             }
         }
-        self.owed.retain(|(route, answer)| self.transport.send(*route, answer).is_err());
+        self.unsent.retain(|(route, answer)| self.transport.send(*route, answer).is_err());
     }
 
-    /// All rounds; then answers until nobody asks any more.
+    /// Runs all rounds, then keeps responding until the other side has finished too.
     async fn run(mut self, rounds: u64, window: usize, done: Arc<AtomicU64>) -> Self {
         for _ in 0..rounds {
             self.round(window).await;
@@ -69,7 +67,7 @@ impl<T: Transport> Side<T> {
             let event = poll_fn(|cx| self.transport.poll_event(cx));
             let short = Duration::from_millis(50);
             if let Ok(event) = tokio::time::timeout(short, event).await {
-                self.take_in(event);
+                self.handle(event);
             }
         }
         self
@@ -82,7 +80,7 @@ async fn bursts(window: usize, rounds: u64) {
     bursts_between(ZmqTransport::new, [any(), any()], window, rounds).await;
 }
 
-/// The same without libzmq.
+/// Bursts over TCP with the native transport.
 async fn native_bursts(window: usize, rounds: u64) {
     let any = || parse("tcp://127.0.0.1:0");
     bursts_between(NativeTransport::new, [any(), any()], window, rounds).await;
@@ -99,7 +97,7 @@ async fn bursts_between<T: Transport + 'static>(
     let sides = [1, 2].map(|seed| Side {
         transport: make(Options::default()),
         rng: fastrand::Rng::with_seed(seed + window as u64),
-        owed: Vec::new(),
+        unsent: Vec::new(),
         outstanding: 0,
         answered: 0,
     });
@@ -109,7 +107,7 @@ async fn bursts_between<T: Transport + 'static>(
     for (side, address) in [(&mut one, &addresses[1]), (&mut other, &addresses[0])] {
         side.transport.dial(LINK, address, routing_id()).unwrap();
     }
-    // Both are polled while either waits: a transport may need that to get on.
+    // Poll both while either is waiting: a transport may need that to make progress.
     let mut ready = [false; 2];
     while ready != [true; 2] {
         let event = poll_fn(|cx| {
@@ -126,7 +124,7 @@ async fn bursts_between<T: Transport + 'static>(
     let done = Arc::new(AtomicU64::new(0));
     let one = tokio::spawn(one.run(rounds, window, Arc::clone(&done)));
     let other = tokio::spawn(other.run(rounds, window, done));
-    // Neither is dropped before both have ended, as the other would see that.
+    // Drop neither until both have finished, or the other would see a disconnect.
     let (one, other) = (one.await.unwrap(), other.await.unwrap());
     assert!(one.answered >= rounds && other.answered >= rounds);
 }
@@ -137,13 +135,13 @@ async fn window_of_one_does_not_stall() {
     bursts(1, 80).await;
 }
 
-/// Sends and arrivals meet in one turn, which is where a send may eat the edge of an arrival.
+/// Sends and receives share a turn, where a send may consume the edge of an incoming message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn window_of_16_does_not_stall() {
     bursts(16, 400).await;
 }
 
-/// Whole bursts at once.
+/// The window is large enough for whole bursts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn window_of_128_does_not_stall() {
     bursts(128, 1_000).await;
@@ -155,7 +153,7 @@ async fn current_thread_does_not_stall() {
     bursts(16, 400).await;
 }
 
-/// No I/O thread stands between the sockets.
+/// `inproc` sockets have no I/O thread between them.
 #[tokio::test]
 async fn inproc_does_not_stall() {
     let mut window = 1;

@@ -1,17 +1,15 @@
-//! Shell: libzmq contexts: how many sockets each may have, and the thread in which they end.
+//! Shell: Allocates sockets to libzmq contexts, and terminates the contexts on a separate thread.
 //!
-//! A context has at most 1,023 sockets, and the crate cannot raise that; a link takes three (its DEALER and
-//! both ends of its monitor). To end a context is to wait until its I/O thread has closed every socket, so
-//! this never happens on the runtime's thread.
+//! A context holds at most 1,023 sockets, and the `zmq` crate cannot raise that limit; a link uses three (its DEALER and both ends of its monitor). Terminating a context blocks until its I/O thread has closed every socket, so it never happens on a runtime thread.
 
 use std::sync::Arc;
 
 use super::readiness::Watched;
 
-/// Connections per context. Closed sockets count until libzmq has reaped them, so this leaves room.
+/// Connections per context. This leaves headroom, because closed sockets count until libzmq reaps them.
 const CONNECTIONS_MAX: usize = 250;
 
-/// The events of a monitor that are used here.
+/// The monitor events that this transport subscribes to.
 const EVENTS: i32 = (::zmq::SocketEvent::ACCEPTED as i32)
     | (::zmq::SocketEvent::CONNECT_RETRIED as i32)
     | (::zmq::SocketEvent::DISCONNECTED as i32)
@@ -29,17 +27,17 @@ pub(super) struct Contexts {
 
 struct Slot {
     context: ::zmq::Context,
-    /// Whether it may have other connections.
+    /// Whether other connections may use this context.
     shared: bool,
     in_use: Arc<()>,
 }
 
-/// Keeps a place in a context taken.
+/// Reserves capacity in a context until dropped.
 #[derive(Debug)]
 pub(super) struct Lease(#[expect(dead_code, reason = "counted by its clones")] Arc<()>);
 
 impl Contexts {
-    /// A context with room for one more connection.
+    /// A context with capacity for one more connection.
     pub(super) fn lease(&mut self) -> (::zmq::Context, Lease) {
         let free = |slot: &Slot| slot.shared && Arc::strong_count(&slot.in_use) <= CONNECTIONS_MAX;
         match self.slots.iter().find(|slot| free(slot)) {
@@ -48,8 +46,7 @@ impl Contexts {
         }
     }
 
-    /// A context for one listener that decides which peers may connect. The socket for that has the same name
-    /// in every context, and closing it takes a while.
+    /// A dedicated context for a listener that authenticates peers. The ZAP socket has a fixed name, so there is only one per context, and closing it is not immediate.
     pub(super) fn own(&mut self) -> (::zmq::Context, Lease) {
         self.add(false)
     }
@@ -67,7 +64,7 @@ impl Contexts {
         self.slots.len()
     }
 
-    /// A socket that reports what happens to the connections of `socket`.
+    /// Creates a monitor socket that reports the connection events of `socket`.
     pub(super) fn monitor(
         &mut self,
         context: &::zmq::Context,
@@ -93,17 +90,14 @@ impl Drop for Contexts {
         }
         let end = std::thread::Builder::new().name("zmq-end".into()).spawn(move || drop(slots));
         if let Err(error) = end {
-            tracing::warn!(%error, "no thread to end contexts in; ended in place");
+            tracing::warn!(%error, "cannot spawn a thread; terminated contexts inline");
         }
     }
 }
 
-/// Ends the reports to the monitor of `socket`. This has to be called before the monitor is closed: libzmq's
-/// I/O thread reports with a blocking call, and would wait forever without a receiver, with all connections
-/// of its context.
-pub(super) fn silence(socket: &::zmq::Socket) {
-    // The crate cannot remove a monitor, but it can set one without events. If its name is taken, libzmq
-    // refuses the new one, but has removed the old one by then.
+/// Stops the monitoring of `socket`. Call this before closing the monitor: libzmq's I/O thread sends events with a blocking call, and without a receiver it would hang forever, stalling every connection in its context.
+pub(super) fn stop_monitor(socket: &::zmq::Socket) {
+    // The `zmq` crate cannot remove a monitor, but it can set one with no events. If the name is in use, libzmq rejects the new monitor, but only after removing the old one.
     let _ = socket.monitor("inproc://zmesh-no-monitor", 0);
 }
 
@@ -130,7 +124,7 @@ pub(super) fn monitor_event(
         return None;
     }
     let number = match **frame {
-        #[expect(clippy::host_endian_bytes, reason = "libzmq copies the integer as it is")]
+        #[expect(clippy::host_endian_bytes, reason = "libzmq uses host byte order here")]
         [low, high, ..] => u16::from_ne_bytes([low, high]),
         _ => 0,
     };

@@ -1,10 +1,8 @@
-//! Shell: `inproc://`: one context for the whole process, and the names that are bound.
+//! Shell: `inproc://` support: one process-wide context and a registry of bound names.
 //!
-//! libzmq neither reports that an inproc peer came or went nor reconnects, so the names are kept here. A link
-//! connects only while its name is bound, and is told when that changes.
+//! libzmq neither reports inproc connects and disconnects nor reconnects, so names are tracked here. A link connects only while its name is bound, and is woken when that changes.
 //!
-//! Invariant: binding, unbinding and connecting happen under one lock, so no connection is made to a name
-//! that is not bound.
+//! Invariant: binding, unbinding and connecting share one lock, so no link connects to an unbound name.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +14,7 @@ use parking_lot::Mutex;
 use super::readiness::Key;
 use crate::transport::wakers::KeyWaker;
 
-/// Shared by all transports of the process, as inproc addresses are per context. Never ended.
+/// Shared by all transports in the process, because inproc addresses are per context. Never terminated.
 static CONTEXT: LazyLock<::zmq::Context> = LazyLock::new(::zmq::Context::new);
 
 static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(Mutex::default);
@@ -29,7 +27,7 @@ struct Names {
 
 #[derive(Default)]
 struct Name {
-    /// The number of the binding, 0 when there is none.
+    /// The id of the current binding; 0 if unbound.
     binding: Arc<AtomicU64>,
     watchers: Vec<Weak<KeyWaker<Key>>>,
 }
@@ -41,7 +39,7 @@ impl Name {
     }
 }
 
-/// The context in which inproc sockets live.
+/// The context for inproc sockets.
 pub(super) fn context() -> &'static ::zmq::Context {
     &CONTEXT
 }
@@ -56,7 +54,7 @@ pub(super) fn bind(name: &str, socket: &::zmq::Socket) -> ::zmq::Result<()> {
     Ok(())
 }
 
-/// Releases `name` if `socket` has it, and wakes the links that are connected to it.
+/// Releases `name` if `socket` is bound to it, and wakes the links connected to it.
 pub(super) fn unbind(name: &str, socket: &::zmq::Socket) {
     let mut names = NAMES.lock();
     if let Err(error) = socket.unbind(&endpoint(name)) {
@@ -107,7 +105,7 @@ impl Watch {
         self.binding.load(Ordering::Acquire) != 0
     }
 
-    /// Whether the listener that we connected to is still there.
+    /// Whether the listener that the link connected to is still bound.
     pub(super) fn is_connected(&self) -> bool {
         self.connected != 0 && self.binding.load(Ordering::Acquire) == self.connected
     }

@@ -2,17 +2,16 @@
 
 use zmesh_base::platform::process::raise_descriptor_limit;
 
-/// Below this many a node warns: a link takes about four descriptors.
+/// A node warns if the limit is below this; a link uses about four descriptors.
 const DESCRIPTORS_WANTED: u64 = 1_024;
 
-/// Raises the limit of open descriptors as far as the system allows, and returns it.
+/// Raises the soft limit of open file descriptors to the hard limit, and returns the resulting limit.
 ///
-/// Call it once when the process starts. libzmq does not recover well from a lack of descriptors:
-/// it tries to accept again and again.
+/// Call it once at process start. libzmq handles descriptor exhaustion badly: it retries `accept` in a loop.
 pub fn check_descriptors() -> u64 {
     let descriptors = raise_descriptor_limit();
     if descriptors < DESCRIPTORS_WANTED {
-        tracing::warn!(descriptors, wanted = DESCRIPTORS_WANTED, "few open descriptors allowed");
+        tracing::warn!(descriptors, wanted = DESCRIPTORS_WANTED, "low file descriptor limit");
     }
     descriptors
 }

@@ -1,4 +1,4 @@
-//! Shell: One dialed link: a DEALER and its monitor, made anew for every connection.
+//! Shell: One dialed link: a DEALER and its monitor, recreated for every connection.
 //!
 //! ```text
 //! Waiting --connect--> Connecting --handshake, writable--> Ready --lost--> Draining --empty-+
@@ -6,12 +6,9 @@
 //!    +------ failed -------+-------------------------- NotReady ----------------------------+
 //! ```
 //!
-//! libzmq keeps connecting by itself until the first connection is up. When that is lost, its sockets are
-//! closed: nothing that was queued for it survives, and the next connection gets a routing id that the
-//! listener has never seen.
+//! libzmq retries until the first connection is established. When that connection is lost, its sockets are closed: all queued messages are discarded, and the next connection gets a routing id that the listener has never seen.
 //!
-//! Host names are resolved here, since libzmq would do it in the I/O thread of all sockets, where one dead
-//! resolver blocks them for many seconds.
+//! Host names are resolved here, because libzmq would resolve them on the shared I/O thread, where a dead resolver blocks all sockets for many seconds.
 //!
 //! Invariant: messages are received only between the `Ready` and the `NotReady` event.
 
@@ -27,26 +24,24 @@ use bytes::Bytes;
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
 
-use super::contexts::{Contexts, Lease, MonitorEvent, monitor_event, silence};
+use super::contexts::{Contexts, Lease, MonitorEvent, monitor_event, stop_monitor};
 use super::inproc;
 use super::options::{Mechanism, RECONNECT_MAX_MS, RECONNECT_MS, Role, configure};
-use super::probe::speaks;
-use super::readiness::{Key, Watched, again_if_interrupted};
+use super::probe::responds;
+use super::readiness::{Key, Watched, retry_on_intr};
 use super::receive::{Received, Receiver};
 use super::{Step, now};
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::wakers::KeyWaker;
 use crate::transport::{
-    Address, Event, LinkId, Options, Route, RoutingId, SendError, TURNED_AWAY_MAX, resolving,
+    Address, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Route, RoutingId, SendError, resolving,
 };
 
-/// How long a look at the monitor stays good. libzmq waits [`RECONNECT_MS`] at least before it
-/// connects again, so within half of that no message can slip into a connection after the one
-/// that the caller knows.
+/// How long a monitor check stays valid. libzmq waits at least [`RECONNECT_MS`] before reconnecting, so within half that time no message can be sent on a newer connection than the caller expects.
 const MONITOR_FRESH: Duration = Duration::from_millis(RECONNECT_MS as u64 / 2);
-/// A connection that stood for so long was a good one: the next failure is the first again.
+/// A connection that lasted this long resets the backoff.
 const STABLE: Duration = Duration::from_secs(5);
-/// While messages keep coming, how many of them pass between looks for room to send.
+/// While messages keep arriving, writability is checked once per this many messages.
 const WRITABLE_CHECK_MESSAGES: u32 = 64;
 
 /// A dialed link.
@@ -56,23 +51,23 @@ pub(super) struct Link {
     connections: u16,
     waker: Waker,
     target: Target,
-    /// Our keys, and that of who is to be there.
+    /// The local key pair and the listener's expected public key.
     keys: Option<(KeyPair, PublicKey)>,
     phase: Phase,
     connection: Option<Connection>,
-    /// A wait before the next attempt.
+    /// The backoff timer for the next attempt.
     timer: Option<Pin<Box<Sleep>>>,
     failures: u32,
-    /// Connections in a row that were closed before any message.
-    turned_away: u32,
-    /// Why the last attempt to connect failed, until somebody takes it.
+    /// Consecutive connections that were closed during the handshake.
+    handshake_closes: u32,
+    /// Why the last connection attempt failed, until the transport collects it.
     pub(super) failure: Option<String>,
-    /// Where the last connection went.
+    /// The endpoint of the last connection.
     endpoint: String,
-    /// Asks whether anybody speaks there.
+    /// Checks whether a server at the endpoint sends any data.
     probe: Option<JoinHandle<bool>>,
     jitter: fastrand::Rng,
-    /// Whether the caller was told that the link is full.
+    /// Whether the caller has received `SendError::Full`.
     full: bool,
     received_since_check: u32,
     /// Whether the link is in the transport's queue.
@@ -83,14 +78,14 @@ pub(super) struct Link {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Phase {
-    /// No sockets; for the timer, the resolver or a name.
+    /// No sockets yet: waiting for the timer, the resolver or an inproc name.
     Waiting,
-    /// The sockets are there, the connection is not.
+    /// The sockets exist but are not connected.
     Connecting {
         handshaken: bool,
     },
     Ready,
-    /// The connection is lost, but what came over it may wait to be received.
+    /// The connection is lost, but received messages may still be queued.
     Draining,
 }
 
@@ -115,7 +110,7 @@ struct Connection {
 }
 
 impl Link {
-    /// A link that has not begun to connect.
+    /// Creates a link without connecting it.
     pub(super) fn new(
         id: LinkId,
         address: &Address,
@@ -151,7 +146,7 @@ impl Link {
             connection: None,
             timer: None,
             failures: 0,
-            turned_away: 0,
+            handshake_closes: 0,
             failure: None,
             endpoint: String::new(),
             probe: None,
@@ -163,7 +158,7 @@ impl Link {
         }
     }
 
-    /// Begins to connect where that needs no waiting, so that a lack of descriptors shows at once.
+    /// Starts connecting if no lookup is needed, so that descriptor exhaustion is reported immediately.
     pub(super) fn start(
         &mut self,
         contexts: &mut Contexts,
@@ -175,7 +170,7 @@ impl Link {
         }
     }
 
-    /// Does one thing that is to be done.
+    /// Performs one step of pending work.
     pub(super) fn service(
         &mut self,
         contexts: &mut Contexts,
@@ -193,7 +188,7 @@ impl Link {
         }
     }
 
-    /// Hands one message to libzmq.
+    /// Passes one message to libzmq.
     pub(super) fn send(
         &mut self,
         message: &Bytes,
@@ -201,19 +196,19 @@ impl Link {
     ) -> Result<(), SendError> {
         let now = now();
         if self.is_stale(now) {
-            self.look_for_loss(receiver);
+            self.check_for_loss(receiver);
         }
         let (Phase::Ready, Some(connection)) = (self.phase, &mut self.connection) else {
             return Err(SendError::NotConnected);
         };
         let dealer = &mut connection.dealer;
-        let sent = again_if_interrupted(|| dealer.socket().send(&message[..], ::zmq::DONTWAIT));
-        // The call may have eaten the edge of an arriving message.
+        let sent = retry_on_intr(|| dealer.socket().send(&message[..], ::zmq::DONTWAIT));
+        // The call may have consumed the edge of an incoming message.
         dealer.dirty = true;
         if sent.is_ok() {
             return Ok(());
         }
-        self.look_for_loss(receiver);
+        self.check_for_loss(receiver);
         if self.phase != Phase::Ready {
             return Err(SendError::NotConnected);
         }
@@ -241,8 +236,8 @@ impl Link {
         }
     }
 
-    /// Reads the monitor, and begins to drain if the connection is lost.
-    fn look_for_loss(&mut self, receiver: &mut Receiver) {
+    /// Reads the monitor, and starts draining if the connection is lost.
+    fn check_for_loss(&mut self, receiver: &mut Receiver) {
         let Some(connection) = &mut self.connection else { return };
         let mut lost = matches!(&self.target, Target::Inproc(watch) if !watch.is_connected());
         if let Some(monitor) = &mut connection.monitor {
@@ -261,12 +256,12 @@ impl Link {
     fn service_waiting(&mut self, contexts: &mut Contexts, options: &Options) -> Step {
         let mut cx = Context::from_waker(&self.waker);
         if let Some(probe) = &mut self.probe {
-            let Poll::Ready(speaks) = Pin::new(probe).poll(&mut cx) else { return Step::Idle };
+            let Poll::Ready(responds) = Pin::new(probe).poll(&mut cx) else { return Step::Idle };
             self.probe = None;
-            if speaks.is_ok_and(|speaks| speaks) {
-                return self.not_it();
+            if responds.is_ok_and(|responds| responds) {
+                return self.wrong_peer();
             }
-            self.turned_away = 0;
+            self.handshake_closes = 0;
         }
         if let Some(timer) = &mut self.timer {
             if timer.as_mut().poll(&mut cx).is_pending() {
@@ -294,13 +289,13 @@ impl Link {
         match self.connect(endpoint, contexts, options) {
             Ok(()) => Step::Again,
             Err(reason) => {
-                tracing::warn!(link = self.id.0, reason, "cannot connect; trying again");
+                tracing::warn!(link = self.id.0, reason, "cannot connect; retrying");
                 self.fail()
             }
         }
     }
 
-    /// Makes the sockets and lets them connect, to the inproc name if there is no `endpoint`.
+    /// Creates the sockets and connects them to `endpoint`, or to the inproc name if that is `None`.
     fn connect(
         &mut self,
         endpoint: Option<String>,
@@ -332,7 +327,7 @@ impl Link {
                 Some(watch(contexts.monitor(&context, &dealer).map_err(text)?)?)
             }
         };
-        // Whole before it connects: from then on it must end as a connection does.
+        // Build the `Connection` before connecting, so that its `Drop` runs on any later error.
         let connection = Connection {
             dealer: watch(dealer)?,
             monitor,
@@ -353,7 +348,7 @@ impl Link {
             return Ok(());
         }
         self.connections = self.connections.wrapping_add(1);
-        // There is no event for an inproc connection: it is ready as soon as it is made.
+        // An inproc connection has no monitor events: it is ready immediately.
         self.phase = Phase::Connecting { handshaken: connection.monitor.is_none() };
         self.connection = Some(connection);
         self.full = false;
@@ -363,30 +358,33 @@ impl Link {
 
     fn service_connecting(&mut self, handshaken: bool, receiver: &mut Receiver) -> Step {
         let Some(connection) = &mut self.connection else { return self.fail() };
-        // The event may come before the I/O thread has handed us the connection itself.
+        // The event may arrive before the I/O thread has attached the connection to the socket.
         if handshaken && connection.dealer.is_writable() {
             connection.ready_since = Some(now());
             connection.dealer.dirty = true;
             self.phase = Phase::Ready;
-            self.turned_away = 0;
+            self.handshake_closes = 0;
             return Step::Event(Event::Ready { link: self.id });
         }
         let Some(monitor) = &mut connection.monitor else { return self.fail() };
         match monitor_event(monitor, &mut receiver.frame) {
             None => Step::Idle,
-            Some(MonitorEvent::AuthenticationFailed) => self.closed("it does not allow our key"),
-            // The right node may have another address of this name.
-            Some(MonitorEvent::ProtocolFailed) if self.has_another() => self.fail(),
-            Some(MonitorEvent::ProtocolFailed) => self.not_it(),
+            Some(MonitorEvent::AuthenticationFailed) => {
+                self.closed("the peer does not allow our key")
+            }
+            // The right node may be at another address of this name.
+            Some(MonitorEvent::ProtocolFailed) if self.has_untried_address() => self.fail(),
+            Some(MonitorEvent::ProtocolFailed) => self.wrong_peer(),
             Some(MonitorEvent::ConnectRetried) => {
-                self.failure = Some("nobody listens there, or it does not answer".to_owned());
+                self.failure =
+                    Some("nothing is listening, or the host does not respond".to_owned());
                 match self.target {
-                    // There may be another address, or a new one by now.
+                    // The name may have another address, or may resolve differently now.
                     Target::Named { .. } => self.fail(),
                     Target::Fixed(_) | Target::Inproc(_) => Step::Again,
                 }
             }
-            Some(MonitorEvent::Disconnected) => self.turned_away(),
+            Some(MonitorEvent::Disconnected) => self.handshake_closed(),
             Some(MonitorEvent::HandshakeSucceeded) => {
                 self.phase = Phase::Connecting { handshaken: true };
                 Step::Again
@@ -403,7 +401,7 @@ impl Link {
         };
         let lost_name = matches!(&self.target, Target::Inproc(watch) if !watch.is_connected());
         if lost_name || self.connection.as_ref().is_some_and(monitor_dirty) {
-            self.look_for_loss(receiver);
+            self.check_for_loss(receiver);
             if self.phase != Phase::Ready {
                 return Step::Again;
             }
@@ -419,7 +417,7 @@ impl Link {
         match receiver.dealer_message(&mut connection.dealer) {
             Received::Dropped => Step::Again,
             Received::Message(message) => self.message(message),
-            // Room is looked for last: receiving has taken in the news of it, and eaten its edge.
+            // Check writability last: receiving processed that notification and consumed its edge.
             Received::Nothing if self.full && connection.dealer.is_writable() => self.writable(),
             Received::Nothing if connection.dealer.dirty => Step::Again,
             Received::Nothing => Step::Idle,
@@ -436,7 +434,7 @@ impl Link {
             Received::Message(message) => self.message(message),
             Received::Nothing => {
                 if let Target::Named { candidates, .. } = &mut self.target {
-                    // The name may belong to another host by now.
+                    // The name may resolve to another host by now.
                     candidates.clear();
                 }
                 self.fail();
@@ -445,26 +443,24 @@ impl Link {
         }
     }
 
-    /// The listener closed the connection during the handshake. It does so if it lacks the key of the address
-    /// and cannot read our first message, or if it requires a key from us. A single case proves neither: it
-    /// may just have died.
-    fn turned_away(&mut self) -> Step {
-        self.failure = Some("it closed the connection before it had greeted".to_owned());
-        if !self.has_another() {
-            self.turned_away = self.turned_away.saturating_add(1);
+    /// Handles a connection that the listener closed during the handshake. A listener does this if it does not own the key in the address and cannot decrypt the first message, or if it requires a key. One occurrence proves neither: the listener may have crashed.
+    fn handshake_closed(&mut self) -> Step {
+        self.failure = Some("the peer closed the connection during the handshake".to_owned());
+        if !self.has_untried_address() {
+            self.handshake_closes = self.handshake_closes.saturating_add(1);
         }
-        if self.turned_away >= TURNED_AWAY_MAX
+        if self.handshake_closes >= HANDSHAKE_CLOSES_MAX
             && let Ok(address) = self.endpoint.parse()
         {
-            self.probe = Some(tokio::spawn(speaks(address)));
+            self.probe = Some(tokio::spawn(responds(address)));
         }
         self.fail()
     }
 
-    fn not_it(&self) -> Step {
+    fn wrong_peer(&self) -> Step {
         self.closed(match self.keys {
-            Some(_) => "it has not proved to have the key in the address",
-            None => "it speaks another protocol, or asks for a key: HOST:PORT#KEY",
+            Some(_) => "the peer did not prove the key in the address",
+            None => "the peer uses another protocol, or requires a key: HOST:PORT#KEY",
         })
     }
 
@@ -481,7 +477,7 @@ impl Link {
         Step::Event(Event::Writable { route: Route::Upstream(self.id) })
     }
 
-    /// Closes the sockets and waits before the next attempt, unless it has another address.
+    /// Closes the sockets, and backs off before the next attempt unless an untried address remains.
     fn fail(&mut self) -> Step {
         let ready_since = self.connection.take().and_then(|connection| connection.ready_since);
         if ready_since.is_some_and(|since| now().duration_since(since) > STABLE) {
@@ -489,18 +485,18 @@ impl Link {
         }
         self.phase = Phase::Waiting;
         self.full = false;
-        if !self.has_another() {
+        if !self.has_untried_address() {
             self.timer = Some(Box::pin(tokio::time::sleep(self.backoff())));
         }
         Step::Again
     }
 
-    /// Whether the name has an address that was not tried.
-    fn has_another(&self) -> bool {
+    /// Whether the name has an untried address.
+    fn has_untried_address(&self) -> bool {
         matches!(&self.target, Target::Named { candidates, .. } if !candidates.is_empty())
     }
 
-    /// Doubles with every failure, up to a limit, and keeps links from coming back in step.
+    /// Exponential backoff with a cap, and with jitter so that links do not reconnect in lockstep.
     fn backoff(&mut self) -> Duration {
         let first = Duration::from_millis(RECONNECT_MS as u64);
         let longest = Duration::from_millis(RECONNECT_MAX_MS as u64);
@@ -513,7 +509,7 @@ impl Link {
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.monitor.is_some() {
-            silence(self.dealer.socket());
+            stop_monitor(self.dealer.socket());
         }
     }
 }
@@ -529,7 +525,7 @@ impl Drop for Link {
     }
 }
 
-/// The next address of `host`, which is resolved if none is left; or why it has none.
+/// The next address of `host`, resolving the name again when none is left.
 fn next_candidate(
     host: &str,
     port: u16,

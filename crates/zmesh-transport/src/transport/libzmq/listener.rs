@@ -5,9 +5,9 @@ use std::task::Waker;
 
 use bytes::Bytes;
 
-use super::contexts::{Contexts, Lease, MonitorEvent, monitor_event, silence};
+use super::contexts::{Contexts, Lease, MonitorEvent, monitor_event, stop_monitor};
 use super::options::{Mechanism, Role, configure};
-use super::readiness::{Watched, again_if_interrupted};
+use super::readiness::{Watched, retry_on_intr};
 use super::receive::{Received, Receiver};
 use super::zap::Zap;
 use super::{Step, inproc};
@@ -30,7 +30,7 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    /// Listens on `address`, or returns why that is not possible.
+    /// Binds to `address`, or returns the reason it cannot.
     pub(super) fn bind(
         address: &Address,
         contexts: &mut Contexts,
@@ -42,7 +42,7 @@ impl Listener {
         let leased = |(context, lease)| (context, Some(lease));
         let (context, lease) = match (address, &keys) {
             (Address::Tcp { .. }, Some(_)) => leased(contexts.own()),
-            (_, Some(_)) => return Err("only tcp has keys".to_owned()),
+            (_, Some(_)) => return Err("keys are supported only over tcp".to_owned()),
             (Address::Inproc { .. }, None) => (inproc::context().clone(), None),
             (Address::Ipc { .. } | Address::Tcp { .. }, None) => leased(contexts.lease()),
         };
@@ -58,7 +58,7 @@ impl Listener {
                 Some(watch(contexts.monitor(&context, &router).map_err(text)?)?)
             }
         };
-        // Whole before it listens: from then on it must end as a listener does.
+        // Build the `Listener` before binding, so that its `Drop` runs on any later error.
         let mut listener = Self {
             address: address.clone(),
             router: watch(router)?,
@@ -74,7 +74,7 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Lets these in from now on.
+    /// Replaces the allow-list for new connections.
     pub(super) fn allow(&mut self, allowed: Arc<AllowList>) {
         if let Some(zap) = &mut self.zap {
             zap.allow(allowed);
@@ -97,12 +97,12 @@ impl Listener {
         Ok(())
     }
 
-    /// Where it listens, with the real port.
+    /// The bound address, with the actual port.
     pub(super) fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Does one thing that is to be done.
+    /// Performs one step of pending work.
     pub(super) fn service(&mut self, receiver: &mut Receiver) -> Step {
         if std::mem::take(&mut self.woken) {
             self.router.arm(&self.waker);
@@ -138,20 +138,19 @@ impl Listener {
         }
     }
 
-    /// Hands one message for `peer` to libzmq.
+    /// Passes one message for `peer` to libzmq.
     pub(super) fn send(&mut self, peer: RoutingId, message: &Bytes) -> Result<(), SendError> {
         let router = &mut self.router;
         router.dirty = true;
         let socket = router.socket();
         let first = ::zmq::DONTWAIT | ::zmq::SNDMORE;
-        match again_if_interrupted(|| socket.send(&peer.0[..], first)) {
+        match retry_on_intr(|| socket.send(&peer.0[..], first)) {
             Ok(()) => {}
             Err(::zmq::Error::EAGAIN) => return Err(SendError::Full),
             Err(_) => return Err(SendError::NotConnected),
         }
-        // Once the peer is found there is room: a ROUTER takes the body or, when the peer has
-        // left in between, drops it.
-        again_if_interrupted(|| socket.send(&message[..], ::zmq::DONTWAIT))
+        // Once the routing id is accepted, the body cannot block: the ROUTER queues it, or drops it if the peer disconnected in between.
+        retry_on_intr(|| socket.send(&message[..], ::zmq::DONTWAIT))
             .map_err(|_| SendError::NotConnected)
     }
 }
@@ -162,15 +161,14 @@ impl Drop for Listener {
             inproc::unbind(name, self.router.socket());
         }
         if self.monitor.is_some() {
-            silence(self.router.socket());
+            stop_monitor(self.router.socket());
         }
     }
 }
 
-/// What to hand to libzmq, once the operating system has nothing against it.
+/// The libzmq endpoint for `address`, after a trial bind has succeeded.
 ///
-/// The system is asked first because the crate panics on an error number that it does not know,
-/// and because libzmq would remove whatever file is in the way of an ipc socket.
+/// The trial is needed because the `zmq` crate panics on unknown error numbers, and because libzmq would delete any file at the path of an ipc socket.
 fn endpoint(address: &Address) -> Result<String, String> {
     match address {
         Address::Inproc { .. } => Ok(address.to_string()),
@@ -180,7 +178,7 @@ fn endpoint(address: &Address) -> Result<String, String> {
         }
         Address::Tcp { host, port, .. } => {
             drop(listening::tcp(host, *port)?);
-            Ok(format!("tcp://{}", listening::place(host, *port)?))
+            Ok(format!("tcp://{}", listening::socket_addr(host, *port)?))
         }
     }
 }

@@ -1,32 +1,29 @@
-//! Shell: Every socket option that we set, in one place.
+//! Shell: All libzmq socket options, in one place.
 //!
-//! libzmq's defaults do not suit a mesh: it lingers forever, queues for peers that are not there, does not
-//! limit messages, waits thirty seconds for a handshake, sends no heartbeat and does not back off.
+//! libzmq's defaults do not suit a mesh: it lingers forever, queues for disconnected peers, does not limit message size, waits thirty seconds for a handshake, sends no heartbeats and does not back off.
 //!
-//! `ZMQ_TCP_MAXRT` (give up a connection whose bytes were not acknowledged for so long) is missing:
-//! the crate has no setter for it. Heartbeats end such a connection after [`HEARTBEAT_TIMEOUT_MS`].
+//! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no setter for it. Heartbeats close such a connection after [`HEARTBEAT_TIMEOUT_MS`].
 
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::{Options, RoutingId};
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 128;
-/// How long a TCP connection may take.
+/// TCP connect timeout.
 const CONNECT_TIMEOUT_MS: i32 = 3_000;
-/// How long ZMTP's handshake may take, so that silent connections do not pile up.
+/// ZMTP handshake timeout, so that idle connections do not pile up.
 const HANDSHAKE_MS: i32 = 3_000;
-/// Time between ZMTP pings, which find a cut cable, not a stuck peer.
+/// Time between ZMTP pings, which detect a broken network path but not a stuck peer.
 const HEARTBEAT_MS: i32 = 1_000;
-/// How long a ZMTP ping may stay unanswered: as long as a peer may be silent by default. libzmq does not count
-/// what has come of an unfinished message, so this is also the longest that one may take to arrive.
+/// How long a ZMTP ping may stay unanswered; equal to the default timeout for a silent peer. libzmq does not count a partly received message as activity, so this also limits how long one message may take to arrive.
 const HEARTBEAT_TIMEOUT_MS: i32 = 10_000;
-/// The first wait before connecting again.
+/// The initial reconnect delay.
 pub(super) const RECONNECT_MS: i32 = 100;
-/// The longest wait before connecting again.
+/// The maximum reconnect delay.
 pub(super) const RECONNECT_MAX_MS: i32 = 5_000;
-/// Bytes that CURVE adds to a message: its name, a nonce, a code, flags.
+/// Bytes that CURVE adds to a message: command name, nonce, authentication tag and flags.
 const CURVE_BYTES: usize = 8 + 8 + 16 + 1;
-/// Our authentication domain: without one, libzmq does not ask which peers may connect.
+/// The ZAP authentication domain. Without one, libzmq sends no ZAP requests.
 const ZAP_DOMAIN: &str = "zmesh";
 /// TCP keepalive: idle seconds, seconds between probes, probes.
 const KEEPALIVE: (i32, i32, i32) = (10, 5, 3);
@@ -34,20 +31,20 @@ const KEEPALIVE: (i32, i32, i32) = (10, 5, 3);
 /// What a socket is for.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
-    /// A DEALER that announces itself under this name.
+    /// A DEALER with this routing id.
     Dialer(RoutingId),
     /// A ROUTER.
     Listener,
 }
 
-/// How both sides know each other.
+/// The security mechanism of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Mechanism<'a> {
-    /// They do not.
+    /// No authentication or encryption.
     Null,
-    /// We dial with our keys, and expect the listener to have the other one.
+    /// CURVE client, with the local key pair and the listener's expected public key.
     CurveDialer(&'a KeyPair, PublicKey),
-    /// We listen, with our keys, for those who are allowed.
+    /// CURVE server with the local key pair; accepts only allowed keys.
     CurveListener(&'a KeyPair),
 }
 
@@ -84,7 +81,7 @@ pub(super) fn configure(
     socket.set_backlog(BACKLOG)?;
     match role {
         Role::Dialer(routing_id) => {
-            // Queue only for peers that are connected: nothing is sent late.
+            // Queue only for connected peers, so that nothing is delivered late.
             socket.set_immediate(true)?;
             socket.set_identity(&routing_id.0)
         }
@@ -120,7 +117,7 @@ mod tests {
     use super::*;
     use crate::id::Incarnation;
 
-    /// A setter may do nothing on a crippled build of libzmq, so each option is read back.
+    /// A setter may be a no-op in a reduced build of libzmq, so each option is read back.
     #[test]
     fn every_option_reads_back() {
         let options = Options { queue_messages_max: 77, message_bytes_max: 12_345 };
@@ -158,7 +155,7 @@ mod tests {
         }
     }
 
-    /// Zero means "no limit" to libzmq and "nothing" to whoever wrote it.
+    /// libzmq reads zero as "unlimited", which is not what a user who configures zero means.
     #[test]
     fn queue_limit_of_zero_does_not_mean_none() {
         let socket = ::zmq::Context::new().socket(::zmq::ROUTER).unwrap();
@@ -185,7 +182,7 @@ mod tests {
         assert_eq!(router.get_zap_domain().unwrap().unwrap(), ZAP_DOMAIN);
     }
 
-    /// The patched build is what the timers, keepalive and CURVE depend on.
+    /// The timers, keepalive and CURVE depend on the patched build.
     #[test]
     fn libzmq_is_the_patched_one() {
         assert!(::zmq::version() >= (4, 3, 5));

@@ -1,7 +1,6 @@
-//! Shell: Finds out whether anybody speaks at an address.
+//! Shell: Probes whether the server at an address sends any data.
 //!
-//! libzmq reports alike that a listener could not read our first message, which is hopeless, and that a
-//! connection was closed without a word. A forwarder does the latter while the program behind it starts.
+//! libzmq reports two cases identically: a listener that could not read the first message, which is permanent, and a connection closed without any data. A proxy causes the latter while its backend starts.
 
 use std::io;
 use std::time::Duration;
@@ -12,13 +11,13 @@ use zmesh_base::platform::ipc;
 
 use crate::transport::Address;
 
-/// How long an answer may take.
+/// The probe timeout.
 const WAIT: Duration = Duration::from_secs(3);
-/// With this every connection of ZMTP begins.
+/// The first bytes of every ZMTP connection.
 const SIGNATURE: [u8; 10] = [0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0x7f];
 
-/// Whether a byte comes from whoever takes connections at `address`.
-pub(super) async fn speaks(address: Address) -> bool {
+/// Whether the server at `address` sends at least one byte in response to the ZMTP signature.
+pub(super) async fn responds(address: Address) -> bool {
     let answer = async {
         match address {
             Address::Inproc { .. } => Ok(false),

@@ -1,8 +1,6 @@
-//! Shell: Whether a socket may be ready, and when it has to be checked again.
+//! Shell: Tracks whether a socket may be ready and must be checked again.
 //!
-//! A socket's descriptor is edge-triggered and any call on the socket may consume the edge, so the order in
-//! [`Watched::arm`] and its callers matters: first clear and register, then receive until nothing is left. An
-//! edge in between causes one wake-up too many, never one too few.
+//! A socket's descriptor is edge-triggered and any call on the socket may consume the edge, so the order in [`Watched::arm`] and its callers matters: first clear and register, then receive until empty. An edge in between causes a spurious wake-up, never a lost one.
 
 use std::task::{Context, Poll, Waker};
 
@@ -11,14 +9,14 @@ use tokio::io::unix::AsyncFd;
 
 use crate::transport::LinkId;
 
-/// What a wake-up is about.
+/// The source of a wake-up.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Key {
     /// One link.
     Link(LinkId),
     /// The listener and its monitor.
     Listener,
-    /// The timer after which full downstream routes are tried again.
+    /// The retry timer for full downstream routes.
     Retry,
 }
 
@@ -29,7 +27,7 @@ pub(super) enum Key {
 /// `dirty` then.
 #[derive(Debug)]
 pub(super) struct Watched {
-    // The descriptor is taken from the runtime before the socket closes it: AsyncFd does both.
+    // The descriptor must be deregistered before the socket closes it; `AsyncFd` drops in that order.
     socket: AsyncFd<Socket>,
     /// Whether there may be something to receive.
     pub(super) dirty: bool,
@@ -38,7 +36,7 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    /// Watches `socket`. It starts as dirty, since no edge reports what is already there.
+    /// Watches `socket`. It starts dirty, because no edge reports data that is already queued.
     ///
     /// # Panics
     ///
@@ -49,7 +47,7 @@ impl Watched {
         Ok(Self { socket, dirty: true, skipping: false })
     }
 
-    /// Forgets past edges and registers `waker` for the next one.
+    /// Clears past edges and registers `waker` for the next one.
     pub(super) fn arm(&mut self, waker: &Waker) {
         let mut cx = Context::from_waker(waker);
         while let Poll::Ready(ready) = self.socket.poll_read_ready(&mut cx) {
@@ -72,7 +70,7 @@ impl Watched {
         if !self.dirty {
             return false;
         }
-        match again_if_interrupted(|| self.socket().recv(frame, ::zmq::DONTWAIT)) {
+        match retry_on_intr(|| self.socket().recv(frame, ::zmq::DONTWAIT)) {
             Ok(()) => true,
             Err(error) => {
                 if error != ::zmq::Error::EAGAIN {
@@ -87,17 +85,15 @@ impl Watched {
     /// Whether a message could be sent. This call also processes events of libzmq's I/O thread, so `dirty` is
     /// set if something can be received.
     pub(super) fn is_writable(&mut self) -> bool {
-        let events = again_if_interrupted(|| self.socket().get_events());
+        let events = retry_on_intr(|| self.socket().get_events());
         let events = events.unwrap_or(::zmq::PollEvents::empty());
         self.dirty |= events.contains(::zmq::POLLIN);
         events.contains(::zmq::POLLOUT)
     }
 }
 
-/// Calls `call` until no signal interrupts it.
-pub(super) fn again_if_interrupted<T>(
-    mut call: impl FnMut() -> ::zmq::Result<T>,
-) -> ::zmq::Result<T> {
+/// Retries `call` while it fails with `EINTR`.
+pub(super) fn retry_on_intr<T>(mut call: impl FnMut() -> ::zmq::Result<T>) -> ::zmq::Result<T> {
     loop {
         match call() {
             Err(::zmq::Error::EINTR) => {}
@@ -106,7 +102,7 @@ pub(super) fn again_if_interrupted<T>(
     }
 }
 
-/// A socket that can be shown.
+/// A socket wrapper that implements `Debug`.
 struct Socket(::zmq::Socket);
 
 impl std::os::fd::AsRawFd for Socket {

@@ -1,25 +1,22 @@
-//! Shell: Takes frames from sockets and assembles whole messages, or drops them.
+//! Shell: Receives frames from sockets and assembles them into messages, dropping malformed ones.
 //!
-//! A DEALER gets one frame per message, a ROUTER two: the routing id and the body. Anything else does not
-//! come from a node: libzmq passes on whatever looks like frames, by chance or from an old protocol version.
-//! The rest of such a message is dropped frame by frame, so that it costs time in small pieces and no memory.
+//! A DEALER receives one frame per message, and a ROUTER two: the routing id and the body. Anything else is not from a node: libzmq forwards whatever parses as frames, whether by chance or from an old protocol version. The rest of such a message is dropped frame by frame, which bounds the time per step and needs no memory.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::now;
-use super::readiness::{Watched, again_if_interrupted};
+use super::readiness::{Watched, retry_on_intr};
 use crate::keys::PublicKey;
 use crate::transport::{Counters, RoutingId};
 
-/// Bodies from here on are handed on without copying. A smaller one would keep libzmq's whole
-/// receive buffer of 8 KiB alive, and is cheaper to copy.
+/// Bodies of at least this size are passed on without copying. A smaller one would keep libzmq's whole 8 KiB receive buffer alive, and is cheaper to copy.
 const ZERO_COPY_BYTES: usize = 4096;
-/// At most one line about dropped messages in this time.
+/// Minimum interval between warnings about dropped messages.
 const WARN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What came from a socket.
+/// The result of one receive.
 #[derive(Debug)]
 pub(super) enum Received<T> {
     /// A frame of a malformed message.
@@ -30,7 +27,7 @@ pub(super) enum Received<T> {
     Nothing,
 }
 
-/// Receives, counts and complains.
+/// Receives and counts messages, and logs malformed ones.
 pub(super) struct Receiver {
     /// Reused for frames that are only checked.
     pub(super) frame: ::zmq::Message,
@@ -65,7 +62,7 @@ impl Receiver {
             .map_or(Received::Dropped, |(body, ())| Received::Message(body))
     }
 
-    /// Receives from a ROUTER; with keys, also whose message it is.
+    /// Receives from a ROUTER. If `keys` is set, also returns the sender's key.
     pub(super) fn router_message(
         &mut self,
         router: &mut Watched,
@@ -81,13 +78,13 @@ impl Receiver {
         let mut body = ::zmq::Message::new();
         // libzmq delivers whole messages, so the body is already there.
         let arrived = self.frame.get_more()
-            && again_if_interrupted(|| router.socket().recv(&mut body, ::zmq::DONTWAIT)).is_ok();
+            && retry_on_intr(|| router.socket().recv(&mut body, ::zmq::DONTWAIT)).is_ok();
         if !arrived {
-            self.complain("no body");
+            self.record_drop("no body");
             return Received::Dropped;
         }
         let key = match keys {
-            // What ZAP answered when the connection was made.
+            // The user id that the ZAP handler returned for this connection.
             true => body.gets("User-Id").and_then(|key| key.parse().ok()),
             false => None,
         };
@@ -112,7 +109,7 @@ impl Receiver {
             Some(_) => "too large",
             None => "foreign routing id",
         };
-        self.complain(reason);
+        self.record_drop(reason);
         None
     }
 
@@ -125,8 +122,8 @@ impl Receiver {
         Received::Dropped
     }
 
-    /// Counts a dropped message, and logs it from time to time.
-    fn complain(&mut self, reason: &'static str) {
+    /// Counts a dropped message and logs it, rate-limited.
+    fn record_drop(&mut self, reason: &'static str) {
         self.counters.dropped_malformed += 1;
         self.unreported += 1;
         let now = now();
@@ -145,7 +142,7 @@ fn into_bytes(body: ::zmq::Message) -> Bytes {
     }
 }
 
-/// A received body that stays in memory as long as it is read.
+/// Owns a received body for as long as a `Bytes` refers to it.
 struct Body(::zmq::Message);
 
 impl AsRef<[u8]> for Body {

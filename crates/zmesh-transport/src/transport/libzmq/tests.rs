@@ -1,4 +1,4 @@
-//! What is particular to libzmq; the contract itself is tested in `transport::conformance`.
+//! libzmq-specific tests; the contract itself is tested in `transport::conformance`.
 
 use std::future::poll_fn;
 use std::net::TcpListener;
@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use super::*;
 use crate::id::Incarnation;
 
-/// What never takes so long unless it is broken.
+/// A timeout that only a broken transport reaches.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 fn routing_id(number: u64) -> RoutingId {
@@ -24,7 +24,7 @@ async fn next(transport: &mut ZmqTransport) -> Event {
     tokio::time::timeout(DEADLINE, event).await.expect("an event within the deadline")
 }
 
-/// Names are resolved by us; `localhost` may stand for `::1` first, where nobody listens.
+/// The transport resolves names itself; `localhost` may resolve to `::1` first, where nothing is listening.
 #[tokio::test]
 async fn host_names_are_resolved_and_every_address_is_tried() {
     let (_listener, address) = bound("tcp://127.0.0.1:0");
@@ -35,9 +35,9 @@ async fn host_names_are_resolved_and_every_address_is_tried() {
     assert_eq!(next(&mut dialer).await, Event::Ready { link: LinkId(1) });
 }
 
-/// A name server that is down is no reason to give up, nor for an error.
+/// A name server outage is retried and is not an error.
 #[tokio::test]
-async fn unresolvable_names_are_tried_again() {
+async fn unresolvable_names_are_retried() {
     let mut dialer = ZmqTransport::new(Options::default());
     let address: Address = "tcp://name.invalid:1".parse().unwrap();
     dialer.dial(LinkId(1), &address, routing_id(1)).unwrap();
@@ -49,15 +49,15 @@ async fn unresolvable_names_are_tried_again() {
     );
 }
 
-/// Peers dial what they are told, and people compare it with what they configured.
+/// The bound address is advertised to peers, and operators compare it with their configuration.
 #[tokio::test]
-async fn bound_address_is_the_one_that_was_asked_for() {
+async fn bound_address_is_the_requested_one() {
     let (_listener, address) = bound("tcp://127.0.0.1:0");
     let Address::Tcp { host, .. } = address else { unreachable!() };
-    assert_eq!(host, "127.0.0.1", "not an IPv6 address that it is mapped to");
+    assert_eq!(host, "127.0.0.1", "must not be IPv4-mapped");
 }
 
-/// A wildcard takes both families, and the bound address tells the real port.
+/// A wildcard accepts both address families, and the bound address has the actual port.
 #[tokio::test]
 async fn wildcard_listens_on_ipv4_and_ipv6() {
     let (_listener, address) = bound("tcp://*:0");
@@ -75,7 +75,7 @@ async fn wildcard_listens_on_ipv4_and_ipv6() {
     }
 }
 
-/// The crate panics on error numbers that it does not know, such as "not a directory".
+/// The `zmq` crate panics on unknown error numbers, such as "not a directory".
 #[tokio::test]
 async fn unusable_addresses_are_refused_with_a_reason() {
     let directory = tempfile::tempdir().unwrap();
@@ -84,7 +84,7 @@ async fn unusable_addresses_are_refused_with_a_reason() {
     let ipc = |path: &std::path::Path| format!("ipc://{}", path.display());
     let mut listener = ZmqTransport::new(Options::default());
     for (address, reason) in [
-        (ipc(&file), "no socket"),
+        (ipc(&file), "not a socket"),
         (ipc(&file.join("below")), "directory"),
         (ipc(&directory.path().join("missing/socket")), "No such file"),
         ("tcp://192.0.2.1:0".into(), "assign"),
@@ -97,7 +97,7 @@ async fn unusable_addresses_are_refused_with_a_reason() {
     listener.bind(&ipc(&directory.path().join("socket")).parse().unwrap()).unwrap();
 }
 
-/// A socket file that a killed process left behind is no obstacle.
+/// A socket file left behind by a killed process does not prevent binding.
 #[tokio::test]
 async fn stale_ipc_sockets_are_replaced() {
     let directory = tempfile::tempdir().unwrap();
@@ -134,10 +134,10 @@ async fn links_spread_over_contexts() {
         dialer.hang_up(LinkId(link));
     }
     dialer.dial(LinkId(1_000), &address, routing_id(1_000)).unwrap();
-    assert_eq!(dialer.contexts.slots(), 2, "closed links make room");
+    assert_eq!(dialer.contexts.slots(), 2, "closed links free capacity");
 }
 
-/// What a node that sleeps costs must not depend on how often its sockets are looked at.
+/// A node that is blocked on a full route must sleep instead of polling its sockets.
 #[tokio::test]
 async fn full_routes_do_not_spin() {
     let options = Options { queue_messages_max: 4, ..Options::default() };
@@ -148,7 +148,7 @@ async fn full_routes_do_not_spin() {
     assert_eq!(next(&mut dialer).await, Event::Ready { link: LinkId(1) });
     let route = Route::Upstream(LinkId(1));
     let message = Bytes::from(vec![0; 64 * 1024]);
-    // Until there is no room and none comes.
+    // Send until the route stays full.
     loop {
         while dialer.send(route, &message).is_ok() {}
         let writable = poll_fn(|cx| dialer.poll_event(cx));
@@ -166,7 +166,7 @@ async fn full_routes_do_not_spin() {
     assert!(polls < 20, "{polls} polls in 300 ms");
 }
 
-/// Lets messages arrive while the runtime cannot look at descriptors.
+/// Blocks the runtime, so that messages arrive while it cannot poll descriptors.
 fn block_the_runtime() {
     let start = now();
     while now().duration_since(start) < Duration::from_millis(5) {
@@ -174,8 +174,7 @@ fn block_the_runtime() {
     }
 }
 
-/// A send takes in what libzmq's I/O thread has to say, and with it the only sign that a message
-/// is there: the descriptor stays silent from then on.
+/// A send processes the notifications from libzmq's I/O thread, which consumes the only signal that a message has arrived: the descriptor does not fire again.
 #[tokio::test]
 async fn sending_does_not_lose_the_wake_up_of_an_arrived_message() {
     let (mut listener, address) = bound("tcp://127.0.0.1:0");
@@ -190,7 +189,7 @@ async fn sending_does_not_lose_the_wake_up_of_an_arrived_message() {
     for _ in 0..40 {
         ends.reverse();
         let [(one, route), (other, back)] = &mut ends;
-        // Both sleep; one sends; the other sends before it looks.
+        // Both sleep; one sends; the other sends before it polls.
         for transport in [&mut *one, &mut *other] {
             let event = poll_fn(|cx| Poll::Ready(transport.poll_event(cx))).await;
             assert_eq!(event, Poll::Pending);
@@ -203,11 +202,10 @@ async fn sending_does_not_lose_the_wake_up_of_an_arrived_message() {
     }
 }
 
-/// libzmq's I/O thread reports what happens to a connection to whoever monitors it, and waits for
-/// ever when the other end is gone. All links and the listener of the node would stand still.
+/// libzmq's I/O thread sends connection events to the monitor, and blocks forever if the monitor is closed. That would stall all of the node's links and its listener.
 #[tokio::test]
 async fn closing_a_link_while_its_connection_breaks_leaves_the_others_alive() {
-    // With few free processors the I/O thread is in the middle of its report more often.
+    // With little free CPU, the I/O thread is more often preempted while sending an event.
     let ended = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let burners: Vec<_> = (0..4).map(|_| burn(Arc::clone(&ended))).collect();
     let mut dialer = ZmqTransport::new(Options::default());
@@ -225,7 +223,7 @@ async fn closing_a_link_while_its_connection_breaks_leaves_the_others_alive() {
     burners.into_iter().for_each(|burner| burner.join().unwrap());
 }
 
-/// Connections that are lost, so many that a report is cut off in some of them.
+/// Enough lost connections that some are closed in the middle of a monitor event.
 const ROUNDS: u64 = 300;
 
 fn burn(ended: Arc<std::sync::atomic::AtomicBool>) -> std::thread::JoinHandle<()> {
@@ -236,7 +234,7 @@ fn burn(ended: Arc<std::sync::atomic::AtomicBool>) -> std::thread::JoinHandle<()
     })
 }
 
-/// A name that is refused to a second listener stays the first one's.
+/// A failed second bind does not release the first listener's name.
 #[tokio::test]
 async fn refused_inproc_name_stays_with_its_owner() {
     let (_owner, address) = bound("inproc://owned");

@@ -1,7 +1,6 @@
 //! The network between memory transports: connections, messages in transit, and faults.
 //!
-//! Pure: time enters as `now`, randomness from a seed, and the same calls give the same events. The caller
-//! tells the time with [`Core::handle`], at [`Core::next_deadline`] at the latest.
+//! Pure: time is passed in as `now` and randomness derives from a seed, so the same calls produce the same events. The caller must call [`Core::handle`] no later than [`Core::next_deadline`].
 //!
 //! Invariant: a link has a connection exactly between its `Ready` and its `NotReady` event, and messages in
 //! transit on a connection are lost with it.
@@ -19,18 +18,18 @@ use crate::transport::{
     SendError,
 };
 
-/// How long a link stays ready though a direction is cut, as long as ZMTP's heartbeats need.
+/// How long a link stays ready after a direction is cut, simulating the ZMTP heartbeat timeout.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a receiver is told that a message is on its way.
+/// How often a receiver is notified that a message is in transit.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// The first of the ports that are assigned for "any free port".
+/// The first ephemeral port.
 const PORT_FIRST: u16 = 49_152;
 
 /// The state of a network.
 pub(super) struct Core {
     rng: fastrand::Rng,
     pub(super) faults: Faults,
-    /// Bytes that a direction carries in a second, if that is limited.
+    /// The bandwidth of each direction in bytes per second, if limited.
     pub(super) rate: Option<u32>,
     cuts: BTreeSet<(Station, Station)>,
     stations: BTreeMap<Station, Node>,
@@ -57,26 +56,26 @@ struct Link {
     connections: u16,
     /// The connection, if it is ready.
     connection: Option<u64>,
-    /// Whether an attempt to connect is under way.
+    /// Whether a connection attempt is in progress.
     connecting: bool,
 }
 
-/// What waits to be polled.
+/// An inbox item waiting to be polled.
 struct Item {
-    /// The connection that it came over, and whether up to the listener.
+    /// The connection it arrived on, and whether it travelled towards the listener.
     over: Option<(u64, bool)>,
-    news: News,
+    payload: Payload,
 }
 
-/// A report waits in line with the events that it belongs behind.
-enum News {
+/// An event or report. They share one queue so that reports stay ordered after earlier events.
+enum Payload {
     Event(Event),
     Report(Report),
 }
 
 impl Item {
     fn is_event(&self, of: impl Fn(&Event) -> bool) -> bool {
-        matches!(&self.news, News::Event(event) if of(event))
+        matches!(&self.payload, Payload::Event(event) if of(event))
     }
 }
 
@@ -92,11 +91,11 @@ struct Connection {
 /// One direction of a connection.
 #[derive(Default)]
 struct Direction {
-    under_way: VecDeque<Bytes>,
+    in_transit: VecDeque<Bytes>,
     last_due: Time,
-    /// Messages that were taken and not polled yet.
+    /// Messages accepted for sending and not yet polled by the receiver.
     held: usize,
-    /// Whether the sender was told that it is full.
+    /// Whether the sender has received `SendError::Full`.
     full: bool,
     /// Whether a timer reports that messages are arriving.
     reports: bool,
@@ -153,7 +152,7 @@ impl Core {
         self.stations.remove(&station);
     }
 
-    /// Lets a station listen.
+    /// Starts listening on a station.
     pub(super) fn bind(
         &mut self,
         now: Time,
@@ -176,7 +175,7 @@ impl Core {
         Ok(address)
     }
 
-    /// Ends a station's listening and every connection to it.
+    /// Stops a station's listener and closes every connection to it.
     pub(super) fn unbind(&mut self, now: Time, station: Station) {
         let Some(node) = self.stations.get_mut(&station) else { return };
         node.listener = None;
@@ -210,7 +209,7 @@ impl Core {
         let node =
             self.stations.get_mut(&station).ok_or_else(|| refused("the station has left"))?;
         if node.links.contains_key(&link) {
-            return Err(refused("the link exists"));
+            return Err(refused("the link already exists"));
         }
         let address = address.clone();
         let new = Link { address, routing_id, connections: 0, connection: None, connecting: false };
@@ -219,7 +218,7 @@ impl Core {
         Ok(())
     }
 
-    /// Closes a link; nothing of it is reported any more.
+    /// Closes a link and discards its pending events.
     pub(super) fn hang_up(&mut self, station: Station, link: LinkId) {
         let Some(node) = self.stations.get_mut(&station) else { return };
         let Some(removed) = node.links.remove(&link) else { return };
@@ -237,7 +236,7 @@ impl Core {
         }
     }
 
-    /// Takes a message for sending.
+    /// Accepts a message for sending.
     pub(super) fn send(
         &mut self,
         now: Time,
@@ -264,19 +263,19 @@ impl Core {
         }
         node.counters.sent += 1;
         let delay = self.delay();
-        let takes = self
+        let transmit_time = self
             .rate
             .map_or(Duration::ZERO, |rate| Duration::from_secs_f64(bytes as f64 / f64::from(rate)));
         if let Some(connection) = self.connections.get_mut(&id) {
             let direction = connection.direction(up);
             direction.held += 1;
-            direction.under_way.push_back(message.clone());
-            // Never before the message in front.
-            direction.last_due = direction.last_due.max(now + delay) + takes;
+            direction.in_transit.push_back(message.clone());
+            // Never overtake the preceding message.
+            direction.last_due = direction.last_due.max(now + delay) + transmit_time;
             let due = direction.last_due;
-            let reports = std::mem::replace(&mut direction.reports, !takes.is_zero());
+            let reports = std::mem::replace(&mut direction.reports, !transmit_time.is_zero());
             self.at(due, Timer::Deliver { connection: id, up });
-            if !takes.is_zero() && !reports {
+            if !transmit_time.is_zero() && !reports {
                 self.at(now + REPORT_INTERVAL, Timer::Arriving { connection: id, up });
             }
         }
@@ -293,7 +292,7 @@ impl Core {
                 Timer::Arriving { connection, up } => self.report_arriving(now, connection, up),
                 Timer::Connect { dialer, link } => self.finish_connecting(dialer, link),
                 Timer::Deliver { connection, up } => self.deliver(connection, up),
-                Timer::Silence { connection } => self.hear_nothing(now, connection),
+                Timer::Silence { connection } => self.heartbeat_timeout(now, connection),
             }
         }
     }
@@ -308,8 +307,8 @@ impl Core {
         let node = self.stations.get_mut(&station)?;
         let (over, event) = loop {
             match node.inbox.pop_front()? {
-                Item { over, news: News::Event(event) } => break (over, event),
-                Item { news: News::Report(report), .. } => node.reports.push(report),
+                Item { over, payload: Payload::Event(event) } => break (over, event),
+                Item { payload: Payload::Report(report), .. } => node.reports.push(report),
             }
         };
         if let Event::Message { .. } = &event {
@@ -331,12 +330,12 @@ impl Core {
         std::mem::take(&mut self.touched)
     }
 
-    /// What a station counted.
+    /// The counters of a station.
     pub(super) fn counters(&self, station: Station) -> Counters {
         self.stations.get(&station).map(|node| node.counters).unwrap_or_default()
     }
 
-    /// Lets nothing through from one station to another.
+    /// Drops all traffic from one station to another.
     pub(super) fn cut(&mut self, now: Time, from: Station, to: Station) {
         self.cuts.insert((from, to));
         let between = |connection: &Connection| {
@@ -352,7 +351,7 @@ impl Core {
         }
     }
 
-    /// Lets everything through again.
+    /// Removes all cuts.
     pub(super) fn heal(&mut self, now: Time) {
         self.cuts.clear();
         self.connect_all(now);
@@ -403,17 +402,17 @@ impl Core {
     }
 
     fn report(&mut self, station: Station, over: Option<(u64, bool)>, event: Event) {
-        self.tell(station, Item { over, news: News::Event(event) });
+        self.enqueue(station, Item { over, payload: Payload::Event(event) });
     }
 
-    fn tell(&mut self, station: Station, item: Item) {
+    fn enqueue(&mut self, station: Station, item: Item) {
         if let Some(node) = self.stations.get_mut(&station) {
             node.inbox.push_back(item);
             self.touched.insert(station);
         }
     }
 
-    /// Begins to connect every link that is not connected.
+    /// Starts connecting every link that is not connected.
     fn connect_all(&mut self, now: Time) {
         let waiting: Vec<(Station, LinkId)> = (self.stations.iter())
             .flat_map(|(station, node)| node.links.iter().map(|(id, link)| (*station, *id, link)))
@@ -442,9 +441,9 @@ impl Core {
         let address = entry.address.clone();
         let listener = self.listener(&address).filter(|it| !self.is_cut(dialer, *it));
         let Some(listener) = listener else {
-            let reason = "nobody listens there".to_owned();
+            let reason = "nothing is listening".to_owned();
             let report = Report::DialFailed { link, reason };
-            return self.tell(dialer, Item { over: None, news: News::Report(report) });
+            return self.enqueue(dialer, Item { over: None, payload: Payload::Report(report) });
         };
         let id = self.number();
         let node = self.stations.get_mut(&dialer);
@@ -469,7 +468,7 @@ impl Core {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let (from, to) = connection.ends(up);
         let route = connection.route(up);
-        let Some(message) = connection.direction(up).under_way.pop_front() else { return };
+        let Some(message) = connection.direction(up).in_transit.pop_front() else { return };
         let lost = self.cuts.contains(&(from, to)) || self.rng.f64() < self.faults.loss;
         let Some(node) = self.stations.get_mut(&to) else { return };
         let too_large = message.len() > node.options.message_bytes_max;
@@ -481,7 +480,7 @@ impl Core {
         }
     }
 
-    /// Tells the receiver that messages are on their way to it, for as long as they are.
+    /// Periodically reports to the receiver that messages are in transit, for as long as they are.
     fn report_arriving(&mut self, now: Time, id: u64, up: bool) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let (from, to) = connection.ends(up);
@@ -491,13 +490,13 @@ impl Core {
         if direction.reports {
             if !self.cuts.contains(&(from, to)) {
                 let report = Report::Arriving { route };
-                self.tell(to, Item { over: None, news: News::Report(report) });
+                self.enqueue(to, Item { over: None, payload: Payload::Report(report) });
             }
             self.at(now + REPORT_INTERVAL, Timer::Arriving { connection: id, up });
         }
     }
 
-    /// One message less is held; its sender learns of it if it waits for room.
+    /// Frees one queue slot, and notifies the sender if it was blocked.
     fn release(&mut self, id: u64, up: bool) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let (from, _) = connection.ends(up);
@@ -509,15 +508,15 @@ impl Core {
         }
     }
 
-    /// Heartbeats were not answered, unless the network was repaired in the meantime.
-    fn hear_nothing(&mut self, now: Time, id: u64) {
+    /// Handles a heartbeat timeout: drops the connection unless the network has healed.
+    fn heartbeat_timeout(&mut self, now: Time, id: u64) {
         let Some(connection) = self.connections.get(&id) else { return };
         if self.is_cut(connection.dialer, connection.listener) {
             self.lose(now, id);
         }
     }
 
-    /// Ends a connection and lets its link connect again.
+    /// Closes a connection and reconnects its link.
     fn lose(&mut self, now: Time, id: u64) {
         let Some(Connection { dialer, link, .. }) = self.close(id) else { return };
         let node = self.stations.get_mut(&dialer);
@@ -535,7 +534,10 @@ impl Core {
             && node.downstream.remove(&peer).is_some()
         {
             let report = Report::Disconnected { peer };
-            self.tell(connection.listener, Item { over: None, news: News::Report(report) });
+            self.enqueue(
+                connection.listener,
+                Item { over: None, payload: Payload::Report(report) },
+            );
         }
         Some(connection)
     }

@@ -23,7 +23,7 @@ async fn next(transport: &mut MemoryTransport) -> Event {
     tokio::time::timeout(Duration::from_secs(60), event).await.expect("an event")
 }
 
-/// Everything that has arrived.
+/// Collects all messages that have arrived.
 async fn arrived(transport: &mut MemoryTransport) -> Vec<Bytes> {
     let mut messages = Vec::new();
     let second = Duration::from_secs(1);
@@ -40,7 +40,7 @@ fn number(number: u8) -> Bytes {
     vec![number].into()
 }
 
-/// Delays vary from message to message, and still nothing overtakes.
+/// Delays vary per message, but messages are never reordered.
 #[tokio::test(start_paused = true)]
 async fn delayed_messages_take_their_time_and_stay_in_order() {
     let network = Network::new(1);
@@ -62,7 +62,7 @@ async fn delayed_messages_take_their_time_and_stay_in_order() {
     assert!(start.elapsed() <= delay_max + Duration::from_millis(5), "{:?}", start.elapsed());
 }
 
-/// A failing simulation is worth nothing unless it can be replayed.
+/// A failing simulation must be reproducible.
 #[tokio::test(start_paused = true)]
 async fn same_seed_loses_the_same_messages() {
     let mut runs = Vec::new();
@@ -80,7 +80,7 @@ async fn same_seed_loses_the_same_messages() {
     assert_ne!(runs[0], runs[2]);
 }
 
-/// A cut of one direction is what breaks protocols that were thought of for two.
+/// One-way partitions break protocols that assume symmetric connectivity.
 #[tokio::test(start_paused = true)]
 async fn one_way_cut_lets_the_other_way_through() {
     let network = Network::new(1);
@@ -94,9 +94,9 @@ async fn one_way_cut_lets_the_other_way_through() {
     assert!(arrived(&mut listener).await.is_empty());
 }
 
-/// Heartbeats find a partition after three seconds; healing connects again, under another id.
+/// Heartbeats detect a partition after three seconds; healing reconnects with a new routing id.
 #[tokio::test(start_paused = true)]
-async fn partition_ends_links_and_healing_brings_them_back() {
+async fn partition_drops_links_and_healing_restores_them() {
     let network = Network::new(1);
     let (mut listener, mut dialer) = pair(&network).await;
     let start = tokio::time::Instant::now();
@@ -116,7 +116,7 @@ async fn partition_ends_links_and_healing_brings_them_back() {
     );
 }
 
-/// A short cut is not noticed, as with heartbeats.
+/// A cut shorter than the heartbeat timeout goes undetected.
 #[tokio::test(start_paused = true)]
 async fn short_cut_does_not_end_a_link() {
     let network = Network::new(1);

@@ -1,11 +1,9 @@
-//! One connection: its socket, received data that nobody has taken yet, and data to be written.
+//! One connection: its socket, its input buffer and its output queue.
 //!
-//! Messages of one turn are written with one call; one call reads whatever has come. Small bodies
-//! are copied together, large ones are shared.
+//! The messages of one turn are written with one system call, and one call reads whatever has arrived. Small bodies are copied into a shared buffer; large ones are not copied.
 //!
-//! Shell: reads and writes a socket; time enters as `now`.
-//! Invariants: the buffers grow with what was received, not with what a peer announces; a peer
-//! that does not read costs at most the limits of its queue.
+//! Shell: reads and writes a socket; time is passed in as `now`.
+//! Invariants: buffers grow with the bytes received, not with the lengths a peer declares; a peer that does not read costs at most its queue limits.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -21,64 +19,62 @@ use super::wire::{self, Codec, Item, Role, WireError};
 use crate::keys::PublicKey;
 use crate::transport::{LinkId, Options, RoutingId, SendError};
 
-/// How long a handshake may take, so that silent connections do not pile up.
+/// Handshake timeout, so that idle connections do not pile up.
 const HANDSHAKE: Duration = Duration::from_secs(3);
-/// After this much silence in either direction the peer is pinged. This finds a broken connection, not a
-/// hanging peer. Nodes send each other messages every second, which makes pings unnecessary.
+/// The peer is pinged after this much idle time in either direction. This detects a broken connection, not a stuck peer. Nodes exchange messages every second, so they normally need no pings.
 const PING: Duration = Duration::from_secs(2);
-/// How long nothing may come from a peer that was pinged: no shorter than the usual ghost timeout,
-/// or a runtime that is held up by a handler would lose its connections before its peers.
-const SILENCE: Duration = Duration::from_secs(10);
-/// Room for one read. It grows with what a read has brought, so that thousands of quiet peers take little.
+/// Idle timeout for a peer that was pinged. It must be at least the default ghost timeout; otherwise a runtime blocked by a handler would lose its connections before its peers timed out.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Buffer size for one read. It grows with the size of past reads, so that thousands of idle peers use little memory.
 const READ_BYTES_MIN: usize = 2 * 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// Room for one read while the peer is a stranger.
+/// Buffer size for one read before the handshake completes.
 const READ_BYTES_EARLY: usize = 512;
-/// Bodies up to here are copied into one piece with others.
+/// Bodies up to this size are copied into one buffer with other messages.
 const COPIED_BYTES_MAX: usize = 8 * 1024;
-/// Pieces of one write.
+/// Maximum slices in one vectored write.
 const SLICES_MAX: usize = 32;
 
-/// Whose a connection is.
+/// The link or listener that a connection belongs to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Owner {
     Link(LinkId),
     Listener,
 }
 
-/// Why a connection ends.
+/// Why a connection was lost.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Loss {
-    #[error("the peer closed it")]
+    #[error("the peer closed the connection")]
     Closed,
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("its key is not allowed")]
+    #[error("the peer's key is not allowed")]
     Key,
-    #[error("nothing was heard for too long")]
+    #[error("the connection timed out")]
     Silence,
-    #[error("its name is taken by another connection")]
+    #[error("the peer's routing id is in use by another connection")]
     Taken,
-    #[error("the peer broke the protocol: {0}")]
+    #[error("the peer violated the protocol: {0}")]
     Wire(#[from] WireError),
 }
 
-/// See the [module](self).
+/// A ZMTP connection with its buffers and timeouts.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) owner: Owner,
-    /// The name of the peer, if it dialed us and has sent it.
+    /// The routing id of an inbound peer, once received.
     pub(super) peer: Option<RoutingId>,
     pub(super) established: bool,
-    /// The key that a peer which dialed us has proved to have.
+    /// The authenticated key of an inbound peer.
     pub(super) key: Option<PublicKey>,
-    /// Whether the caller was told that the queue is full.
+    /// Whether the caller has received `SendError::Full`.
     pub(super) full: bool,
-    /// Whether it is among those that have something to write.
+    /// Whether the connection is on the transport's flush list.
     pub(super) unflushed: bool,
-    has_spoken: bool,
+    has_received: bool,
     pub(super) since: Instant,
-    /// Where the peer was when it came, if it is on a network.
+    /// The peer's IP address at connection time; `None` for Unix sockets.
     pub(super) ip: Option<IpAddr>,
     stream: Stream,
     codec: Codec,
@@ -86,29 +82,28 @@ pub(super) struct Connection {
     input: BytesMut,
     read_bytes: usize,
     output: VecDeque<Bytes>,
-    /// The last piece of the output, which may grow.
+    /// The last output buffer, which can still be appended to.
     tail: BytesMut,
-    /// Where the queued messages end, counted in bytes from the start of the connection.
+    /// The end offset of each queued message, in bytes from the start of the connection.
     ends: VecDeque<u64>,
     queued: u64,
     written: u64,
     broken: Option<Loss>,
-    heard: Instant,
-    /// What `heard` was when somebody asked whether a message is arriving.
+    last_received: Instant,
+    /// The value of `last_received` at the last call to `is_arriving`.
     reported: Instant,
-    /// Whether it was silent for too long at the last check, or its handshake took too long. We may just not
-    /// have read its messages.
+    /// Whether the idle or handshake timeout had passed at the last check. The peer's data may simply not have been read yet.
     suspect: bool,
-    /// How long it may be silent, as it has said itself.
-    silence_max: Duration,
-    /// When it was pinged last.
+    /// The idle timeout, as requested by the peer's ping TTL.
+    idle_timeout: Duration,
+    /// When the last ping was sent.
     pinged: Instant,
-    /// When it was last found that something had been written, and how much in all.
-    said: (Instant, u64),
+    /// When write progress was last observed, and the total bytes written by then.
+    last_write: (Instant, u64),
 }
 
 impl Connection {
-    /// A connection whose handshake begins.
+    /// Creates a connection and starts its handshake.
     pub(super) fn new(
         stream: Stream,
         owner: Owner,
@@ -128,7 +123,7 @@ impl Connection {
             key: None,
             full: false,
             unflushed: false,
-            has_spoken: false,
+            has_received: false,
             since: now,
             ip: stream.ip(),
             stream,
@@ -142,26 +137,26 @@ impl Connection {
             ends: VecDeque::new(),
             written: 0,
             broken,
-            heard: now,
+            last_received: now,
             reported: now,
             suspect: false,
-            silence_max: SILENCE,
+            idle_timeout: IDLE_TIMEOUT,
             pinged: now,
-            said: (now, 0),
+            last_write: (now, 0),
         }
     }
 
-    /// Puts one message into the queue.
+    /// Queues one message.
     pub(super) fn send(&mut self, message: &Bytes, options: &Options) -> Result<(), SendError> {
         if !self.established || self.broken.is_some() {
             return Err(SendError::NotConnected);
         }
-        if !self.has_room(options) {
+        if !self.has_capacity(options) {
             self.flush();
             if self.broken.is_some() {
                 return Err(SendError::NotConnected);
             }
-            if !self.has_room(options) {
+            if !self.has_capacity(options) {
                 self.full = true;
                 return Err(SendError::Full);
             }
@@ -188,25 +183,25 @@ impl Connection {
         self.queued += message.len() as u64;
     }
 
-    /// Whether it encrypts.
+    /// Whether the connection is encrypted.
     pub(super) fn is_encrypted(&self) -> bool {
         self.codec.is_encrypted()
     }
 
-    /// Where the peer is.
-    pub(super) fn place(&self) -> String {
+    /// The peer's address, for log output.
+    pub(super) fn socket_addr(&self) -> String {
         self.stream.peer()
     }
 
-    /// Writes a step of the handshake.
-    pub(super) fn say(&mut self, step: &[u8]) {
+    /// Queues the bytes of a handshake step.
+    pub(super) fn put_handshake(&mut self, step: &[u8]) {
         self.control(|_, output| {
             output.extend_from_slice(step);
             Ok(())
         });
     }
 
-    /// Answers a peer that has introduced itself in clear text.
+    /// Queues the READY reply to a peer that sent its own unencrypted READY.
     pub(super) fn answer(&mut self) {
         self.control(|codec, output| {
             codec.put_ready(output);
@@ -214,20 +209,20 @@ impl Connection {
         });
     }
 
-    /// Lets in a peer with this key, or not.
-    pub(super) fn judge(&mut self, key: PublicKey, allowed: bool) -> Result<(), Loss> {
+    /// Accepts or rejects a peer that has proved this key.
+    pub(super) fn authorize(&mut self, key: PublicKey, allowed: bool) -> Result<(), Loss> {
         if !allowed {
-            self.say(&wire::refusal());
+            self.put_handshake(&wire::refusal());
             self.flush();
             return Err(Loss::Key);
         }
         let ready = self.codec.admit()?;
-        self.say(&ready);
+        self.put_handshake(&ready);
         self.key = Some(key);
         Ok(())
     }
 
-    fn has_room(&self, options: &Options) -> bool {
+    fn has_capacity(&self, options: &Options) -> bool {
         let messages_max = usize::try_from(options.queue_messages_max.max(1)).unwrap_or(usize::MAX);
         // One message always fits, however large.
         let bytes = self.queued - self.written;
@@ -235,58 +230,58 @@ impl Connection {
             || (self.ends.len() < messages_max && bytes <= options.message_bytes_max as u64)
     }
 
-    /// Whether there is something to do that no waker reports.
+    /// Whether there is work that no waker will signal.
     pub(super) fn needs_turn(&self, options: &Options) -> bool {
         self.broken.is_some() || self.is_writable_again(options)
     }
 
-    /// Ends it at its next turn, for silence.
+    /// Marks the connection as timed out; it is closed the next time it is serviced.
     pub(super) fn end(&mut self) {
         self.broken = Some(Loss::Silence);
     }
 
-    /// The handshake is done.
+    /// Marks the handshake as complete.
     pub(super) fn establish(&mut self, now: Instant) {
         (self.established, self.suspect) = (true, false);
-        (self.since, self.heard) = (now, now);
+        (self.since, self.last_received) = (now, now);
     }
 
-    /// Whether more of a message has come since the last call, and not yet all of it.
+    /// Whether more of a still incomplete message has arrived since the last call.
     pub(super) fn is_arriving(&mut self) -> bool {
-        let has_more = std::mem::replace(&mut self.reported, self.heard) != self.heard;
+        let has_more =
+            std::mem::replace(&mut self.reported, self.last_received) != self.last_received;
         self.established && has_more && !self.input.is_empty()
     }
 
-    /// Whether the peer has said anything at all.
-    pub(super) fn has_spoken(&self) -> bool {
-        self.has_spoken
+    /// Whether the peer has sent any bytes.
+    pub(super) fn has_received(&self) -> bool {
+        self.has_received
     }
 
-    /// Tells a peer that can never talk to us why, so that it does not come back. Over libzmq it would do so
-    /// for ever if it was only hung up on.
-    pub(super) fn explain(&mut self, loss: &Loss) {
+    /// Sends an ERROR command to a permanently incompatible peer. A libzmq peer that is merely disconnected would reconnect forever.
+    pub(super) fn send_error(&mut self, loss: &Loss) {
         if let Loss::Wire(error) = loss
-            && let Some(verdict) = error.verdict()
+            && let Some(rejection_reason) = error.rejection_reason()
         {
-            self.say(&wire::error(verdict));
+            self.put_handshake(&wire::error(rejection_reason));
             self.flush();
         }
     }
 
-    /// Whether a route that was full has enough room that trying again is worth it.
+    /// Whether a full route has drained enough for a retry to be worthwhile.
     pub(super) fn is_writable_again(&self, options: &Options) -> bool {
         let half = usize::try_from(options.queue_messages_max / 2).unwrap_or(usize::MAX);
-        self.full && self.ends.len() <= half && self.has_room(options)
+        self.full && self.ends.len() <= half && self.has_capacity(options)
     }
 
-    /// Ends the last piece of the output.
+    /// Moves the tail buffer to the output queue.
     fn seal(&mut self) {
         if !self.tail.is_empty() {
             self.output.push_back(self.tail.split().freeze());
         }
     }
 
-    /// Writes until all is written or there is no room; the waker is registered then.
+    /// Writes until the queue is empty or the socket would block, in which case the waker is registered.
     pub(super) fn flush(&mut self) {
         self.seal();
         while self.broken.is_none() && !self.output.is_empty() {
@@ -301,7 +296,7 @@ impl Connection {
                 Poll::Pending => return,
                 Poll::Ready(Ok(bytes)) => self.advance(bytes),
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
-                // What the peer sent before it left may still be read.
+                // Data that the peer sent before disconnecting can still be read.
                 Poll::Ready(Err(error)) => self.broken = Some(error.into()),
             }
         }
@@ -322,21 +317,21 @@ impl Connection {
         }
     }
 
-    /// The next item of the peer; `None` when there is nothing, and the waker is registered.
+    /// The next item from the peer; `None` if there is none yet, with the waker registered.
     pub(super) fn receive(&mut self, now: Instant) -> Result<Option<Item>, Loss> {
         loop {
             if let Some(item) = self.codec.decode(&mut self.input)? {
                 return Ok(Some(item));
             }
-            self.make_room();
+            self.reserve_input();
             let mut cx = Context::from_waker(&self.waker);
             match self.stream.poll_read(&mut cx, &mut self.input) {
                 Poll::Ready(Ok(0)) => return Err(Loss::Closed),
                 Poll::Ready(Ok(bytes)) => {
                     self.read_bytes =
                         bytes.saturating_mul(8).clamp(self.read_bytes, READ_BYTES_MAX);
-                    (self.heard, self.has_spoken) = (now, true);
-                    // A handshake has to end, whatever trickles in.
+                    (self.last_received, self.has_received) = (now, true);
+                    // Incoming bytes do not extend the handshake timeout.
                     self.suspect &= !self.established;
                 }
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -346,8 +341,8 @@ impl Connection {
         }
     }
 
-    /// Makes room for one read: as much as is missing, but no more than has already arrived.
-    fn make_room(&mut self) {
+    /// Reserves buffer space for one read: the missing bytes, but no more than have already arrived.
+    fn reserve_input(&mut self) {
         let least = if self.established { self.read_bytes } else { READ_BYTES_EARLY };
         let missing = self.codec.wanted().saturating_sub(self.input.len());
         let wanted = missing.min(self.input.len()).max(least / 4);
@@ -356,10 +351,9 @@ impl Connection {
         }
     }
 
-    /// Answers a ping, unless the peer does not read: then the waiting messages show that we live. After `ttl`
-    /// without another word the peer wants to be taken for dead; zero says nothing about that.
+    /// Replies to a ping, unless output is backlogged, in which case the queued messages serve as the heartbeat. `ttl` is the idle timeout that the peer requests; zero means unspecified.
     pub(super) fn pong(&mut self, ttl: Duration, context: &[u8]) {
-        self.silence_max = if ttl.is_zero() { SILENCE } else { ttl.min(SILENCE) };
+        self.idle_timeout = if ttl.is_zero() { IDLE_TIMEOUT } else { ttl.min(IDLE_TIMEOUT) };
         if self.output.is_empty() {
             self.control(|codec, output| codec.put_pong(context, output));
         }
@@ -373,27 +367,26 @@ impl Connection {
         self.queued += (self.tail.len() - before) as u64;
     }
 
-    /// Looks at the deadlines, and pings; whether there is something to read or to write before the
-    /// next look.
+    /// Checks timeouts and sends a ping if one is due. Returns whether the connection needs to read or write before the next check.
     pub(super) fn tick(&mut self, now: Instant) -> Result<bool, Loss> {
-        let limit = if self.established { self.silence_max } else { HANDSHAKE };
-        let from = if self.established { self.heard } else { self.since };
-        // After a pause of this process all peers seem silent, so it has to read first.
+        let limit = if self.established { self.idle_timeout } else { HANDSHAKE };
+        let from = if self.established { self.last_received } else { self.since };
+        // After a pause of this process all peers seem idle, so read once before timing out.
         if now.duration_since(from) >= limit && std::mem::replace(&mut self.suspect, true) {
             return Err(Loss::Silence);
         }
-        if self.said.1 != self.written {
-            self.said = (now, self.written);
+        if self.last_write.1 != self.written {
+            self.last_write = (now, self.written);
         }
-        // A peer that was pinged closes the connection if it hears nothing for as long, so it must hear.
-        let silent_since = self.heard.min(self.said.0);
+        // A pinged peer closes the connection if it receives nothing within the TTL, so also ping when only our side is idle.
+        let silent_since = self.last_received.min(self.last_write.0);
         let is_due = self.established
             && now.duration_since(silent_since) >= PING
             && now.duration_since(self.pinged) >= PING;
-        // A peer that does not read gets no pile of pings.
+        // Do not pile up pings for a peer that is not reading.
         if is_due && self.output.is_empty() {
             self.pinged = now;
-            let tenths = u16::try_from(SILENCE.as_millis() / 100).expect("a few seconds");
+            let tenths = u16::try_from(IDLE_TIMEOUT.as_millis() / 100).expect("a few seconds");
             self.control(|codec, output| codec.put_ping(tenths, output));
         }
         Ok(is_due || self.suspect)

@@ -1,22 +1,19 @@
-//! CurveZMQ: both ends prove that they have their keys, and what passes between them is encrypted.
+//! CurveZMQ: mutual authentication by key, and encryption of all traffic.
 //!
 //! ```text
 //! dialer                                                              listener
-//!   HELLO     its fresh key, and a box for the listener             ---->
-//!   <---- WELCOME   the listener's fresh key, and a cookie
-//!   INITIATE  the cookie, its lasting key, who it is            -------->
-//!   <---- READY     who the listener is; or ERROR, if the key is not allowed
-//!   MESSAGE   both ways: a number that only grows, and a box
+//!   HELLO     its transient key, and a box for the listener         ---->
+//!   <---- WELCOME   the listener's transient key, and a cookie
+//!   INITIATE  the cookie, its permanent key, its metadata       -------->
+//!   <---- READY     the listener's metadata; or ERROR, if the key is not allowed
+//!   MESSAGE   both ways: an increasing nonce, and a box
 //! ```
 //!
-//! The protocol is specified in <https://rfc.zeromq.org/spec/26/>; the boxes are those of NaCl
-//! (Curve25519, XSalsa20, Poly1305). Names in boxes: `client` dials, `server` listens.
+//! The protocol is specified in <https://rfc.zeromq.org/spec/26/>; it uses NaCl boxes (Curve25519, XSalsa20, Poly1305). In its terms, the `client` dials and the `server` listens.
 //!
-//! Our listener remembers each unfinished handshake, so its cookie is a random number and hides nothing; the
-//! number of unfinished handshakes is limited elsewhere.
+//! This listener keeps state for each incomplete handshake, so its cookie is just random bytes. The transport limits the number of incomplete handshakes.
 //!
-//! Pure, but for the randomness that it starts with. Invariant: a nonce is used once per direction, and one
-//! that is not above the last is refused.
+//! Pure, except for generating random keys and nonces. Invariant: each nonce is used once per direction, and a nonce that is not greater than the last is rejected.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crypto_box::aead::AeadInPlace;
@@ -26,7 +23,7 @@ use zeroize::Zeroizing;
 
 use crate::keys::{KEY_BYTES, KeyPair, PublicKey};
 
-/// Bytes that are added to a message: name, number, code, flags.
+/// Bytes added to each message: command name, nonce, authentication tag and flags.
 pub(super) const MESSAGE_OVERHEAD: usize = MESSAGE.len() + NUMBER_BYTES + TAG_BYTES + 1;
 
 const HELLO: &[u8] = b"\x05HELLO";
@@ -34,44 +31,44 @@ const WELCOME: &[u8] = b"\x07WELCOME";
 const INITIATE: &[u8] = b"\x08INITIATE";
 const READY: &[u8] = b"\x05READY";
 const MESSAGE: &[u8] = b"\x07MESSAGE";
-/// The error that tells a peer that its key is not allowed, with the status code of ZAP.
+/// The ERROR command for a key that is not allowed, with the ZAP status code.
 pub(super) const REFUSAL: &[u8] = b"\x05ERROR\x03400";
 
 const TAG_BYTES: usize = 16;
 const NUMBER_BYTES: usize = 8;
 const LONG_NONCE_BYTES: usize = 16;
 const COOKIE_BYTES: usize = 96;
-/// Padding of a HELLO, so that the answer is not larger than the question.
+/// Padding in a HELLO, so that the response is not larger than the request.
 const PADDING_BYTES: usize = 72;
 const HELLO_BYTES: usize =
     HELLO.len() + 2 + PADDING_BYTES + KEY_BYTES + NUMBER_BYTES + TAG_BYTES + 64;
 const VOUCH_BYTES: usize = TAG_BYTES + 2 * KEY_BYTES;
 
-/// Nothing of it can be believed.
+/// A CURVE failure, after which nothing from the peer can be trusted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("it breaks the rules of CURVE, or has not the key that it should have")]
+#[error("CURVE protocol violation, or unexpected key")]
 pub(super) struct Broken;
 
 type Result<T> = std::result::Result<T, Broken>;
 
-/// Which end of a connection we are.
+/// The local end of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Side {
-    /// We dialed the owner of this key.
+    /// The dialer, with the server's expected key.
     Client(PublicKey),
     Server,
 }
 
-/// One end of a connection. See the [module](self).
+/// The CURVE handshake and session state of one end of a connection.
 pub(super) struct Curve {
     side: Side,
     ours: KeyPair,
-    /// Our key for this connection.
-    fresh: SecretKey,
-    /// The other side's, once it was received.
-    their_fresh: Option<crypto_box::PublicKey>,
+    /// The local transient key for this connection.
+    transient: SecretKey,
+    /// The peer's transient key, once received.
+    peer_transient: Option<crypto_box::PublicKey>,
     cookie: Zeroizing<[u8; COOKIE_BYTES]>,
-    /// What both fresh keys make.
+    /// The session box derived from both transient keys.
     session: Option<SalsaBox>,
     sent: u64,
     seen: u64,
@@ -84,23 +81,23 @@ impl std::fmt::Debug for Curve {
 }
 
 impl Curve {
-    /// The end that dialed the owner of `server`.
+    /// The dialing end, which expects the listener to own `server`.
     pub(super) fn client(ours: KeyPair, server: PublicKey) -> Result<Self> {
         Self::new(Side::Client(server), ours)
     }
 
-    /// The end that listens.
+    /// The listening end.
     pub(super) fn server(ours: KeyPair) -> Result<Self> {
         Self::new(Side::Server, ours)
     }
 
     fn new(side: Side, ours: KeyPair) -> Result<Self> {
-        let fresh = Zeroizing::new(random::<KEY_BYTES>()?);
+        let transient = Zeroizing::new(random::<KEY_BYTES>()?);
         Ok(Self {
             side,
             ours,
-            fresh: SecretKey::from(*fresh),
-            their_fresh: None,
+            transient: SecretKey::from(*transient),
+            peer_transient: None,
             cookie: Zeroizing::new(random()?),
             session: None,
             sent: 0,
@@ -110,20 +107,20 @@ impl Curve {
 
     // ---- the client's steps ----------------------------------------------------------------
 
-    /// The first command.
+    /// Writes the HELLO command.
     pub(super) fn hello(&mut self, output: &mut BytesMut) -> Result<()> {
         let Side::Client(server) = self.side else { return Err(Broken) };
         let number = self.next_number();
         output.put_slice(HELLO);
         output.put_slice(&[1, 0]);
         output.put_bytes(0, PADDING_BYTES);
-        output.put_slice(self.fresh.public_key().as_bytes());
+        output.put_slice(self.transient.public_key().as_bytes());
         output.put_u64(number);
-        let to_server = SalsaBox::new(&boxed(&server), &self.fresh);
+        let to_server = SalsaBox::new(&boxed(&server), &self.transient);
         seal(&to_server, &short(b"CurveZMQHELLO---", number), &[0; 64], output)
     }
 
-    /// Answers the WELCOME; `metadata` contains our name.
+    /// Handles the WELCOME and writes the INITIATE; `metadata` contains the local routing id.
     pub(super) fn initiate(
         &mut self,
         welcome: &[u8],
@@ -133,10 +130,10 @@ impl Curve {
         let Side::Client(server) = self.side else { return Err(Broken) };
         let mut input = welcome.strip_prefix(WELCOME).ok_or(Broken)?;
         let nonce: [u8; LONG_NONCE_BYTES] = take(&mut input)?;
-        let from_server = SalsaBox::new(&boxed(&server), &self.fresh);
+        let from_server = SalsaBox::new(&boxed(&server), &self.transient);
         let opened = open(&from_server, &long(b"WELCOME-", &nonce), input)?;
         let mut opened = &opened[..];
-        let their_fresh = take_key(&mut opened)?;
+        let peer_transient = take_key(&mut opened)?;
         let cookie: [u8; COOKIE_BYTES] = take(&mut opened)?;
         if !opened.is_empty() {
             return Err(Broken);
@@ -145,11 +142,11 @@ impl Curve {
         let mut inside = BytesMut::new();
         inside.put_slice(self.ours.public().as_bytes());
         inside.put_slice(&vouch_nonce);
-        let vouched = [&self.fresh.public_key().as_bytes()[..], server.as_bytes()].concat();
-        let vouch = SalsaBox::new(&their_fresh, self.ours.secret());
+        let vouched = [&self.transient.public_key().as_bytes()[..], server.as_bytes()].concat();
+        let vouch = SalsaBox::new(&peer_transient, self.ours.secret());
         seal(&vouch, &long(b"VOUCH---", &vouch_nonce), &vouched, &mut inside)?;
         inside.put_slice(metadata);
-        let session = SalsaBox::new(&their_fresh, &self.fresh);
+        let session = SalsaBox::new(&peer_transient, &self.transient);
         let number = self.next_number();
         output.put_slice(INITIATE);
         output.put_slice(&cookie);
@@ -169,17 +166,18 @@ impl Curve {
 
     // ---- the server's steps ----------------------------------------------------------------
 
-    /// Answers the HELLO.
+    /// Handles the HELLO and writes the WELCOME.
     pub(super) fn welcome(&mut self, hello: &[u8], output: &mut BytesMut) -> Result<()> {
-        if hello.len() != HELLO_BYTES || self.side != Side::Server || self.their_fresh.is_some() {
+        if hello.len() != HELLO_BYTES || self.side != Side::Server || self.peer_transient.is_some()
+        {
             return Err(Broken);
         }
         let input = hello.strip_prefix(HELLO).ok_or(Broken)?;
         let mut input = input.strip_prefix(&[1, 0]).ok_or(Broken)?;
         input.advance(PADDING_BYTES);
-        let their_fresh = take_key(&mut input)?;
+        let peer_transient = take_key(&mut input)?;
         let number = self.take_number(&mut input)?;
-        let with_client = SalsaBox::new(&their_fresh, self.ours.secret());
+        let with_client = SalsaBox::new(&peer_transient, self.ours.secret());
         let opened = open(&with_client, &short(b"CurveZMQHELLO---", number), input)?;
         if opened != [0; 64] {
             return Err(Broken);
@@ -187,27 +185,27 @@ impl Curve {
         let nonce = random()?;
         output.put_slice(WELCOME);
         output.put_slice(&nonce);
-        let said = [&self.fresh.public_key().as_bytes()[..], &self.cookie[..]].concat();
-        seal(&with_client, &long(b"WELCOME-", &nonce), &said, output)?;
-        self.their_fresh = Some(their_fresh);
+        let content = [&self.transient.public_key().as_bytes()[..], &self.cookie[..]].concat();
+        seal(&with_client, &long(b"WELCOME-", &nonce), &content, output)?;
+        self.peer_transient = Some(peer_transient);
         Ok(())
     }
 
     /// Handles the INITIATE; returns the key that the client has proved, and its metadata.
     pub(super) fn prove(&mut self, initiate: &[u8]) -> Result<(PublicKey, Vec<u8>)> {
-        let their_fresh = self.their_fresh.clone().ok_or(Broken)?;
+        let peer_transient = self.peer_transient.clone().ok_or(Broken)?;
         let input = initiate.strip_prefix(INITIATE).ok_or(Broken)?;
         let mut input = input.strip_prefix(&self.cookie[..]).ok_or(Broken)?;
         let number = self.take_number(&mut input)?;
-        let session = SalsaBox::new(&their_fresh, &self.fresh);
+        let session = SalsaBox::new(&peer_transient, &self.transient);
         let inside = open(&session, &short(b"CurveZMQINITIATE", number), input)?;
         let mut inside = &inside[..];
         let client = PublicKey::from_bytes(&take::<KEY_BYTES>(&mut inside)?).map_err(|_| Broken)?;
         let vouch_nonce: [u8; LONG_NONCE_BYTES] = take(&mut inside)?;
         let vouch: [u8; VOUCH_BYTES] = take(&mut inside)?;
-        let with_client = SalsaBox::new(&boxed(&client), &self.fresh);
+        let with_client = SalsaBox::new(&boxed(&client), &self.transient);
         let vouched = open(&with_client, &long(b"VOUCH---", &vouch_nonce), &vouch)?;
-        let expected = [&their_fresh.as_bytes()[..], self.ours.public().as_bytes()].concat();
+        let expected = [&peer_transient.as_bytes()[..], self.ours.public().as_bytes()].concat();
         if vouched != expected {
             return Err(Broken);
         }
@@ -215,7 +213,7 @@ impl Curve {
         Ok((client, inside.to_vec()))
     }
 
-    /// The last command of the handshake; `metadata` contains our name.
+    /// Writes the READY, the last command of the handshake, with the local `metadata`.
     pub(super) fn ready(&mut self, metadata: &[u8], output: &mut BytesMut) -> Result<()> {
         let number = self.next_number();
         let session = self.session.as_ref().ok_or(Broken)?;
@@ -226,12 +224,12 @@ impl Curve {
 
     // ---- both ------------------------------------------------------------------------------
 
-    /// Bytes that `seal` makes of so many.
+    /// The encrypted size of a message of this size.
     pub(super) const fn sealed_bytes(bytes: usize) -> usize {
         bytes + MESSAGE_OVERHEAD
     }
 
-    /// Puts a message with its flags into a box.
+    /// Encrypts a message and its flags.
     pub(super) fn seal(&mut self, flags: u8, parts: &[&[u8]], output: &mut BytesMut) -> Result<()> {
         let number = self.next_number();
         let prefix = match self.side {
@@ -248,7 +246,7 @@ impl Curve {
         seal_in_place(session, &short(prefix, number), tag_at, output)
     }
 
-    /// Takes a message and its flags out of a box.
+    /// Decrypts a message and its flags.
     pub(super) fn open(&mut self, mut frame: BytesMut) -> Result<(u8, Bytes)> {
         if frame.len() < MESSAGE_OVERHEAD || !frame.starts_with(MESSAGE) {
             return Err(Broken);
@@ -311,7 +309,7 @@ fn seal(with: &SalsaBox, nonce: &Nonce, content: &[u8], output: &mut BytesMut) -
     seal_in_place(with, nonce, tag_at, output)
 }
 
-/// Encrypts what follows the place of the tag, and puts the tag there.
+/// Encrypts the bytes after the tag's position in place, and writes the tag there.
 fn seal_in_place(
     with: &SalsaBox,
     nonce: &Nonce,
@@ -337,7 +335,7 @@ fn take<const N: usize>(from: &mut &[u8]) -> Result<[u8; N]> {
     Ok(*taken)
 }
 
-/// A key that has a secret one. With any other, everybody could open the boxes.
+/// Reads a public key, rejecting weak (low-order) keys, with which anyone could open the boxes.
 fn take_key(from: &mut &[u8]) -> Result<crypto_box::PublicKey> {
     let key = PublicKey::from_bytes(&take::<KEY_BYTES>(from)?).map_err(|_| Broken)?;
     Ok(boxed(&key))
@@ -361,24 +359,24 @@ mod tests {
         KeyPair::from_secret(&[seed; KEY_BYTES]).unwrap()
     }
 
-    /// Both ends after a handshake of these keys.
-    fn shaken() -> (Curve, Curve) {
+    /// A client and a server that have completed the handshake.
+    fn connected_pair() -> (Curve, Curve) {
         let mut client = Curve::client(pair(1), pair(2).public()).unwrap();
         let mut server = Curve::server(pair(2)).unwrap();
         let [mut hello, mut welcome, mut initiate, mut ready] = [(); 4].map(|()| BytesMut::new());
         client.hello(&mut hello).unwrap();
         server.welcome(&hello, &mut welcome).unwrap();
         client.initiate(&welcome, b"client", &mut initiate).unwrap();
-        let (key, said) = server.prove(&initiate).unwrap();
-        assert_eq!((key, &said[..]), (pair(1).public(), &b"client"[..]));
+        let (key, metadata) = server.prove(&initiate).unwrap();
+        assert_eq!((key, &metadata[..]), (pair(1).public(), &b"client"[..]));
         server.ready(b"server", &mut ready).unwrap();
         assert_eq!(client.finish(&ready).unwrap(), b"server");
         (client, server)
     }
 
     #[test]
-    fn messages_come_out_as_they_went_in() {
-        let (mut client, mut server) = shaken();
+    fn messages_round_trip() {
+        let (mut client, mut server) = connected_pair();
         for size in [0, 1, 255, 5_000] {
             let content = vec![7; size];
             let mut frame = BytesMut::new();
@@ -392,8 +390,8 @@ mod tests {
     }
 
     #[test]
-    fn changed_repeated_and_reflected_messages_are_refused() {
-        let (mut client, mut server) = shaken();
+    fn tampered_replayed_and_reflected_messages_are_rejected() {
+        let (mut client, mut server) = connected_pair();
         let mut frame = BytesMut::new();
         client.seal(0, &[b"hello"], &mut frame).unwrap();
         for at in 0..frame.len() {
@@ -403,12 +401,12 @@ mod tests {
             assert_eq!(server.open(changed), Err(Broken), "byte {at}");
             server.seen = seen;
         }
-        assert_eq!(client.open(frame.clone()), Err(Broken), "our own");
+        assert_eq!(client.open(frame.clone()), Err(Broken), "reflected");
         assert!(server.open(frame.clone()).is_ok());
-        assert_eq!(server.open(frame), Err(Broken), "twice");
+        assert_eq!(server.open(frame), Err(Broken), "replayed");
     }
 
-    /// Whoever knows the listener's key shows it in the HELLO. With a weak key anybody could.
+    /// The HELLO proves knowledge of the listener's public key. With a weak key anyone could forge it.
     #[test]
     fn weak_keys_are_refused() {
         let mut weak = [0; KEY_BYTES];
@@ -425,9 +423,9 @@ mod tests {
         assert_eq!(server.welcome(&hello, &mut BytesMut::new()), Err(Broken));
     }
 
-    /// Whatever is wrong with a handshake, at any byte, it does not come to an end.
+    /// Corrupting any byte of a handshake makes it fail.
     #[test]
-    fn handshakes_that_are_changed_fail() {
+    fn tampered_handshakes_fail() {
         let mut client = Curve::client(pair(1), pair(2).public()).unwrap();
         let mut hello = BytesMut::new();
         client.hello(&mut hello).unwrap();
@@ -438,8 +436,8 @@ mod tests {
             let mut server = Curve::server(pair(2)).unwrap();
             assert_eq!(server.welcome(&changed, &mut BytesMut::new()), Err(Broken), "byte {at}");
         }
-        let mut stranger = Curve::server(pair(3)).unwrap();
-        assert_eq!(stranger.welcome(&hello, &mut BytesMut::new()), Err(Broken), "another's key");
+        let mut wrong_server = Curve::server(pair(3)).unwrap();
+        assert_eq!(wrong_server.welcome(&hello, &mut BytesMut::new()), Err(Broken), "wrong key");
         let mut server = Curve::server(pair(2)).unwrap();
         let mut welcome = BytesMut::new();
         server.welcome(&hello, &mut welcome).unwrap();

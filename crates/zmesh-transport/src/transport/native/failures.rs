@@ -1,43 +1,41 @@
-//! Limits the failed handshakes of an address: each costs work with keys, so after too many of them new
-//! connections from there are refused for a while.
+//! Rate-limits failed handshakes per IP address. Each costs cryptographic work, so after too many failures new connections from that address are temporarily rejected.
 //!
-//! Pure: time enters as `now`. Successful handshakes do not count. A peer that shares its address with an
-//! attacker may have to try several times.
+//! Pure: time is passed in as `now`. Successful handshakes do not count. A peer that shares its address with an attacker may need several attempts.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// How long a failure weighs, and how many an address may have on its account.
+/// Leaky bucket parameters: the time for one failure to drain, and the capacity per address.
 const WEIGHT: Duration = Duration::from_millis(50);
 const FAILURES_MAX: u32 = 40;
-/// Addresses that are remembered. With more of them, those that have failed least are forgotten.
+/// Maximum tracked addresses. Beyond this, those with the fewest failures are evicted.
 const ADDRESSES_MAX: usize = 4_096;
 
-/// See the [module](self).
+/// A leaky bucket of failed handshakes for each address.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    /// When the account of an address is empty again.
+    /// When each address's bucket will be empty.
     clear_at: BTreeMap<IpAddr, Instant>,
 }
 
 impl Failures {
     /// Whether connections from this address are accepted.
     pub(super) fn may_try(&self, now: Instant, from: IpAddr) -> bool {
-        let clear_at = self.clear_at.get(&account(from));
+        let clear_at = self.clear_at.get(&bucket_key(from));
         clear_at.is_none_or(|at| at.saturating_duration_since(now) < WEIGHT * FAILURES_MAX)
     }
 
-    /// Notes a failed handshake from this address.
+    /// Records a failed handshake from this address.
     pub(super) fn note(&mut self, now: Instant, from: IpAddr) {
         if self.clear_at.len() >= ADDRESSES_MAX {
-            self.forget(now);
+            self.evict(now);
         }
-        let clear_at = self.clear_at.entry(account(from)).or_insert(now);
+        let clear_at = self.clear_at.entry(bucket_key(from)).or_insert(now);
         *clear_at = (*clear_at).max(now) + WEIGHT;
     }
 
-    fn forget(&mut self, now: Instant) {
+    fn evict(&mut self, now: Instant) {
         self.clear_at.retain(|_, at| *at > now);
         if self.clear_at.len() >= ADDRESSES_MAX {
             let least =
@@ -49,8 +47,8 @@ impl Failures {
     }
 }
 
-/// The owner of an IPv6 address usually has all addresses with the same first 64 bits, so they count as one.
-fn account(from: IpAddr) -> IpAddr {
+/// The bucket key of an address. An IPv6 host usually controls a whole /64, so that shares one bucket.
+fn bucket_key(from: IpAddr) -> IpAddr {
     match from {
         IpAddr::V4(_) => from,
         IpAddr::V6(address) => IpAddr::from((u128::from(address) >> 64 << 64).to_be_bytes()),
@@ -70,12 +68,12 @@ mod tests {
         Instant::now()
     }
 
-    /// Forty at once and twenty a second are heard, and nobody else is held to account for it.
+    /// A burst of forty and then twenty per second are accepted, and other addresses are unaffected.
     #[test]
-    fn address_that_fails_too_often_is_turned_away_for_a_while() {
+    fn address_that_fails_too_often_is_rejected_temporarily() {
         let (mut failures, start) = (Failures::default(), start());
         let [one, other] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
-        let mut heard = |from_ms: u64, to_ms: u64| {
+        let mut accepted = |from_ms: u64, to_ms: u64| {
             let tries = (from_ms..to_ms).step_by(10).filter(|ms| {
                 let may = failures.may_try(at(start, *ms), one);
                 if may {
@@ -85,18 +83,17 @@ mod tests {
             });
             tries.count()
         };
-        let first = heard(0, 1_000);
+        let first = accepted(0, 1_000);
         assert!((59..=61).contains(&first), "{first}");
-        let later = heard(1_000, 11_000);
+        let later = accepted(1_000, 11_000);
         assert!((195..=205).contains(&later), "{later}");
         assert!(failures.may_try(at(start, 11_000), other));
         assert!(failures.may_try(at(start, 14_000), one));
     }
 
-    /// Addresses are forgotten when they are too many, those that cost most last; of one network of
-    /// IPv6 all count as one.
+    /// When the table is full, the worst offenders are evicted last. An IPv6 /64 counts as one address.
     #[test]
-    fn accounts_are_limited() {
+    fn tracked_addresses_are_bounded() {
         let (mut failures, start) = (Failures::default(), start());
         let worst = IpAddr::from([192, 168, 0, 1]);
         (0..FAILURES_MAX).for_each(|_| failures.note(start, worst));

@@ -1,6 +1,6 @@
-//! Shell: A dialed link across its connections: when it tries again, and under which name.
+//! Shell: A dialed link across its connections: reconnect backoff and routing ids.
 //!
-//! Dials and waits. Invariant: each attempt has a routing id of its own.
+//! Opens sockets and uses timers. Invariant: each attempt has a distinct routing id.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -15,49 +15,48 @@ use super::socket::{NO_INPROC, Stream};
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::{Address, RoutingId, resolving};
 
-/// The first wait before dialing again.
+/// The initial reconnect delay.
 const RECONNECT_MS: u64 = 100;
-/// After so many failures we let the other end speak first: libzmq hangs up on who has the wrong key without
-/// a word if it can read that at once.
-const HASTY_MAX: u32 = 2;
-/// The longest wait before dialing again.
+/// After this many failures, wait for the listener to send first. If libzmq can read a HELLO with the wrong key immediately, it disconnects without sending anything.
+const SEND_FIRST_FAILURES_MAX: u32 = 2;
+/// The maximum reconnect delay.
 const RECONNECT_MAX_MS: u64 = 5_000;
 
-/// The addresses of a host that were not tried yet.
-type Places = VecDeque<SocketAddr>;
+/// The untried addresses of a host.
+type Candidates = VecDeque<SocketAddr>;
 type Dialing = Pin<Box<dyn Future<Output = Dialed> + Send>>;
 
 struct Dialed {
-    places: Places,
+    candidates: Candidates,
     connected: io::Result<Stream>,
-    /// Whether the other end has said something before we did.
+    /// Whether the listener sent data first.
     speaks: bool,
 }
 
-/// See the [module](self).
+/// The dialing and reconnect state of one link.
 pub(super) struct Link {
     /// Its connection, if it has one.
     pub(super) connection: Option<u64>,
     address: Address,
-    /// Our keys, and that of who is to be there.
+    /// The local key pair and the listener's expected public key.
     keys: Option<(KeyPair, PublicKey)>,
     routing_id: RoutingId,
-    places: Places,
+    candidates: Candidates,
     attempts: u16,
     failures: u32,
-    /// Connections in a row on which somebody spoke, and hung up before they were established.
-    turned_away: u32,
-    /// Whether somebody spoke first on the last connection.
+    /// Consecutive connections on which the listener sent data but disconnected during the handshake.
+    handshake_closes: u32,
+    /// Whether the listener sent data first on the last connection.
     speaks: bool,
     jitter: fastrand::Rng,
     dialing: Option<Dialing>,
-    /// Why the last attempt to connect failed, until somebody takes it.
+    /// Why the last connection attempt failed, until the transport collects it.
     pub(super) failure: Option<String>,
     waker: Waker,
 }
 
 impl Link {
-    /// A link that is being dialed.
+    /// Creates a link and starts dialing.
     pub(super) fn new(
         address: &Address,
         keys: Option<(KeyPair, PublicKey)>,
@@ -73,10 +72,10 @@ impl Link {
             address: address.clone(),
             keys,
             routing_id,
-            places: Places::new(),
+            candidates: Candidates::new(),
             attempts: 0,
             failures: 0,
-            turned_away: 0,
+            handshake_closes: 0,
             speaks: false,
             jitter: fastrand::Rng::with_seed(seed),
             dialing: None,
@@ -89,36 +88,35 @@ impl Link {
 
     fn dial(&mut self, wait: Duration) {
         let address = self.address.clone();
-        let mut places = std::mem::take(&mut self.places);
-        let is_careful = self.failures >= HASTY_MAX;
+        let mut candidates = std::mem::take(&mut self.candidates);
+        let waits_for_peer = self.failures >= SEND_FIRST_FAILURES_MAX;
         self.dialing = Some(Box::pin(async move {
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;
             }
-            let connected = connect(&address, &mut places).await;
+            let connected = connect(&address, &mut candidates).await;
             let speaks = match &connected {
-                Ok(stream) if is_careful => stream.speaks_first().await,
+                Ok(stream) if waits_for_peer => stream.speaks_first().await,
                 Ok(_) | Err(_) => false,
             };
-            Dialed { places, connected, speaks }
+            Dialed { candidates, connected, speaks }
         }));
     }
 
-    /// What encrypts the next connection; none if it is in clear text.
+    /// The CURVE state for the next connection; `None` if the link is unencrypted.
     pub(super) fn curve(&self) -> Result<Option<Curve>, Broken> {
         let keys = self.keys.as_ref();
         keys.map(|(ours, theirs)| Curve::client(ours.clone(), *theirs)).transpose()
     }
 
-    /// A connected socket and the name to announce on it; `None` while there is nothing to do
-    /// until the waker is woken.
+    /// A connected socket and the routing id to announce on it; `None` if pending, with the waker registered.
     pub(super) fn poll(&mut self) -> Option<(Stream, RoutingId)> {
         loop {
             let dialing = self.dialing.as_mut()?;
             match dialing.as_mut().poll(&mut Context::from_waker(&self.waker)) {
                 Poll::Pending => return None,
-                Poll::Ready(Dialed { places, connected: Ok(stream), speaks }) => {
-                    (self.dialing, self.places, self.speaks) = (None, places, speaks);
+                Poll::Ready(Dialed { candidates, connected: Ok(stream), speaks }) => {
+                    (self.dialing, self.candidates, self.speaks) = (None, candidates, speaks);
                     let name = match self.attempts {
                         0 => self.routing_id,
                         number => self.routing_id.for_connection(number),
@@ -127,7 +125,7 @@ impl Link {
                     return Some((stream, name));
                 }
                 Poll::Ready(Dialed { connected: Err(error), .. }) => {
-                    tracing::debug!(address = %self.address, %error, "cannot connect; trying again");
+                    tracing::debug!(address = %self.address, %error, "cannot connect; retrying");
                     self.failure = Some(cause(&error));
                     self.lost(false);
                 }
@@ -135,60 +133,60 @@ impl Link {
         }
     }
 
-    /// Whether the name has another address, at which the right node may be.
-    pub(super) fn has_another(&self) -> bool {
-        !self.places.is_empty()
+    /// Whether the name has an untried address, where the right node may be.
+    pub(super) fn has_untried_address(&self) -> bool {
+        !self.candidates.is_empty()
     }
 
-    /// Counts the connections in a row that ended before they were established, though somebody `has_spoken`.
-    /// Where nobody has, a forwarder may be waiting for the program behind it.
-    pub(super) fn turned_away(&mut self, has_spoken: bool) -> u32 {
-        let has_spoken = has_spoken || self.speaks;
-        self.turned_away = if has_spoken { self.turned_away.saturating_add(1) } else { 0 };
-        self.turned_away
+    /// Counts consecutive connections that closed during the handshake after the listener had sent data. A listener that sent nothing resets the count: it may be a proxy waiting for its backend.
+    pub(super) fn handshake_closed(&mut self, has_received: bool) -> u32 {
+        let has_received = has_received || self.speaks;
+        self.handshake_closes =
+            if has_received { self.handshake_closes.saturating_add(1) } else { 0 };
+        self.handshake_closes
     }
 
-    /// Dials another address of the name that was not tried.
+    /// Dials the next untried address of the name.
     pub(super) fn try_another(&mut self) {
         self.connection = None;
         self.dial(Duration::ZERO);
     }
 
-    /// Dials again, at once or later; `was_good` forgets earlier failures.
+    /// Redials after a backoff delay; `was_good` resets the backoff.
     pub(super) fn lost(&mut self, was_good: bool) {
         self.connection = None;
         if was_good {
-            self.turned_away = 0;
+            self.handshake_closes = 0;
         }
-        // The name may belong to another host by now.
-        self.places.clear();
+        // The name may resolve to another host by now.
+        self.candidates.clear();
         self.failures = if was_good { 0 } else { self.failures.saturating_add(1) };
         let longest = RECONNECT_MAX_MS.min(RECONNECT_MS << self.failures.saturating_sub(1).min(16));
-        // Between half of it and all of it, so that peers do not come back all at once.
+        // Jitter between half and the full delay, so that peers do not reconnect simultaneously.
         let wait = self.jitter.u64(longest / 2..=longest);
         self.dial(Duration::from_millis(wait));
     }
 }
 
-/// Connects to the next of the `places` of an address, which are looked up if none is left.
-async fn connect(address: &Address, places: &mut Places) -> io::Result<Stream> {
+/// Connects to the next of the `candidates` for an address, resolving it again if none is left.
+async fn connect(address: &Address, candidates: &mut Candidates) -> io::Result<Stream> {
     match address {
         Address::Inproc { .. } => Err(io::Error::other(NO_INPROC)),
         Address::Ipc { path } => Stream::connect_unix(path).await,
         Address::Tcp { host, port, .. } => {
-            if places.is_empty() {
-                places.extend(resolving::resolve(host, *port).await?);
+            if candidates.is_empty() {
+                candidates.extend(resolving::resolve(host, *port).await?);
             }
-            Stream::connect_tcp(places).await
+            Stream::connect_tcp(candidates).await
         }
     }
 }
 
-/// Why a connection could not be made, for people.
+/// A human-readable reason for a failed connection attempt.
 fn cause(error: &io::Error) -> String {
     let is_refused = [io::ErrorKind::ConnectionRefused, io::ErrorKind::NotFound];
     match is_refused.contains(&error.kind()) {
-        true => "nobody listens there (connection refused)".to_owned(),
+        true => "nothing is listening (connection refused)".to_owned(),
         false => error.to_string(),
     }
 }

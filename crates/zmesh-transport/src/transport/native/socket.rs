@@ -1,6 +1,6 @@
-//! Shell: The sockets of the operating system: TCP and Unix, listening and connected.
+//! Shell: Listening and connected OS sockets, for TCP and Unix domain sockets.
 //!
-//! Shell. Invariant: the file of a Unix socket is removed with the socket.
+//! Invariant: the file of a Unix socket is removed when the socket is dropped.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -18,15 +18,15 @@ use zmesh_base::platform::ipc;
 
 use crate::transport::{Address, listening};
 
-/// Why `inproc` is refused.
+/// The error for an `inproc` address.
 pub(super) const NO_INPROC: &str =
     "the native transport has tcp and ipc only; use libzmq for inproc";
 
-/// How long connecting to one address may take, so that one that is dead does not hide the next.
+/// Connect timeout per address, so that a dead address does not block the next.
 const CONNECT: Duration = Duration::from_secs(3);
 
-/// How long we wait for the other end to speak first.
-const FIRST_WORD: Duration = Duration::from_secs(1);
+/// How long to wait for the listener to send first.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connected socket.
 #[derive(Debug)]
@@ -36,13 +36,13 @@ pub(super) enum Stream {
 }
 
 impl Stream {
-    /// Connects to the first of these places that takes a connection, and leaves those behind it.
-    pub(super) async fn connect_tcp(places: &mut VecDeque<SocketAddr>) -> io::Result<Self> {
+    /// Connects to the first candidate that accepts, leaving the later ones in the queue.
+    pub(super) async fn connect_tcp(candidates: &mut VecDeque<SocketAddr>) -> io::Result<Self> {
         let mut result = Err(io::Error::other("the name has no address"));
-        while let Some(place) = places.pop_front() {
-            result = match timeout(CONNECT, TcpStream::connect(place)).await {
+        while let Some(socket_addr) = candidates.pop_front() {
+            result = match timeout(CONNECT, TcpStream::connect(socket_addr)).await {
                 Ok(connected) => connected.and_then(Self::tcp),
-                Err(_) => Err(io::Error::other(format!("no answer within {CONNECT:?}"))),
+                Err(_) => Err(io::Error::other(format!("no response within {CONNECT:?}"))),
             };
             if result.is_ok() {
                 break;
@@ -51,11 +51,11 @@ impl Stream {
         result
     }
 
-    /// Whether the other end says something, though we have not.
+    /// Whether the peer sends data before we have sent any.
     pub(super) async fn speaks_first(&self) -> bool {
         match self {
             Self::Tcp(stream) => {
-                matches!(timeout(FIRST_WORD, stream.peek(&mut [0])).await, Ok(Ok(1)))
+                matches!(timeout(FIRST_BYTE_TIMEOUT, stream.peek(&mut [0])).await, Ok(Ok(1)))
             }
             Self::Unix(_) => false,
         }
@@ -67,12 +67,12 @@ impl Stream {
     }
 
     fn tcp(stream: TcpStream) -> io::Result<Self> {
-        // Whole batches are written at once, so there is nothing to wait for.
+        // Writes are already batched, so Nagle's algorithm would only add delay.
         stream.set_nodelay(true)?;
         Ok(Self::Tcp(stream))
     }
 
-    /// Where the other end is, for people.
+    /// The peer's address, for log output.
     pub(super) fn peer(&self) -> String {
         match self {
             Self::Tcp(stream) => {
@@ -82,17 +82,16 @@ impl Stream {
         }
     }
 
-    /// Where the other end is, if it is on a network.
+    /// The peer's IP address; `None` for Unix sockets.
     pub(super) fn ip(&self) -> Option<IpAddr> {
         match self {
-            // On a socket for both families, an IPv4 address comes in the clothes of IPv6.
+            // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
             Self::Tcp(stream) => stream.peer_addr().ok().map(|address| address.ip().to_canonical()),
             Self::Unix(_) => None,
         }
     }
 
-    /// Reads what has arrived, once; 0 bytes mean the end. This ignores the runtime's budget, which would
-    /// make the socket look empty: the transport's owner yields by itself.
+    /// Performs one read; 0 bytes means end of stream. This bypasses tokio's cooperative budget, which would make the socket seem empty; the transport's owner yields explicitly.
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -104,7 +103,7 @@ impl Stream {
         }
     }
 
-    /// Writes as much as there is room for, once.
+    /// Performs one write of as many bytes as the socket accepts.
     pub(super) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -120,13 +119,13 @@ impl Stream {
 /// A listening socket.
 #[derive(Debug)]
 pub(super) enum Acceptor {
-    /// One socket, or two where the system keeps IPv4 and IPv6 apart.
+    /// One socket, or two if the OS separates IPv4 and IPv6.
     Tcp(Vec<TcpListener>),
     Unix(ipc::Listener),
 }
 
 impl Acceptor {
-    /// Listens on `address`; returns it with the real port, or the reason why not.
+    /// Listens on `address`. Returns the socket and the address with the actual port, or the reason for failure.
     pub(super) fn bind(address: &Address) -> Result<(Self, Address), String> {
         match address {
             Address::Inproc { .. } => Err(NO_INPROC.to_owned()),

@@ -1,4 +1,4 @@
-//! What is particular to the native transport: libzmq as a peer, and hostile ones.
+//! Tests specific to the native transport: interoperability with libzmq, and hostile peers.
 
 use std::future::poll_fn;
 use std::io::Write;
@@ -7,7 +7,7 @@ use super::*;
 use crate::id::Incarnation;
 use crate::transport::libzmq::ZmqTransport;
 
-/// What never takes so long unless it is broken.
+/// A timeout that only a broken transport reaches.
 const DEADLINE: Duration = Duration::from_secs(20);
 const LINK: LinkId = LinkId(1);
 const UP: Route = Route::Upstream(LINK);
@@ -28,12 +28,12 @@ fn any_port() -> Address {
     "tcp://127.0.0.1:0".parse().unwrap()
 }
 
-/// The next event of the first; both are polled.
+/// Polls both transports and returns the next event of the first.
 async fn next(of: &mut dyn Transport, other: &mut dyn Transport) -> Event {
     let event = poll_fn(|cx| match of.poll_event(cx) {
         Poll::Pending => {
-            // What the other has to say is not asked for here, but it must get on.
-            assert!(other.poll_event(cx).is_pending(), "an event of the other side");
+            // The other transport should have no events, but must be polled to make progress.
+            assert!(other.poll_event(cx).is_pending(), "unexpected event on the other side");
             Poll::Pending
         }
         ready => ready,
@@ -50,13 +50,13 @@ async fn poll_until(
         while transport.poll_event(cx).is_ready() {}
         if is_done(transport) { Poll::Ready(()) } else { Poll::Pending }
     });
-    tokio::time::timeout(DEADLINE, done).await.expect("it happens");
+    tokio::time::timeout(DEADLINE, done).await.expect("the condition is met");
 }
 
 type Make = fn(Options) -> Box<dyn Transport>;
 
-/// Every kind of frame, both ways, then the listener goes.
-async fn talk(listener: Make, dialer: Make) {
+/// Sends every kind of frame in both directions, then drops the listener.
+async fn exchange(listener: Make, dialer: Make) {
     let (mut listener, mut dialer) = (listener(Options::default()), dialer(Options::default()));
     let address = listener.bind(&any_port()).unwrap();
     dialer.dial(LINK, &address, name()).unwrap();
@@ -73,11 +73,11 @@ async fn talk(listener: Make, dialer: Make) {
     }
     drop(listener);
     let event = poll_fn(|cx| dialer.poll_event(cx));
-    let event = tokio::time::timeout(DEADLINE, event).await.expect("the loss shows");
+    let event = tokio::time::timeout(DEADLINE, event).await.expect("the loss is detected");
     assert_eq!(event, Event::NotReady { link: LINK });
 }
 
-/// A name that begins with `@` means the same to both.
+/// Both transports interpret a name that starts with `@` the same way.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn abstract_sockets_are_found_by_either() {
@@ -94,17 +94,17 @@ async fn abstract_sockets_are_found_by_either() {
 
 #[tokio::test]
 async fn libzmq_dials_native() {
-    talk(native, libzmq).await;
+    exchange(native, libzmq).await;
 }
 
 #[tokio::test]
 async fn native_dials_libzmq() {
-    talk(libzmq, native).await;
+    exchange(libzmq, native).await;
 }
 
-/// Longer than libzmq waits for the answer to a ping, and than we do.
+/// Stays idle for longer than either implementation waits for a pong.
 #[tokio::test]
-async fn idle_connections_live() {
+async fn idle_connections_stay_open() {
     for (listener, dialer) in [(native as Make, libzmq as Make), (libzmq, native)] {
         let (mut listener, mut dialer) = (listener(Options::default()), dialer(Options::default()));
         let address = listener.bind(&any_port()).unwrap();
@@ -115,14 +115,14 @@ async fn idle_connections_live() {
     }
 }
 
-/// Strangers may come in thousands; a peer still gets in, and what is kept of them is bounded.
+/// Unauthenticated connections use bounded state, and do not lock out a real peer.
 #[tokio::test]
 async fn half_open_connections_are_bounded() {
     let mut listener = NativeTransport::new(Options::default());
     let Ok(Address::Tcp { port, .. }) = listener.bind(&any_port()) else { unreachable!() };
-    let mut strangers = Vec::new();
+    let mut half_open = Vec::new();
     for number in 1..=HALF_OPEN_MAX as u64 + 50 {
-        strangers.push(std::net::TcpStream::connect(("127.0.0.1", port)).unwrap());
+        half_open.push(std::net::TcpStream::connect(("127.0.0.1", port)).unwrap());
         poll_until(&mut listener, |listener| listener.counters().accepted == number).await;
     }
     assert_eq!(listener.connections.len(), HALF_OPEN_MAX);
@@ -133,7 +133,7 @@ async fn half_open_connections_are_bounded() {
     assert_eq!(next(&mut *dialer, &mut listener).await, Event::Ready { link: LINK });
 }
 
-/// Neither garbage nor one byte at a time keeps a place.
+/// Neither garbage nor a stalled handshake keeps a connection slot.
 #[tokio::test]
 async fn garbage_and_silence_end_a_connection() {
     let mut listener = NativeTransport::new(Options::default());
@@ -148,7 +148,7 @@ async fn garbage_and_silence_end_a_connection() {
     assert!(listener.connections.is_empty());
 }
 
-/// A person must learn that it is the transport that cannot.
+/// The error must explain that the limitation is this transport's.
 #[tokio::test]
 async fn inproc_is_refused_with_the_reason() {
     let mut transport = NativeTransport::new(Options::default());
@@ -158,34 +158,34 @@ async fn inproc_is_refused_with_the_reason() {
     assert!(bind.contains(NO_INPROC) && dial.contains(NO_INPROC), "{bind}; {dial}");
 }
 
-/// A dialer that says this after its greeting, and then nothing.
-fn falls_silent(to: &Address, last_words: &[u8]) -> std::net::TcpStream {
+/// A dialer that sends its handshake and `last_bytes`, and then nothing.
+fn falls_silent(to: &Address, last_bytes: &[u8]) -> std::net::TcpStream {
     let Address::Tcp { port, .. } = to else { unreachable!() };
     let mut hello = bytes::BytesMut::new();
     wire::Codec::new(Role::Dialer(name()), None, 100).put_hello(&mut hello).unwrap();
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", *port)).unwrap();
-    stream.write_all(&[&hello, last_words].concat()).unwrap();
+    stream.write_all(&[&hello, last_bytes].concat()).unwrap();
     stream
 }
 
-/// A ping may say how soon its sender wants to be taken for dead.
+/// A ping's TTL sets the idle timeout for its sender.
 #[tokio::test]
-async fn peer_is_silent_for_as_long_as_it_said() {
+async fn ping_ttl_sets_the_idle_timeout() {
     let mut listener = NativeTransport::new(Options::default());
     let address = listener.bind(&any_port()).unwrap();
-    let begun = now();
+    let started = now();
     let _stream = falls_silent(&address, b"\x04\x07\x04PING\x00\x0a");
     let ended = poll_fn(|cx| {
         while listener.poll_event(cx).is_ready() {}
         let is_over = listener.counters.accepted == 1 && listener.connections.is_empty();
         if is_over { Poll::Ready(()) } else { Poll::Pending }
     });
-    tokio::time::timeout(DEADLINE, ended).await.expect("it ends");
-    let lasted = now().duration_since(begun);
+    tokio::time::timeout(DEADLINE, ended).await.expect("the connection times out");
+    let lasted = now().duration_since(started);
     assert!((1..5).contains(&lasted.as_secs()), "{lasted:?}");
 }
 
-/// What is not answered is not repeated at every look.
+/// An unanswered ping is not repeated on every tick.
 #[tokio::test]
 async fn silent_peers_get_few_pings() {
     let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
@@ -207,9 +207,9 @@ async fn silent_peers_get_few_pings() {
     assert!((1..=4).contains(&pings), "{pings} pings");
 }
 
-/// On a socket for both families all IPv4 addresses look alike to who counts only networks of IPv6.
+/// IPv4-mapped addresses share one /64, so they must be unmapped before rate limiting.
 #[tokio::test]
-async fn ipv4_peers_of_a_wildcard_have_accounts_of_their_own() {
+async fn ipv4_peers_of_a_wildcard_are_rate_limited_separately() {
     for host in ["*", "::"] {
         let (acceptor, bound) = Acceptor::bind(&Address::tcp(host, 0)).unwrap();
         let Address::Tcp { port, .. } = bound else { unreachable!() };
@@ -219,28 +219,28 @@ async fn ipv4_peers_of_a_wildcard_have_accounts_of_their_own() {
     }
 }
 
-/// A host that drops packets must not hide the next address of the name.
+/// A host that drops packets must not block the next address of the name.
 #[tokio::test]
-async fn address_that_hangs_is_left_for_the_next() {
+async fn unresponsive_address_is_skipped() {
     let full = tokio::net::TcpSocket::new_v4().unwrap();
     full.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let full = full.listen(0).unwrap();
     let hangs = full.local_addr().unwrap();
-    // With nobody to accept, the system takes one or two and leaves the others waiting.
+    // Without `accept`, the OS completes one or two connections and leaves the rest pending.
     let mut taken = Vec::new();
     let connect = || tokio::time::timeout(TICK, tokio::net::TcpStream::connect(hangs));
     while let Ok(stream) = connect().await {
         taken.push(stream);
     }
     let good = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut places = [hangs, good.local_addr().unwrap(), hangs].into();
-    let stream = Stream::connect_tcp(&mut places).await.unwrap();
+    let mut candidates = [hangs, good.local_addr().unwrap(), hangs].into();
+    let stream = Stream::connect_tcp(&mut candidates).await.unwrap();
     let Stream::Tcp(stream) = stream else { unreachable!() };
     assert_eq!(stream.peer_addr().unwrap(), good.local_addr().unwrap());
-    assert_eq!(places, [hangs]);
+    assert_eq!(candidates, [hangs]);
 }
 
-/// Whoever waits for a large message can tell a slow line from a dead one.
+/// A receiver waiting for a large message can distinguish a slow connection from a dead one.
 #[tokio::test]
 async fn part_of_a_message_is_reported() {
     let mut listener = NativeTransport::new(Options::default());
@@ -254,7 +254,7 @@ async fn part_of_a_message_is_reported() {
     });
     let report = tokio::time::timeout(DEADLINE, reported).await.expect("a report");
     assert_eq!(report, Report::Arriving { route: Route::Downstream(name()) });
-    // Nothing more has come since.
+    // No more data has arrived since.
     let next = poll_fn(|cx| {
         assert!(listener.poll_event(cx).is_pending());
         listener.next_report().map_or(Poll::Pending, Poll::Ready)

@@ -1,12 +1,8 @@
-//! The wire format of ZMTP 3.1, as far as a ROUTER and a DEALER need it, unencrypted (NULL) or encrypted
-//! (CURVE, see [`curve`](super::curve)).
+//! The subset of the ZMTP 3.1 wire format that a ROUTER and a DEALER need, unencrypted (NULL) or encrypted (CURVE, see [`curve`](super::curve)).
 //!
-//! Everything that a peer sends is untrusted until it is checked: lengths are compared with their limits
-//! before a byte is waited for, and messages of several frames are dropped as they come in. The protocol is
-//! specified in <https://rfc.zeromq.org/spec/37/>.
+//! All peer input is untrusted: lengths are checked against their limits before any body is buffered, and multi-frame messages are dropped as they arrive. The protocol is specified in <https://rfc.zeromq.org/spec/37/>.
 //!
-//! Pure: bytes enter in a buffer, items leave it. Invariant: no message comes out before the handshake is
-//! done.
+//! Pure: decodes items from a byte buffer. Invariant: no message is returned before the handshake completes.
 
 use std::time::Duration;
 
@@ -16,26 +12,25 @@ use super::curve::{Broken, Curve, MESSAGE_OVERHEAD, REFUSAL};
 use crate::keys::PublicKey;
 use crate::transport::RoutingId;
 
-/// Bytes of a greeting.
+/// The size of a ZMTP greeting.
 pub(super) const GREETING_BYTES: usize = 64;
-/// The most bytes of a command. Those of ours and of libzmq have less than 100, but applications may add
-/// properties to the handshake.
+/// Maximum size of a command. Those of zmesh and libzmq are under 100 bytes, but applications may add handshake properties.
 pub(super) const COMMAND_BYTES_MAX: usize = 64 * 1024;
-/// The most bytes of a ping's context, by the specification.
+/// Maximum size of a ping's context, per the specification.
 const CONTEXT_BYTES_MAX: usize = 16;
-/// From here on a received body is not copied. A smaller one would keep a whole buffer alive.
+/// Received bodies of at least this size are not copied. A smaller one would keep a whole buffer alive.
 const ZERO_COPY_BYTES: usize = 4096;
 
 const MORE: u8 = 1;
 const LONG: u8 = 2;
 const COMMAND: u8 = 4;
-/// Within a box, a command has another flag.
+/// Inside a CURVE box, commands use a different flag.
 const BOXED_COMMAND: u8 = 2;
 
-/// Which end of a connection we are.
+/// The local end of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Role {
-    /// A DEALER of this name.
+    /// A DEALER with this routing id.
     Dialer(RoutingId),
     /// A ROUTER.
     Listener,
@@ -57,34 +52,33 @@ impl Role {
     }
 }
 
-/// What came out of the bytes of a peer.
+/// An item decoded from a peer's bytes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Item {
-    /// The handshake is done. A dialer has a name.
+    /// The handshake is complete. Includes the peer's routing id if it is a dialer.
     Established(Option<RoutingId>),
     /// A message of more than one frame, which was dropped.
     Malformed,
     /// A message.
     Message(Bytes),
-    /// A ping, to be answered with this context. After this time without another word its sender wants to be
-    /// taken for dead, unless it is zero.
+    /// A ping, with the idle timeout that its sender requests (zero if unspecified) and the context to echo in the pong.
     Ping(Duration, Bytes),
-    /// A dialer with this name has proved this key, and waits to be [admitted](Codec::admit).
+    /// A dialer with this routing id has proved this key, and is waiting to be [admitted](Codec::admit).
     Proved(PublicKey, RoutingId),
-    /// A step of the handshake, to be written.
-    Say(Bytes),
-    /// A command that asks for nothing.
+    /// Handshake bytes to send to the peer.
+    Handshake(Bytes),
+    /// A command or frame that needs no action.
     Other,
 }
 
-/// Why a connection must end.
+/// Why a connection must be closed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub(super) enum WireError {
-    #[error("it does not speak ZMTP")]
+    #[error("the peer does not speak ZMTP")]
     Signature,
-    #[error("it speaks ZMTP {0}, and 3 is needed")]
+    #[error("the peer speaks ZMTP {0}, but version 3 is required")]
     Version(u8),
-    #[error("one of both ends asks for a key, and the other has none")]
+    #[error("one end requires a key and the other has none")]
     Mechanism,
     #[error(transparent)]
     Curve(#[from] Broken),
@@ -94,22 +88,22 @@ pub(super) enum WireError {
     TooLarge { bytes: u64, max: usize },
     #[error("a command is malformed")]
     Command,
-    #[error("a message or command came before the handshake was done")]
+    #[error("a message or command arrived before the handshake completed")]
     Early,
-    #[error("its socket is of a type that cannot talk to ours")]
+    #[error("the peer's socket type is incompatible")]
     SocketType,
-    #[error("its routing id is not one of a mesh")]
+    #[error("the peer's routing id is not a zmesh routing id")]
     RoutingId,
-    #[error("it refused the handshake")]
+    #[error("the peer rejected the handshake")]
     Refused,
 }
 
 impl WireError {
-    /// What to tell a peer that will never be able to talk to us; none if it may be able to next time.
-    pub(super) fn verdict(&self) -> Option<&'static str> {
+    /// The reason to send to a permanently incompatible peer; `None` if a retry might succeed.
+    pub(super) fn rejection_reason(&self) -> Option<&'static str> {
         match self {
-            Self::RoutingId => Some("the routing id is not one of a mesh"),
-            Self::SocketType => Some("a DEALER talks to a ROUTER here"),
+            Self::RoutingId => Some("not a zmesh routing id"),
+            Self::SocketType => Some("only DEALER to ROUTER is supported"),
             Self::Signature
             | Self::Version(_)
             | Self::Mechanism
@@ -130,28 +124,28 @@ enum State {
     Traffic,
 }
 
-/// Decodes the bytes of one peer, and encodes the answers.
+/// Decodes the bytes from one peer, and encodes the bytes sent to it.
 #[derive(Debug)]
 pub(super) struct Codec {
     role: Role,
-    /// What encrypts; none in clear text.
+    /// The CURVE state; `None` if unencrypted.
     curve: Option<Box<Curve>>,
     state: State,
     message_bytes_max: usize,
-    /// Whether the frames so far belong to a message of several.
+    /// Whether a multi-frame message is being skipped.
     skipping: bool,
-    /// Bytes that the next item needs at least, for the reader to make room.
+    /// The minimum size of the next item, so that the reader can reserve space.
     wanted: usize,
 }
 
 impl Codec {
-    /// For a connection of which nothing was received.
+    /// Creates the codec for a new connection.
     pub(super) fn new(role: Role, curve: Option<Curve>, message_bytes_max: usize) -> Self {
         let (state, curve, wanted) = (State::Greeting, curve.map(Box::new), GREETING_BYTES);
         Self { role, curve, state, message_bytes_max, skipping: false, wanted }
     }
 
-    /// Whether it encrypts.
+    /// Whether the connection is encrypted.
     pub(super) fn is_encrypted(&self) -> bool {
         self.curve.is_some()
     }
@@ -161,11 +155,11 @@ impl Codec {
         self.wanted
     }
 
-    /// Takes the next item from `input`; `None` when it needs more bytes.
+    /// Decodes the next item from `input`; `None` if more bytes are needed.
     ///
     /// # Errors
     ///
-    /// [`WireError`]: nothing of this connection can be understood any more.
+    /// [`WireError`]: the stream cannot be decoded any further.
     pub(super) fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Item>, WireError> {
         if self.state == State::Greeting {
             if !self.greeting(input)? {
@@ -195,7 +189,7 @@ impl Codec {
     }
 
     fn greeting(&mut self, input: &mut BytesMut) -> Result<bool, WireError> {
-        // Garbage is seen at its first byte, not when enough of it has come.
+        // Reject garbage at its first wrong byte, without waiting for a full greeting.
         let wrong =
             |at: usize, is_wrong: fn(u8) -> bool| input.get(at).is_some_and(|b| is_wrong(*b));
         if wrong(0, |byte| byte != 0xff) || wrong(9, |byte| byte & 1 == 0) {
@@ -214,7 +208,7 @@ impl Codec {
         Ok(true)
     }
 
-    /// Takes one whole frame.
+    /// Consumes one complete frame.
     fn frame(&mut self, input: &mut BytesMut) -> Result<Option<(u8, BytesMut)>, WireError> {
         self.wanted = 2;
         let Some(&flags) = input.first() else { return Ok(None) };
@@ -261,7 +255,7 @@ impl Codec {
         }
         match (self.state, name) {
             (State::Greeting | State::Ready, b"READY") => {
-                let name = self.introduced(&rest)?;
+                let name = self.parse_metadata(&rest)?;
                 self.state = State::Traffic;
                 Ok(Item::Established(name))
             }
@@ -278,42 +272,42 @@ impl Codec {
         }
     }
 
-    /// A command of the handshake of CURVE.
+    /// Handles a CURVE handshake command.
     fn curve_command(&mut self, name: &[u8], body: &Bytes) -> Result<Item, WireError> {
         let metadata = self.metadata();
         let curve = self.curve.as_mut().ok_or(WireError::Early)?;
-        let mut said = BytesMut::new();
+        let mut output = BytesMut::new();
         match (self.role, name) {
-            (Role::Dialer(_), b"WELCOME") => curve.initiate(body, &metadata, &mut said)?,
+            (Role::Dialer(_), b"WELCOME") => curve.initiate(body, &metadata, &mut output)?,
             (Role::Dialer(_), b"READY") => {
                 let properties = curve.finish(body)?;
-                self.introduced(&properties)?;
+                self.parse_metadata(&properties)?;
                 self.state = State::Traffic;
                 return Ok(Item::Established(None));
             }
-            (Role::Listener, b"HELLO") => curve.welcome(body, &mut said)?,
+            (Role::Listener, b"HELLO") => curve.welcome(body, &mut output)?,
             (Role::Listener, b"INITIATE") => {
                 let (key, properties) = curve.prove(body)?;
-                let name = self.introduced(&properties)?.ok_or(WireError::RoutingId)?;
+                let name = self.parse_metadata(&properties)?.ok_or(WireError::RoutingId)?;
                 return Ok(Item::Proved(key, name));
             }
             (Role::Dialer(_) | Role::Listener, _) => return Err(WireError::Early),
         }
-        Ok(Item::Say(command(&said)))
+        Ok(Item::Handshake(command(&output)))
     }
 
     /// Admits a peer that has [proved](Item::Proved) its key; returns the bytes to write.
     pub(super) fn admit(&mut self) -> Result<Bytes, WireError> {
         let metadata = self.metadata();
         let curve = self.curve.as_mut().ok_or(WireError::Early)?;
-        let mut said = BytesMut::new();
-        curve.ready(&metadata, &mut said)?;
+        let mut output = BytesMut::new();
+        curve.ready(&metadata, &mut output)?;
         self.state = State::Traffic;
-        Ok(command(&said))
+        Ok(command(&output))
     }
 
-    /// Reads a peer's metadata: its name, if it has one.
-    fn introduced(&self, mut properties: &[u8]) -> Result<Option<RoutingId>, WireError> {
+    /// Validates a peer's metadata and returns its routing id, if any.
+    fn parse_metadata(&self, mut properties: &[u8]) -> Result<Option<RoutingId>, WireError> {
         let (mut socket_type, mut identity) = (None, None);
         while !properties.is_empty() {
             let name = usize::from(properties.get_u8());
@@ -336,9 +330,9 @@ impl Codec {
         Ok(name)
     }
 
-    // ---- what is written -------------------------------------------------------------------
+    // ---- encoding --------------------------------------------------------------------------
 
-    /// Writes the beginning of a connection: the greeting, and our first command, if any.
+    /// Writes the start of a connection: the ZMTP greeting and the first command, if any.
     pub(super) fn put_hello(&mut self, output: &mut BytesMut) -> Result<(), WireError> {
         output.put_slice(&[0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0x7f, 3, 1]);
         output.put_slice(&self.mechanism());
@@ -351,20 +345,20 @@ impl Codec {
                 curve.hello(&mut hello)?;
                 output.put_slice(&command(&hello));
             }
-            // First it has to know who is there, or it could not refuse a libzmq client for good.
+            // Wait for the dialer's metadata first; otherwise a libzmq client could not be rejected permanently.
             (_, Role::Listener) => {}
         }
         Ok(())
     }
 
-    /// Writes what a listener answers to a dialer that has introduced itself in clear text.
+    /// Writes a listener's READY in reply to a dialer's unencrypted READY.
     pub(super) fn put_ready(&mut self, output: &mut BytesMut) {
         if self.curve.is_none() && self.role == Role::Listener {
             put_command(b"READY", &self.metadata(), output);
         }
     }
 
-    /// Writes a message of one frame, encrypted.
+    /// Writes an encrypted single-frame message.
     pub(super) fn put_boxed(
         &mut self,
         message: &[u8],
@@ -373,13 +367,12 @@ impl Codec {
         self.put_box(0, &[message], out)
     }
 
-    /// Writes a ping after which the peer may end the connection if it hears nothing for `ttl`, in
-    /// tenths of a second.
+    /// Writes a ping. The peer may close the connection if it then receives nothing for `ttl` tenths of a second.
     pub(super) fn put_ping(&mut self, ttl: u16, output: &mut BytesMut) -> Result<(), WireError> {
         self.put_control(b"PING", &ttl.to_be_bytes(), output)
     }
 
-    /// Writes the answer to a ping.
+    /// Writes the reply to a ping.
     pub(super) fn put_pong(&mut self, context: &[u8], out: &mut BytesMut) -> Result<(), WireError> {
         self.put_control(b"PONG", context, out)
     }
@@ -410,7 +403,7 @@ impl Codec {
         Ok(curve.seal(flags, parts, output)?)
     }
 
-    /// Our metadata: socket type and name.
+    /// The local metadata: socket type and routing id.
     fn metadata(&self) -> BytesMut {
         let identity: &[u8] = match &self.role {
             Role::Dialer(id) => &id.0,
@@ -434,12 +427,12 @@ impl Codec {
     }
 }
 
-/// The error that tells a dialer that its key is not allowed.
+/// The ERROR command for a dialer whose key is not allowed.
 pub(super) fn refusal() -> Bytes {
     command(REFUSAL)
 }
 
-/// The error that tells a peer that it is of no use to come back.
+/// An ERROR command, which makes the peer stop reconnecting.
 pub(super) fn error(reason: &str) -> Bytes {
     let mut rest = BytesMut::new();
     put_short(reason.as_bytes(), &mut rest);
@@ -448,7 +441,7 @@ pub(super) fn error(reason: &str) -> Bytes {
     output.freeze()
 }
 
-/// The frame of a whole command.
+/// Wraps a complete command in a frame.
 fn command(content: &[u8]) -> Bytes {
     let mut output = BytesMut::with_capacity(content.len() + 9);
     put_head(COMMAND, content.len(), &mut output);
@@ -468,7 +461,7 @@ fn put_command(name: &[u8], rest: &[u8], output: &mut BytesMut) {
     output.put_slice(rest);
 }
 
-/// Writes what stands before the body of a message of one frame.
+/// Writes the frame header of a single-frame message.
 pub(super) fn put_message_head(bytes: usize, output: &mut BytesMut) {
     put_head(0, bytes, output);
 }

@@ -1,4 +1,4 @@
-//! What a peer may send, and what it may not.
+//! Tests of valid and invalid peer input.
 
 use proptest::prelude::*;
 
@@ -7,8 +7,8 @@ use crate::id::Incarnation;
 use crate::keys::KeyPair;
 
 const MAX: usize = 10_000;
-/// The most room that a peer may ask for: that of a command, which is larger than a message here, with its head.
-const ROOM_MAX: usize = COMMAND_BYTES_MAX + 9;
+/// The largest buffer that a peer can require: a command with its header, which exceeds a message here.
+const WANTED_MAX: usize = COMMAND_BYTES_MAX + 9;
 
 fn name() -> RoutingId {
     RoutingId::new(Incarnation(5), 6)
@@ -38,30 +38,30 @@ fn after_hello(bytes: &[u8]) -> Vec<u8> {
     [&stream(&[])[..], bytes].concat()
 }
 
-/// Both ends of a connection with keys, each with what it has to say first.
+/// Both ends of a CURVE connection, each with its initial output.
 fn keyed() -> [(Codec, BytesMut); 2] {
     let pair = |seed| KeyPair::from_secret(&[seed; 32]).unwrap();
     let client = Curve::client(pair(1), pair(2).public()).unwrap();
     let server = Curve::server(pair(2)).unwrap();
     [(Role::Dialer(name()), client), (Role::Listener, server)].map(|(role, curve)| {
-        let (mut codec, mut said) = (Codec::new(role, Some(curve), MAX), BytesMut::new());
-        codec.put_hello(&mut said).unwrap();
-        (codec, said)
+        let (mut codec, mut output) = (Codec::new(role, Some(curve), MAX), BytesMut::new());
+        codec.put_hello(&mut output).unwrap();
+        (codec, output)
     })
 }
 
-/// Lets both ends talk until they have nothing more to say, and returns what came out at each.
+/// Runs the handshake to completion, and returns the items decoded at each end.
 fn shake_hands(ends: &mut [(Codec, BytesMut); 2]) -> [Vec<Item>; 2] {
     let mut items = [Vec::new(), Vec::new()];
-    while ends.iter().any(|(_, said)| !said.is_empty()) {
+    while ends.iter().any(|(_, output)| !output.is_empty()) {
         for at in [0, 1] {
-            let mut heard = ends[1 - at].1.split();
-            let (codec, said) = &mut ends[at];
-            for item in all(codec, &mut heard).unwrap() {
-                if let Item::Say(step) = &item {
-                    said.extend_from_slice(step);
+            let mut input = ends[1 - at].1.split();
+            let (codec, output) = &mut ends[at];
+            for item in all(codec, &mut input).unwrap() {
+                if let Item::Handshake(step) = &item {
+                    output.extend_from_slice(step);
                 } else if let Item::Proved(..) = item {
-                    said.extend_from_slice(&codec.admit().unwrap());
+                    output.extend_from_slice(&codec.admit().unwrap());
                 }
                 items[at].push(item);
             }
@@ -71,28 +71,28 @@ fn shake_hands(ends: &mut [(Codec, BytesMut); 2]) -> [Vec<Item>; 2] {
 }
 
 #[test]
-fn ends_with_keys_come_to_know_each_other() {
+fn curve_handshake_authenticates_both_ends() {
     let mut ends = keyed();
     let [dialer, listener] = shake_hands(&mut ends);
     let key = KeyPair::from_secret(&[1; 32]).unwrap().public();
     assert!(listener.contains(&Item::Proved(key, name())));
     assert_eq!(dialer.last(), Some(&Item::Established(None)));
-    let mut said = BytesMut::new();
-    ends[0].0.put_boxed(b"hello", &mut said).unwrap();
-    ends[0].0.put_ping(30, &mut said).unwrap();
+    let mut output = BytesMut::new();
+    ends[0].0.put_boxed(b"hello", &mut output).unwrap();
+    ends[0].0.put_ping(30, &mut output).unwrap();
     let expected = [
         Item::Message(Bytes::from_static(b"hello")),
         Item::Ping(Duration::from_secs(3), Bytes::new()),
     ];
-    assert_eq!(all(&mut ends[1].0, &mut said).unwrap(), expected);
-    // In clear text, such as a command that ends the connection, it is not from the peer.
+    assert_eq!(all(&mut ends[1].0, &mut output).unwrap(), expected);
+    // An unencrypted frame is not authentic, and must be rejected.
     assert_eq!(all(&mut ends[1].0, &mut b"\x00\x05hello"[..].into()), Err(Broken.into()));
 }
 
 proptest! {
-    /// However the network cuts a stream, the same comes out of it.
+    /// Decoding does not depend on how the network splits the stream.
     #[test]
-    fn messages_survive_any_cut(
+    fn messages_survive_any_split(
         messages in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..6_000), 0..5),
         cut in 1_usize..700,
     ) {
@@ -108,7 +108,7 @@ proptest! {
         prop_assert!(input.is_empty());
     }
 
-    /// With keys too, whatever stands in the place of a step of the handshake.
+    /// Garbage in place of any CURVE handshake step is harmless.
     #[test]
     fn garbage_in_the_place_of_a_step_is_harmless(
         step in 0_usize..4,
@@ -118,38 +118,37 @@ proptest! {
         let mut ends = keyed();
         for turn in 0..4 {
             let listens = turn % 2 == 0;
-            let mut heard = ends[usize::from(!listens)].1.split();
+            let mut input = ends[usize::from(!listens)].1.split();
             if turn == step {
-                let at = at.index(heard.len().max(1)).min(heard.len());
-                heard.truncate(at);
-                heard.extend_from_slice(&bytes);
+                let at = at.index(input.len().max(1)).min(input.len());
+                input.truncate(at);
+                input.extend_from_slice(&bytes);
             }
-            let (codec, said) = &mut ends[usize::from(listens)];
-            let Ok(items) = all(codec, &mut heard) else { break };
+            let (codec, output) = &mut ends[usize::from(listens)];
+            let Ok(items) = all(codec, &mut input) else { break };
             for item in items {
-                if let Item::Say(step) = item {
-                    said.extend_from_slice(&step);
+                if let Item::Handshake(step) = item {
+                    output.extend_from_slice(&step);
                 }
             }
-            prop_assert!(codec.wanted() <= ROOM_MAX);
+            prop_assert!(codec.wanted() <= WANTED_MAX);
         }
     }
 
-    /// Garbage ends a connection or waits for more; it never panics and never asks for more room
-    /// than the limit allows.
+    /// Garbage causes an error or a wait for more input. It never panics or requires a buffer above the limit.
     #[test]
-    fn garbage_is_harmless(bytes in prop::collection::vec(any::<u8>(), 0..300), greeted: bool) {
-        let bytes = if greeted { after_hello(&bytes) } else { bytes };
+    fn garbage_is_harmless(bytes in prop::collection::vec(any::<u8>(), 0..300), with_hello: bool) {
+        let bytes = if with_hello { after_hello(&bytes) } else { bytes };
         for role in [Role::Listener, Role::Dialer(name())] {
             let mut decoder = Codec::new(role, None, MAX);
             let _ = all(&mut decoder, &mut bytes.as_slice().into());
-            prop_assert!(decoder.wanted() <= ROOM_MAX);
+            prop_assert!(decoder.wanted() <= WANTED_MAX);
         }
     }
 
-    /// One wrong byte in a handshake is refused, ignored or waited upon, but is no message.
+    /// One corrupt handshake byte is rejected, ignored or waited on, but never yields a message.
     #[test]
-    fn damaged_handshakes_bring_no_message(at in 0_usize..100, byte: u8) {
+    fn corrupt_handshakes_yield_no_message(at in 0_usize..100, byte: u8) {
         let mut bytes = stream(&[]);
         let at = at % bytes.len();
         bytes[at] = byte;
@@ -158,7 +157,7 @@ proptest! {
     }
 }
 
-/// Waiting for the rest of it would keep what can never be a peer.
+/// Waiting for the rest would keep a connection that can never become a peer.
 #[test]
 fn wrong_greetings_are_refused_at_their_first_wrong_byte() {
     let mut greeting = stream(&[]).to_vec();
@@ -168,7 +167,7 @@ fn wrong_greetings_are_refused_at_their_first_wrong_byte() {
     assert_eq!(refused(&greeting), WireError::Mechanism);
 }
 
-/// A length is a claim: it must be refused before anything is allocated for it.
+/// A declared length is untrusted, and must be checked before anything is allocated for it.
 #[test]
 fn oversized_frames_are_refused_by_their_head() {
     let message = [&[LONG][..], &10_001_u64.to_be_bytes()].concat();
@@ -179,7 +178,7 @@ fn oversized_frames_are_refused_by_their_head() {
 }
 
 #[test]
-fn strangers_are_refused() {
+fn incompatible_peers_are_rejected() {
     assert_eq!(refused(&after_hello(&[8, 0])), WireError::Flags(8));
     assert_eq!(refused(&after_hello(&[COMMAND, 0])), WireError::Command);
     assert_eq!(refused(&[&stream(&[])[..64], &[0, 0][..]].concat()), WireError::Early);
@@ -204,9 +203,9 @@ fn messages_of_several_frames_are_dropped_whole() {
     assert_eq!(items[1..], [Item::Other, Item::Other, Item::Malformed, message]);
 }
 
-/// Applications may put what they like beside the type and the name.
+/// Applications may add arbitrary properties besides the socket type and routing id.
 #[test]
-fn handshake_may_have_properties_of_others() {
+fn handshake_may_have_unknown_properties() {
     let mut metadata = Codec::new(Role::Dialer(name()), None, MAX).metadata();
     put_short(b"X-Remark", &mut metadata);
     metadata.put_u32(60_000);
@@ -217,7 +216,7 @@ fn handshake_may_have_properties_of_others() {
     assert_eq!(items, [Item::Established(Some(name()))]);
 }
 
-/// A peer that gets no answer, or another one, ends the connection.
+/// A peer closes the connection if its ping is not echoed correctly.
 #[test]
 fn pings_carry_their_context() {
     let mut bytes = stream(&[]);

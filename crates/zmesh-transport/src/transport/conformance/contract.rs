@@ -1,12 +1,12 @@
-//! Tests of what every transport promises.
+//! Tests of the guarantees that every transport gives.
 
 use std::time::Instant;
 
 use super::*;
 
-/// The layer above begins its handshake on `Ready`, so nothing may come earlier.
-pub(super) async fn ready_comes_before_the_first_message(world: &impl World) {
-    let (mut listener, mut dialer, _, id) = pair(world, Options::default()).await;
+/// The link layer starts its handshake on `Ready`, so no message may arrive earlier.
+pub(super) async fn ready_comes_before_the_first_message(fixture: &impl Fixture) {
+    let (mut listener, mut dialer, _, id) = pair(fixture, Options::default()).await;
     dialer.send(UP, &Bytes::from_static(b"question")).unwrap();
     let (route, message) = next_message(&mut listener).await;
     assert_eq!((route, &message[..]), (Route::Downstream(id), &b"question"[..]));
@@ -20,9 +20,9 @@ pub(super) async fn ready_comes_before_the_first_message(world: &impl World) {
     assert_eq!((listener.counters().sent, listener.counters().received), (1, 1));
 }
 
-/// More than fit in a queue, both ways.
-pub(super) async fn messages_stay_in_order(world: &impl World) {
-    let (mut listener, mut dialer, _, id) = pair(world, Options::default()).await;
+/// Sends more messages than fit in a queue, in both directions.
+pub(super) async fn messages_stay_in_order(fixture: &impl Fixture) {
+    let (mut listener, mut dialer, _, id) = pair(fixture, Options::default()).await;
     let messages: Vec<Bytes> =
         (0..3_000_u32).map(|number| Bytes::copy_from_slice(&number.to_le_bytes())).collect();
     let received = transfer(&mut dialer, UP, &mut listener, &messages).await;
@@ -31,9 +31,9 @@ pub(super) async fn messages_stay_in_order(world: &impl World) {
     assert!(received == messages, "down");
 }
 
-/// Both sides of the size from which on a body is not copied.
-pub(super) async fn messages_are_whole_at_every_size(world: &impl World) {
-    let (mut listener, mut dialer, _, id) = pair(world, Options::default()).await;
+/// Covers sizes on both sides of the zero-copy threshold.
+pub(super) async fn messages_are_whole_at_every_size(fixture: &impl Fixture) {
+    let (mut listener, mut dialer, _, id) = pair(fixture, Options::default()).await;
     let messages: Vec<Bytes> = [0, 1, 4_095, 4_096, 1 << 20]
         .map(|bytes| (0..bytes).map(|i| (i % 251) as u8).collect::<Vec<u8>>().into())
         .into();
@@ -43,12 +43,12 @@ pub(super) async fn messages_are_whole_at_every_size(world: &impl World) {
     assert!(received == messages, "down");
 }
 
-/// The sender is told by its own limit; the receiver's limit holds whatever the sender's is.
-pub(super) async fn oversized_messages_never_arrive(world: &impl World) {
+/// The sender gets an error from its own limit; the receiver's limit applies regardless of the sender's.
+pub(super) async fn oversized_messages_never_arrive(fixture: &impl Fixture) {
     let small = Options { message_bytes_max: 1_000, ..Options::default() };
-    let mut listener = world.transport(small);
-    let mut dialer = world.transport(Options { message_bytes_max: 9_000, ..small });
-    let address = listener.bind(&world.address()).unwrap();
+    let mut listener = fixture.transport(small);
+    let mut dialer = fixture.transport(Options { message_bytes_max: 9_000, ..small });
+    let address = listener.bind(&fixture.address()).unwrap();
     dialer.dial(LINK, &address, routing_id()).unwrap();
     until(&mut dialer, Event::Ready { link: LINK }).await;
 
@@ -58,7 +58,7 @@ pub(super) async fn oversized_messages_never_arrive(world: &impl World) {
         Err(SendError::TooLarge { bytes, max })
     );
     dialer.send(UP, &Bytes::from(vec![0; 1_001])).unwrap();
-    // The connection may be closed by that. Whatever arrives first must be what came later.
+    // The oversized message may close the connection. The first one to arrive must be a later one.
     let limit = Bytes::from(vec![1; 1_000]);
     let _ = dialer.send(UP, &limit);
     let message = loop {
@@ -77,10 +77,10 @@ pub(super) async fn oversized_messages_never_arrive(world: &impl World) {
     assert_eq!(message, limit);
 }
 
-/// Nothing is kept for a peer that may come.
-pub(super) async fn unknown_routes_are_not_connected(world: &impl World) {
+/// Nothing is queued for a peer that is not connected yet.
+pub(super) async fn unknown_routes_are_not_connected(fixture: &impl Fixture) {
     let message = Bytes::from_static(b"a");
-    let (mut listener, mut dialer, address, id) = pair(world, Options::default()).await;
+    let (mut listener, mut dialer, address, id) = pair(fixture, Options::default()).await;
     let unknown = Route::Downstream(routing_id());
     assert_eq!(listener.send(unknown, &message), Err(SendError::NotConnected));
     assert_eq!(dialer.send(Route::Upstream(LinkId(9)), &message), Err(SendError::NotConnected));
@@ -94,22 +94,22 @@ pub(super) async fn unknown_routes_are_not_connected(world: &impl World) {
     assert_eq!(dialer.send(Route::Upstream(LinkId(2)), &message), Err(SendError::NotConnected));
 }
 
-/// A slow reader costs a bounded amount, and the sender learns when it may go on.
-pub(super) async fn full_route_becomes_writable_and_loses_nothing(world: &impl World) {
-    until_circumstances_allow(async || {
-        full_route_becomes_writable_and_loses_nothing_once(world).await.is_some()
+/// A slow reader costs bounded memory, and the sender is notified when it can resume.
+pub(super) async fn full_route_becomes_writable_and_loses_nothing(fixture: &impl Fixture) {
+    retry_until_conclusive(async || {
+        full_route_becomes_writable_and_loses_nothing_once(fixture).await.is_some()
     })
     .await;
 }
 
-async fn full_route_becomes_writable_and_loses_nothing_once(world: &impl World) -> Option<()> {
+async fn full_route_becomes_writable_and_loses_nothing_once(fixture: &impl Fixture) -> Option<()> {
     let options = Options { queue_messages_max: 8, ..Options::default() };
     let message = |number: usize| {
         let mut bytes = vec![0; 64 * 1024];
         bytes[..8].copy_from_slice(&(number as u64).to_le_bytes());
         Bytes::from(bytes)
     };
-    let (mut listener, mut dialer, _, id) = pair(world, options).await;
+    let (mut listener, mut dialer, _, id) = pair(fixture, options).await;
     dialer.send(UP, &message(0)).unwrap();
     assert_eq!(next_message(&mut listener).await.1, message(0));
 
@@ -129,13 +129,13 @@ async fn full_route_becomes_writable_and_loses_nothing_once(world: &impl World) 
 }
 
 /// What was queued for the old listener must not reach the new one.
-pub(super) async fn lost_listener_is_reported_and_found_again(world: &impl World) {
-    until_circumstances_allow(async || lost_listener_is_reported_and_found_again_once(world).await)
+pub(super) async fn lost_listener_is_reported_and_reconnected(fixture: &impl Fixture) {
+    retry_until_conclusive(async || lost_listener_is_reported_and_reconnected_once(fixture).await)
         .await;
 }
 
-async fn lost_listener_is_reported_and_found_again_once(world: &impl World) -> bool {
-    let (listener, mut dialer, address, _) = pair(world, Options::default()).await;
+async fn lost_listener_is_reported_and_reconnected_once(fixture: &impl Fixture) -> bool {
+    let (listener, mut dialer, address, _) = pair(fixture, Options::default()).await;
     for _ in 0..50 {
         dialer.send(UP, &Bytes::from_static(b"old")).unwrap();
     }
@@ -148,7 +148,7 @@ async fn lost_listener_is_reported_and_found_again_once(world: &impl World) -> b
         assert!(event.is_pending(), "{event:?}");
         tokio::task::yield_now().await;
     }
-    let mut listener = world.transport(Options::default());
+    let mut listener = fixture.transport(Options::default());
     if !bind_again(&mut listener, &address).await || !is_ready_again(&mut dialer).await {
         return false;
     }
@@ -157,16 +157,16 @@ async fn lost_listener_is_reported_and_found_again_once(world: &impl World) -> b
     true
 }
 
-/// A listener that has not noticed the loss of a connection ignores another one of its name.
-pub(super) async fn connections_of_a_link_have_different_routing_ids(world: &impl World) {
-    until_circumstances_allow(async || {
-        connections_of_a_link_have_different_routing_ids_once(world).await
+/// A listener that has not noticed a lost connection ignores a new one with the same routing id.
+pub(super) async fn connections_of_a_link_have_different_routing_ids(fixture: &impl Fixture) {
+    retry_until_conclusive(async || {
+        connections_of_a_link_have_different_routing_ids_once(fixture).await
     })
     .await;
 }
 
-async fn connections_of_a_link_have_different_routing_ids_once(world: &impl World) -> bool {
-    let (mut listener, mut dialer, address, id) = pair(world, Options::default()).await;
+async fn connections_of_a_link_have_different_routing_ids_once(fixture: &impl Fixture) -> bool {
+    let (mut listener, mut dialer, address, id) = pair(fixture, Options::default()).await;
     dialer.send(UP, &Bytes::new()).unwrap();
     assert_eq!(next_message(&mut listener).await.0, Route::Downstream(id));
     listener.unbind();
@@ -182,24 +182,23 @@ async fn connections_of_a_link_have_different_routing_ids_once(world: &impl Worl
 }
 
 /// Nodes start in any order.
-pub(super) async fn dialing_before_binding_becomes_ready(world: &impl World) {
-    until_circumstances_allow(async || dialing_before_binding_becomes_ready_once(world).await)
-        .await;
+pub(super) async fn dialing_before_binding_becomes_ready(fixture: &impl Fixture) {
+    retry_until_conclusive(async || dialing_before_binding_becomes_ready_once(fixture).await).await;
 }
 
-async fn dialing_before_binding_becomes_ready_once(world: &impl World) -> bool {
-    let mut listener = world.transport(Options::default());
-    let address = listener.bind(&world.address()).unwrap();
+async fn dialing_before_binding_becomes_ready_once(fixture: &impl Fixture) -> bool {
+    let mut listener = fixture.transport(Options::default());
+    let address = listener.bind(&fixture.address()).unwrap();
     listener.unbind();
-    let mut dialer = world.transport(Options::default());
+    let mut dialer = fixture.transport(Options::default());
     dialer.dial(LINK, &address, routing_id()).unwrap();
     assert_eq!(poll_fn(|cx| Poll::Ready(dialer.poll_event(cx))).await, Poll::Pending);
     bind_again(&mut listener, &address).await && is_ready_again(&mut dialer).await
 }
 
-/// The layer above forgets a link when it hangs up, and would not know what an event is about.
-pub(super) async fn hang_up_silences_a_link(world: &impl World) {
-    let (mut listener, mut dialer, address, id) = pair(world, Options::default()).await;
+/// The link layer drops its state when it hangs up, so it could not interpret later events.
+pub(super) async fn hang_up_silences_a_link(fixture: &impl Fixture) {
+    let (mut listener, mut dialer, address, id) = pair(fixture, Options::default()).await;
     dialer.send(UP, &Bytes::new()).unwrap();
     next_message(&mut listener).await;
     for _ in 0..100 {
@@ -224,23 +223,23 @@ pub(super) async fn hang_up_silences_a_link(world: &impl World) {
     );
 }
 
-/// A node must stop whatever its peers do.
-pub(super) async fn drop_with_unsent_messages_returns_at_once(world: &impl World) {
+/// A node must be able to stop regardless of what its peers do.
+pub(super) async fn drop_with_unsent_messages_returns_immediately(fixture: &impl Fixture) {
     let options = Options { queue_messages_max: 8, ..Options::default() };
-    let (listener, mut dialer, _, _) = pair(world, options).await;
+    let (listener, mut dialer, _, _) = pair(fixture, options).await;
     fill(&mut dialer, UP, |_| Bytes::from(vec![0; 64 * 1024])).await;
     dialer.dial(LinkId(2), &parse("tcp://127.0.0.1:1"), routing_id()).unwrap();
-    #[expect(clippy::disallowed_methods, reason = "it is real time that must not pass")]
+    #[expect(clippy::disallowed_methods, reason = "measures real elapsed time")]
     let start = Instant::now();
     drop(dialer);
     drop(listener);
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
 }
 
-/// Replies go to whoever asked.
-pub(super) async fn two_dialers_are_kept_apart(world: &impl World) {
-    let (mut listener, mut first, address, first_id) = pair(world, Options::default()).await;
-    let mut second = world.transport(Options::default());
+/// Each reply is routed to the dialer that sent the request.
+pub(super) async fn two_dialers_are_kept_apart(fixture: &impl Fixture) {
+    let (mut listener, mut first, address, first_id) = pair(fixture, Options::default()).await;
+    let mut second = fixture.transport(Options::default());
     let second_id = routing_id();
     second.dial(LINK, &address, second_id).unwrap();
     until(&mut second, Event::Ready { link: LINK }).await;
@@ -258,35 +257,35 @@ pub(super) async fn two_dialers_are_kept_apart(world: &impl World) {
     assert_eq!((first.counters().received, second.counters().received), (1, 1));
 }
 
-/// One address per transport, so that there is one to tell others.
-pub(super) async fn second_bind_is_refused(world: &impl World) {
-    let mut listener = world.transport(Options::default());
-    let address = listener.bind(&world.address()).unwrap();
-    let error = listener.bind(&world.address()).unwrap_err();
+/// A transport has one address, so that there is exactly one to advertise.
+pub(super) async fn second_bind_is_refused(fixture: &impl Fixture) {
+    let mut listener = fixture.transport(Options::default());
+    let address = listener.bind(&fixture.address()).unwrap();
+    let error = listener.bind(&fixture.address()).unwrap_err();
     assert!(matches!(error, BindError::AlreadyBound(bound) if bound == address));
 }
 
-/// A person must learn why nothing listens.
-pub(super) async fn taken_addresses_are_refused(world: &impl World) {
-    let mut first = world.transport(Options::default());
-    let address = first.bind(&world.address()).unwrap();
-    let mut second = world.transport(Options::default());
+/// The error must explain why binding failed.
+pub(super) async fn taken_addresses_are_refused(fixture: &impl Fixture) {
+    let mut first = fixture.transport(Options::default());
+    let address = first.bind(&fixture.address()).unwrap();
+    let mut second = fixture.transport(Options::default());
     let error = second.bind(&address).unwrap_err().to_string();
     assert!(error.to_lowercase().contains("in use"), "{error}");
-    second.bind(&world.address()).unwrap();
+    second.bind(&fixture.address()).unwrap();
 }
 
-/// A flood over one socket must not keep the messages of another waiting.
-pub(super) async fn busy_listener_does_not_starve_a_link(world: &impl World) {
-    let (mut node, mut flooder, _, _) = pair(world, Options::default()).await;
-    let mut other = world.transport(Options::default());
-    let address = other.bind(&world.address()).unwrap();
+/// A flood on one socket must not delay the messages of another.
+pub(super) async fn busy_listener_does_not_starve_a_link(fixture: &impl Fixture) {
+    let (mut node, mut flooder, _, _) = pair(fixture, Options::default()).await;
+    let mut other = fixture.transport(Options::default());
+    let address = other.bind(&fixture.address()).unwrap();
     node.dial(LINK, &address, routing_id()).unwrap();
     until(&mut node, Event::Ready { link: LINK }).await;
     node.send(UP, &Bytes::new()).unwrap();
     let (route, _) = next_message(&mut other).await;
 
-    // The listener is at work, and has more to do than it will ever get done.
+    // Keep the listener permanently backlogged.
     let flood = Bytes::from_static(b"flood");
     while flooder.send(UP, &flood).is_ok() {}
     assert!(matches!(next_message(&mut node).await.0, Route::Downstream(_)));
@@ -294,7 +293,7 @@ pub(super) async fn busy_listener_does_not_starve_a_link(world: &impl World) {
     let mut flooded = 0;
     loop {
         while flooder.send(UP, &flood).is_ok() {}
-        // Room is looked for only by polling.
+        // Writability is checked only by polling.
         let _ = poll_fn(|cx| Poll::Ready(flooder.poll_event(cx))).await;
         match next_message(&mut node).await {
             (Route::Upstream(_), message) => {
@@ -305,7 +304,7 @@ pub(super) async fn busy_listener_does_not_starve_a_link(world: &impl World) {
         }
         assert!(flooded < 10_000, "the link is starved");
         if flooded % 64 == 0 {
-            // As a driver does: the runtime looks at descriptors only when it gets a turn.
+            // Yield like a driver: the runtime polls descriptors only when it gets to run.
             tokio::task::yield_now().await;
         }
     }
