@@ -1,4 +1,4 @@
-//! What nodes send each other: frames, envelopes, payloads; requests in flight, and handlers by subject.
+//! The node-to-node protocol: frames, envelopes, payloads, in-flight requests and handler routing.
 //!
 //! Pure throughout. `docs/internals/wire.md` describes the bytes for other languages.
 

@@ -1,9 +1,6 @@
-//! The envelope: a fixed header, a subject, a payload. A [frame](super::frame) has one or several.
+//! The envelope: a fixed header, a subject and a payload. A [frame](super::frame) contains one or more.
 //!
-//! Every message between two nodes is one envelope. The header is parsed by hand, because it is the first
-//! part of a stranger's bytes that is read: every field is checked before it is used, and invalid input
-//! causes an [`EnvelopeError`], never a panic or an allocation. `docs/internals/wire.md` has the same layout for other
-//! implementations.
+//! Every message between two nodes is one envelope. The header is parsed by hand because it is the first untrusted input: every field is checked before use, and invalid input causes an [`EnvelopeError`], never a panic or an allocation. `docs/internals/wire.md` documents the same layout for other implementations.
 //!
 //! ```text
 //!  0 magic "ZM"   2 version   3 kind   4 flags   5 subject bytes   6 code
@@ -14,11 +11,10 @@
 //! 52 subject, then headers, then payload, then the end of the frame
 //! ```
 //!
-//! Only peers that [say so](super::system::features) understand headers.
+//! Headers are supported only by peers that [advertise the feature](super::system::features).
 //!
 //! Pure: bytes in, bytes out.
-//! Invariant: what [`Outgoing::encode_with`] makes of valid parts, [`Envelope::decode_with_headers`] takes
-//! apart again, and no two frames decode to the same envelope.
+//! Invariant: [`Envelope::decode_with_headers`] inverts [`Outgoing::encode_with`] for valid input, and no two frames decode to the same envelope.
 
 use std::time::Duration;
 
@@ -31,20 +27,20 @@ mod subject;
 
 pub use subject::{InvalidSubject, SUBJECT_BYTES_MAX, Subject};
 
-/// Bytes of the header, before subject and payload.
+/// Size of the header that precedes the subject and payload.
 pub const HEADER_BYTES: usize = 52;
 
-/// The version of the protocol spoken by this crate.
+/// The protocol version that this crate implements.
 pub const PROTOCOL_VERSION: u8 = 1;
 const MAGIC: [u8; 2] = *b"ZM";
 const CHECKSUM_AT: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 const FLAG_RAW: u8 = 1;
 const FLAG_HEADERS: u8 = 2;
-/// Bytes before headers, which say how long they are.
+/// Size of the length prefix of the headers.
 const HEADERS_LENGTH_BYTES: usize = 2;
 
-/// What an envelope is for. System kinds are below 16.
+/// The message type of an envelope. System kinds are below 16.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[repr(u8)]
 pub enum Kind {
@@ -66,11 +62,11 @@ pub enum Kind {
     Labels = 8,
     /// [`super::system::System::Peers`].
     Peers = 9,
-    /// A request that wants a reply.
+    /// A request that expects a reply.
     Request = 16,
-    /// The reply of a handler.
+    /// A handler's reply.
     Reply = 17,
-    /// The refusal of a request: `code` says why, the payload is a UTF-8 message for people.
+    /// An error reply: `code` gives the reason, and the payload is a human-readable UTF-8 message.
     Error = 18,
     /// A one-way message.
     Tick = 19,
@@ -119,7 +115,7 @@ impl Kind {
         })
     }
 
-    /// Whether nodes send this on their own behalf, and not for an application.
+    /// Whether this is a system message rather than an application message.
     pub const fn is_system(self) -> bool {
         self.number() < Self::Request.number()
     }
@@ -129,7 +125,7 @@ impl Kind {
         matches!(self, Self::Request | Self::Tick)
     }
 
-    /// Whether the envelope is a request or answers one.
+    /// Whether the envelope is a request or a reply to one.
     pub const fn has_request(self) -> bool {
         matches!(self, Self::Request | Self::Reply | Self::Error)
     }
@@ -148,29 +144,27 @@ pub enum Format {
 /// A message between two nodes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Envelope {
-    /// What it is for.
+    /// The message type.
     pub kind: Kind,
     /// How the payload is encoded.
     pub format: Format,
     /// For [`Kind::Error`]: the number of an [`ErrorCode`](crate::error::ErrorCode). Otherwise 0.
     pub code: u16,
-    /// Counts the envelopes sent on one link in one direction, from 0, wrapping: a hole is a loss.
+    /// The sequence number per link and direction, starting at 0 and wrapping. A gap means a lost envelope.
     pub sequence: u32,
-    /// Which request this is or answers; [`RequestId::NONE`] for the rest.
+    /// The id of the request that this is or replies to; otherwise [`RequestId::NONE`].
     pub request: RequestId,
     /// The sender's incarnation.
     pub from: Incarnation,
-    /// The incarnation this is meant for; [`Incarnation::UNKNOWN`] before the handshake.
+    /// The receiver's incarnation; [`Incarnation::UNKNOWN`] before the handshake.
     pub to: Incarnation,
-    /// For [`Kind::Request`] and [`Kind::Tick`]: time left at sending, in whole milliseconds on
-    /// the wire, rounded up; none for no limit.
+    /// For [`Kind::Request`] and [`Kind::Tick`]: the time remaining when sent, rounded up to whole milliseconds on the wire; `None` for no limit.
     pub time_left: Option<Duration>,
-    /// The sender's clock when it was sent, in milliseconds, wrapping. The clocks of two nodes are unrelated,
-    /// but changes of their difference show how long the message was delayed.
+    /// The sender's clock at send time, in milliseconds, wrapping. Two nodes' clocks are unrelated, but changes in their difference show how long the message was delayed.
     pub sent_ms: u32,
-    /// What it is addressed to; empty unless a request or a tick.
+    /// The subject of a request or tick; otherwise empty.
     pub subject: Subject,
-    /// Up to the payload limit.
+    /// The payload, no larger than the payload limit.
     pub payload: Bytes,
 }
 
@@ -179,7 +173,7 @@ impl Envelope {
     ///
     /// # Panics
     ///
-    /// If the payload has 4 GiB or more; callers check [`Limits`] first.
+    /// If the payload is 4 GiB or larger; callers check [`Limits`] first.
     pub fn encode(&self) -> Bytes {
         self.as_outgoing().encode()
     }
@@ -201,54 +195,49 @@ impl Envelope {
         }
     }
 
-    /// The size that the envelope at the beginning of `bytes` claims; none if the header is incomplete.
+    /// The declared size of the envelope at the start of `bytes`; `None` if the header is incomplete.
     pub fn length(bytes: &[u8]) -> Option<usize> {
         usize::try_from(Header::parse(bytes).ok()?.length()).ok()
     }
 
-    /// The request that begins with `bytes`; none if something else does. Nothing of it was checked.
+    /// The unverified id of the request at the start of `bytes`; `None` if it is not a request.
     #[doc(hidden)]
     pub fn begun_request(bytes: &[u8]) -> Option<RequestId> {
         let header = Header::parse(bytes).ok()?;
         (header.kind == Kind::Request.number()).then_some(header.request)
     }
 
-    /// As [`decode_owned`](Self::decode_owned), for a frame that is also used elsewhere.
+    /// Like [`decode_owned`](Self::decode_owned), but borrows the frame.
     ///
     /// # Errors
     ///
-    /// As [`decode_owned`](Self::decode_owned).
+    /// The same as for [`decode_owned`](Self::decode_owned).
     pub fn decode(frame: &Bytes, limits: &Limits) -> Result<Self, EnvelopeError> {
         Self::decode_owned(frame.clone(), limits)
     }
 
-    /// Takes a received frame apart. Subject and payload are slices of the frame; nothing is
-    /// copied, and the frame lives as long as they do. Without a subject the payload is all that
-    /// remains of the frame, and nothing has to be allocated to share it.
+    /// Decodes a received frame without copying: subject and payload are slices that keep the frame alive. Without a subject, the payload takes over the frame, which avoids the allocation needed to share it.
     ///
     /// # Errors
     ///
-    /// [`EnvelopeError`] says which rule the frame breaks. The frame must be dropped: after a
-    /// failed checksum or length no field of it can be believed, not even the sender. One with headers is
-    /// refused for its flags.
+    /// [`EnvelopeError`] names the violated rule. The frame must be dropped: after a checksum or length error no field can be trusted, not even the sender. A frame with headers is rejected as having unknown flags.
     pub fn decode_owned(frame: Bytes, limits: &Limits) -> Result<Self, EnvelopeError> {
-        Self::take_apart(frame, limits, FLAG_RAW).map(|(envelope, _none)| envelope)
+        Self::decode_with_flags(frame, limits, FLAG_RAW).map(|(envelope, _none)| envelope)
     }
 
-    /// As [`decode_owned`](Self::decode_owned), for a frame that may have headers. The limit of the payload
-    /// holds for both together.
+    /// Like [`decode_owned`](Self::decode_owned), but accepts headers. The payload limit applies to the headers and payload together.
     ///
     /// # Errors
     ///
-    /// As [`decode_owned`](Self::decode_owned).
+    /// The same as for [`decode_owned`](Self::decode_owned).
     pub fn decode_with_headers(
         frame: Bytes,
         limits: &Limits,
     ) -> Result<(Self, Headers), EnvelopeError> {
-        Self::take_apart(frame, limits, FLAG_RAW | FLAG_HEADERS)
+        Self::decode_with_flags(frame, limits, FLAG_RAW | FLAG_HEADERS)
     }
 
-    fn take_apart(
+    fn decode_with_flags(
         mut frame: Bytes,
         limits: &Limits,
         flags_known: u8,
@@ -297,27 +286,26 @@ impl Envelope {
     }
 }
 
-/// The parts of an envelope that is about to be sent, borrowed, so that sending copies the payload
-/// once: into the frame. The fields are those of [`Envelope`].
+/// A borrowed envelope for sending, so that the payload is copied only once, into the frame. The fields are those of [`Envelope`].
 #[derive(Clone, Copy, Debug)]
 pub struct Outgoing<'a> {
-    /// What it is for.
+    /// The message type.
     pub kind: Kind,
     /// How the payload is encoded.
     pub format: Format,
-    /// For [`Kind::Error`]: why. Otherwise 0.
+    /// For [`Kind::Error`]: the error code. Otherwise 0.
     pub code: u16,
-    /// Counts the envelopes of the link.
+    /// The sequence number on the link.
     pub sequence: u32,
-    /// Which request this is or answers.
+    /// The id of the request that this is or replies to.
     pub request: RequestId,
     /// The sender's incarnation.
     pub from: Incarnation,
-    /// The incarnation this is meant for.
+    /// The receiver's incarnation.
     pub to: Incarnation,
     /// Time left; rounded up to whole milliseconds, at least 1, at most 49 days.
     pub time_left: Option<Duration>,
-    /// Milliseconds on our clock.
+    /// The sender's clock, in milliseconds.
     pub sent_ms: u32,
     /// A valid subject (see [`Subject::check`]), or empty.
     pub subject: &'a str,
@@ -328,20 +316,20 @@ pub struct Outgoing<'a> {
 impl Outgoing<'_> {
     /// Encodes the envelope as one frame, in one allocation of exactly its size.
     ///
-    /// The rules for each kind are the receiver's to check; debug builds check them here too.
+    /// The receiver checks the field rules for each kind; debug builds also check them here.
     ///
     /// # Panics
     ///
-    /// If the subject is longer than [`SUBJECT_BYTES_MAX`] or the payload has 4 GiB or more.
+    /// If the subject is longer than [`SUBJECT_BYTES_MAX`] or the payload is 4 GiB or larger.
     pub fn encode(&self) -> Bytes {
         self.encode_with(&Headers::new())
     }
 
-    /// As [`encode`](Self::encode), with headers, for a peer that [understands](super::system::features) them.
+    /// Like [`encode`](Self::encode), but with headers, for a peer that [supports](super::system::features) them.
     ///
     /// # Panics
     ///
-    /// As [`encode`](Self::encode).
+    /// The same as for [`encode`](Self::encode).
     pub fn encode_with(&self, headers: &Headers) -> Bytes {
         let headers = headers.as_bytes();
         let headers_bytes = match headers.len() {
@@ -364,7 +352,7 @@ impl Outgoing<'_> {
         Bytes::from(frame)
     }
 
-    /// Bytes of the encoded frame, without headers.
+    /// The size of the encoded frame, excluding headers.
     pub const fn encoded_len(&self) -> usize {
         HEADER_BYTES + self.subject.len() + self.payload.len()
     }
@@ -395,11 +383,10 @@ impl Outgoing<'_> {
     }
 }
 
-/// Limits on what is received.
+/// Limits on received envelopes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Limits {
-    /// Bytes of a payload [default: 8 MiB]. Larger: one message costs more memory. Both sides of
-    /// a link need the same limit.
+    /// Maximum payload size [default: 8 MiB]. Larger: one message costs more memory. Both ends of a link need the same limit.
     pub payload_bytes_max: usize,
 }
 
@@ -409,14 +396,14 @@ impl Default for Limits {
     }
 }
 
-/// Which rule a frame breaks.
+/// Why a frame is not a valid envelope.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EnvelopeError {
-    /// The checksum does not match: the frame was damaged or made by something else.
+    /// The checksum does not match: the frame is corrupt or was not produced by zmesh.
     #[error("the checksum does not match")]
     Checksum,
-    /// A field is set that this kind does not have, or is missing.
+    /// A field is set that this kind must not have, or a required field is missing.
     #[error("an envelope of kind {kind:?} may not have this {field}")]
     Field {
         /// The kind.
@@ -424,7 +411,7 @@ pub enum EnvelopeError {
         /// The name of the field.
         field: &'static str,
     },
-    /// Flags are set that this version does not know.
+    /// Flags are set that this version does not support.
     #[error("unknown flags {0:#04x}")]
     Flags(u8),
     /// The headers are malformed.
@@ -433,21 +420,21 @@ pub enum EnvelopeError {
     /// No kind has this number.
     #[error("unknown kind {0}")]
     Kind(u8),
-    /// The frame is longer or shorter than its header says.
+    /// The frame is longer or shorter than its header declares.
     #[error("the frame has {got} bytes and should have {expected}")]
     Length {
-        /// What the header says.
+        /// The declared length.
         expected: u64,
-        /// What arrived.
+        /// The actual length.
         got: usize,
     },
-    /// The frame does not begin like an envelope.
+    /// The frame does not start with the envelope magic.
     #[error("not an envelope")]
     NotAnEnvelope,
     /// The payload is larger than the receiver's limit.
     #[error("payload of {bytes} bytes is over the limit of {max}")]
     PayloadTooLarge {
-        /// Bytes of the payload.
+        /// The size of the payload.
         bytes: u32,
         /// The limit.
         max: usize,
@@ -458,10 +445,10 @@ pub enum EnvelopeError {
     /// The frame ends within the header.
     #[error("the frame of {bytes} bytes ends within the header")]
     Truncated {
-        /// Bytes of the frame.
+        /// The size of the frame.
         bytes: usize,
     },
-    /// The sender speaks another version of the protocol.
+    /// The sender uses another protocol version.
     #[error("unknown protocol version {0}")]
     Version(u8),
 }
@@ -485,7 +472,7 @@ impl EnvelopeError {
     }
 }
 
-/// The header as it is on the wire; nothing in it has been checked but magic and version.
+/// The raw wire header. Only its magic and version have been checked.
 #[derive(Clone, Copy, Debug)]
 struct Header {
     version: u8,
@@ -504,8 +491,7 @@ struct Header {
 }
 
 impl Header {
-    /// Reads the header. Magic and version come first: of another protocol, and of another version
-    /// of ours, we know nothing else, not even how long its header is.
+    /// Parses the header. Magic and version are checked first, because nothing else is known about another protocol or version, not even its header length.
     fn parse(frame: &[u8]) -> Result<Self, EnvelopeError> {
         if !frame.starts_with(&MAGIC) {
             return Err(EnvelopeError::NotAnEnvelope);
@@ -550,7 +536,7 @@ impl Header {
         debug_assert_eq!(frame.len(), HEADER_BYTES);
     }
 
-    /// The limit comes before the length, so that a sender over the limit is told the limit.
+    /// Checks the limit before the length, so that an oversized payload is reported as such.
     fn check_lengths(&self, got: usize, limits: &Limits) -> Result<(), EnvelopeError> {
         let max = limits.payload_bytes_max;
         if usize::try_from(self.payload_bytes).map_or(true, |bytes| bytes > max) {
@@ -567,7 +553,7 @@ impl Header {
         HEADER_BYTES as u64 + u64::from(self.subject_bytes) + u64::from(self.payload_bytes)
     }
 
-    /// Each kind has exactly the fields that it needs, so that no two frames mean the same.
+    /// Checks that exactly the fields of this kind are set, so that every envelope has one encoding.
     fn check_fields(&self, kind: Kind, format: Format) -> Result<(), EnvelopeError> {
         let field = |field| Err(EnvelopeError::Field { kind, field });
         if kind.is_system() && format == Format::Raw {
@@ -592,7 +578,7 @@ impl Header {
     }
 }
 
-/// Takes headers from the front of the payload.
+/// Splits the headers off the front of the payload.
 fn take_headers(payload: &mut Bytes) -> Result<Headers, InvalidHeader> {
     let length = payload.try_get_u16_le().map_err(|_| InvalidHeader::Damaged)?;
     match usize::from(length) {
@@ -608,16 +594,15 @@ fn field<const BYTES: usize>(header: &[u8; HEADER_BYTES], at: usize) -> [u8; BYT
     bytes
 }
 
-/// The checksum that the frame should carry: as if the field that holds it were zero.
+/// The expected checksum of the frame, computed with the checksum field zeroed.
 fn checksum(frame: &[u8]) -> u32 {
-    // A call costs more than a few bytes do: the header is copied rather than taken in pieces.
+    // Copying the header is cheaper than extra checksum calls on its pieces.
     let mut header: [u8; HEADER_BYTES] = *frame.first_chunk().expect("the header was parsed");
     header[CHECKSUM_AT..CHECKSUM_AT + CHECKSUM_BYTES].fill(0);
     crc32c::crc32c_append(crc32c::crc32c(&header), &frame[HEADER_BYTES..])
 }
 
-/// Rounds up, so that a request is not given less time than its sender grants, and to at least 1,
-/// because 0 stands for no limit.
+/// Rounds up, so that a request never gets less time than its sender allows. The minimum is 1, because 0 means no limit.
 fn whole_milliseconds(time_left: Duration) -> u32 {
     let milliseconds = time_left.as_nanos().div_ceil(1_000_000).max(1);
     u32::try_from(milliseconds).unwrap_or(u32::MAX)

@@ -1,18 +1,15 @@
-//! Frames: each is one ZeroMQ message, with one envelope or several small ones.
+//! Frames: one ZeroMQ message each, containing one envelope or a batch of small ones.
 //!
-//! For libzmq a separate message costs more than all our work on a small envelope. So small envelopes that
-//! wait for the same peer at the same time share a frame. None ever waits for others. Envelopes contain their
-//! length, so a shared frame is simply one after the other.
+//! In libzmq, a separate message costs more than all of zmesh's work on a small envelope, so small envelopes that are queued for the same peer share a frame. No envelope is delayed to form a batch. Envelopes contain their length, so a shared frame is simply their concatenation.
 //!
 //! Pure.
-//! Invariant: the envelopes of a frame are taken out in the order in which they were put in.
+//! Invariant: the envelopes of a frame are read in the order in which they were written.
 
 use bytes::Bytes;
 
 use super::envelope::Envelope;
 
-/// The largest frame with more than one envelope. It is small because a payload is a slice of its frame, and
-/// keeps all of it in memory.
+/// Maximum size of a frame with several envelopes. It is small because a payload is a slice of its frame and keeps all of it in memory.
 pub const SHARED_BYTES_MAX: usize = 8 * 1024;
 
 /// Whether an envelope of `bytes` may follow `present` bytes in one frame.
@@ -20,8 +17,7 @@ pub const fn may_share(present: usize, bytes: usize) -> bool {
     present + bytes <= SHARED_BYTES_MAX
 }
 
-/// Takes the envelopes of a received frame apart, without looking at more of them than their
-/// lengths.
+/// Splits a received frame into envelopes, reading only their lengths.
 #[derive(Debug)]
 pub struct Envelopes {
     rest: Option<Bytes>,
@@ -29,8 +25,7 @@ pub struct Envelopes {
 }
 
 impl Envelopes {
-    /// The envelopes of `frame`. One that is too large to be shared is taken for one envelope, and
-    /// so is one that is empty.
+    /// Iterates over the envelopes of `frame`. A frame that is empty, or too large to be shared, is treated as one envelope.
     pub fn new(frame: Bytes) -> Self {
         Self { shared: frame.len() <= SHARED_BYTES_MAX, rest: Some(frame) }
     }
@@ -52,7 +47,7 @@ impl Iterator for Envelopes {
                 self.rest = Some(rest);
                 Some(envelope)
             }
-            // The last envelope, or an invalid one, which decoding will show.
+            // The last envelope, or an invalid one, which decoding will reject.
             Some(_) | None => Some(rest),
         }
     }
@@ -85,18 +80,18 @@ mod tests {
         envelopes.concat().into()
     }
 
-    /// What was put in one after the other comes out the same way.
+    /// A concatenation splits into the same envelopes, in order.
     #[test]
-    fn envelopes_come_out_as_they_went_in() {
+    fn shared_frame_splits_into_its_envelopes() {
         let envelopes = [envelope(0), envelope(100), envelope(1)];
         let out: Vec<Bytes> = Envelopes::new(joined(&envelopes)).collect();
         assert_eq!(out, envelopes);
         assert_eq!(Envelopes::new(envelope(9)).collect::<Vec<_>>(), [envelope(9)]);
     }
 
-    /// Garbage behind an envelope is not hidden from whoever decodes.
+    /// Trailing garbage is passed to the decoder, not silently dropped.
     #[test]
-    fn rest_that_is_no_envelope_comes_out_as_it_is() {
+    fn trailing_garbage_is_returned_unchanged() {
         let frame = joined(&[envelope(3), Bytes::from_static(b"garbage")]);
         let out: Vec<Bytes> = Envelopes::new(frame).collect();
         assert_eq!(out, [envelope(3), Bytes::from_static(b"garbage")]);
@@ -105,7 +100,7 @@ mod tests {
         assert_eq!(Envelopes::new(Bytes::new()).collect::<Vec<_>>(), [Bytes::new()]);
     }
 
-    /// A stranger must not make us look at a hundred thousand envelopes in one go.
+    /// An unauthenticated peer must not be able to force a hundred thousand envelopes into one step.
     #[test]
     fn frame_that_is_too_large_to_be_shared_is_one_envelope() {
         let count = SHARED_BYTES_MAX / envelope(0).len() + 1;
@@ -113,7 +108,7 @@ mod tests {
         assert_eq!(Envelopes::new(frame.clone()).collect::<Vec<_>>(), [frame]);
     }
 
-    /// The end of an envelope that lies about its length cannot be found.
+    /// After an envelope with a wrong length, the next one cannot be located.
     #[test]
     fn nothing_comes_after_a_stop() {
         let mut envelopes = Envelopes::new(joined(&[envelope(1), envelope(2)]));

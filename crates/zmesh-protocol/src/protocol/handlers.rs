@@ -1,15 +1,10 @@
-//! Which handler a subject belongs to.
+//! Routes subjects to handlers.
 //!
-//! Handlers are registered by a [`Pattern`]: an exact subject, a pattern with wildcards as in
-//! NATS, or a regular expression. A request has one handler, the most specific; a tick has every
-//! handler that matches, in the order of registration. Most subjects are exact, and finding those
-//! is one lookup without hash or allocation; patterns are tried one after the other.
+//! Handlers are registered by [`Pattern`]: an exact subject, a NATS-style wildcard pattern, or a regular expression. A request goes to the most specific handler; a tick goes to every matching handler, in registration order. Most subjects are exact and take one lookup, without hashing or allocation; patterns are tried sequentially.
 //!
-//! Subjects of the system (they begin with `_`) match only patterns that spell their first word
-//! out, so that a handler for `>` does not see them by accident.
+//! System subjects (starting with `_`) match only patterns whose first word is literal, so that a handler for `>` does not receive them by accident.
 //!
-//! Pure. Invariant: `patterns` is in the order in which a subject must try them: by specificity
-//! for requests, by registration for ticks.
+//! Pure. Invariant: `patterns` is sorted in matching order: by specificity for requests, by registration for ticks.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -18,19 +13,19 @@ use regex::{Regex, RegexBuilder};
 
 use super::envelope::{InvalidSubject, SUBJECT_BYTES_MAX, Subject};
 
-/// The most bytes of a regular expression.
+/// Maximum length of a regular expression.
 pub const REGEX_BYTES_MAX: usize = 1_024;
-/// The most bytes that a compiled regular expression may take.
+/// Maximum size of a compiled regular expression.
 const REGEX_COMPILED_BYTES_MAX: usize = 1 << 20;
-/// How deep a regular expression may be nested.
+/// Maximum nesting depth of a regular expression.
 const REGEX_NEST_MAX: u32 = 50;
 
-/// Which subjects a handler is for.
+/// The set of subjects that a handler receives.
 ///
-/// - `math.sum` is that subject.
-/// - `*` in place of a word is any one word: `math.*` matches `math.sum`, not `math.sum.fast`.
-/// - `>` in place of the last word is one or more words: `math.>` matches both.
-/// - [`Pattern::regex`] is searched for in the subject; `^` and `$` anchor it.
+/// - `math.sum` matches only that subject.
+/// - `*` as a word matches any one word: `math.*` matches `math.sum`, not `math.sum.fast`.
+/// - `>` as the last word matches one or more words: `math.>` matches both.
+/// - [`Pattern::regex`] matches anywhere in the subject unless anchored with `^` and `$`.
 ///
 /// # Examples
 ///
@@ -52,7 +47,7 @@ impl Pattern {
     ///
     /// # Errors
     ///
-    /// [`InvalidPattern`] says what is wrong with the text.
+    /// [`InvalidPattern`] describes the problem.
     pub fn new(text: &str) -> Result<Self, InvalidPattern> {
         if text.len() > SUBJECT_BYTES_MAX {
             return Err(InvalidSubject::Length { bytes: text.len() }.into());
@@ -90,7 +85,7 @@ impl Pattern {
         &self.text
     }
 
-    /// Whether the pattern is one subject.
+    /// Whether the pattern matches exactly one subject.
     pub const fn is_exact(&self) -> bool {
         matches!(self.matcher, Matcher::Exact)
     }
@@ -104,10 +99,7 @@ impl Pattern {
         }
     }
 
-    /// Compares by specificity, the more specific first: exact subjects, then wildcards word by
-    /// word from the left, where a word is before `*` and `*` is before `>`, then expressions. Of
-    /// two different patterns with wildcards that match one subject, one is always before the
-    /// other.
+    /// Orders by specificity, most specific first: exact subjects, then wildcard patterns, then regular expressions. Wildcard patterns compare word by word from the left: a literal, then `*`, then `>`. Two different wildcard patterns that match the same subject never tie.
     fn compare_specificity(&self, other: &Self) -> Ordering {
         match (&self.matcher, &other.matcher) {
             (Matcher::Words(a), Matcher::Words(b)) => {
@@ -118,7 +110,7 @@ impl Pattern {
     }
 }
 
-/// Two patterns are the same if they are written the same, in the same syntax.
+/// Two patterns are equal if they have the same text and the same syntax.
 impl PartialEq for Pattern {
     fn eq(&self, other: &Self) -> bool {
         self.text == other.text && self.matcher.rank() == other.matcher.rank()
@@ -127,7 +119,7 @@ impl PartialEq for Pattern {
 
 impl Eq for Pattern {}
 
-/// Why a text is no pattern.
+/// Why a string is not a valid pattern.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidPattern {
@@ -137,10 +129,10 @@ pub enum InvalidPattern {
     /// The expression is too long.
     #[error("a regular expression of {bytes} bytes is over the limit of {REGEX_BYTES_MAX}")]
     RegexLength {
-        /// Bytes it has.
+        /// Its length.
         bytes: usize,
     },
-    /// What stands beside the wildcards could not be in a subject.
+    /// A literal part of the pattern is not valid in a subject.
     #[error(transparent)]
     Subject(#[from] InvalidSubject),
     /// `*` or `>` is part of a word, or `>` is not the last word.
@@ -154,17 +146,17 @@ pub enum InvalidPattern {
 /// What a handler is registered for.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Verb {
-    /// Requests, which want a reply.
+    /// Requests, which expect a reply.
     Request,
-    /// Ticks, which do not.
+    /// Ticks, which are one-way.
     Tick,
 }
 
-/// Names a registered handler. Never reused; ids go up in the order of registration.
+/// Identifies a registered handler. Ids increase in registration order and are never reused.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct HandlerId(u64);
 
-/// Handlers by verb and subject. `H` is whatever the caller calls.
+/// A registry of handlers by verb and subject. `H` is the caller's handler type.
 #[derive(Debug)]
 pub struct Handlers<H> {
     requests: Table<H>,
@@ -182,8 +174,7 @@ impl<H> Handlers<H> {
     ///
     /// # Errors
     ///
-    /// [`AlreadyRegistered`]: there is a request handler with this very pattern. Ticks take any
-    /// number of handlers.
+    /// [`AlreadyRegistered`]: a request handler with the same pattern exists. Ticks allow any number of handlers.
     pub fn insert(
         &mut self,
         verb: Verb,
@@ -210,23 +201,21 @@ impl<H> Handlers<H> {
         Ok(id)
     }
 
-    /// Removes a handler. None if it was removed before.
+    /// Removes a handler. Returns `None` if it was already removed.
     ///
     /// Takes time linear in the number of handlers.
     pub fn remove(&mut self, id: HandlerId) -> Option<H> {
         self.requests.remove(id).or_else(|| self.ticks.remove(id))
     }
 
-    /// The handler of requests for `subject`: that of the exact subject, else of the most specific
-    /// pattern with wildcards (the first difference from the left decides: a word, then `*`, then
-    /// `>`), else of the expression that was registered first.
+    /// The request handler for `subject`. An exact match wins, then the most specific wildcard pattern (the first difference from the left decides: a literal, then `*`, then `>`), then the earliest registered regular expression.
     pub fn request_handler(&self, subject: &str) -> Option<(HandlerId, &H)> {
         let exact = self.requests.exact(subject).first();
         let entry = exact.or_else(|| self.requests.matching(subject).next())?;
         Some((entry.id, &entry.handler))
     }
 
-    /// All handlers of ticks for `subject`, in the order of registration.
+    /// All tick handlers for `subject`, in registration order.
     pub fn tick_handlers(&self, subject: &str) -> impl Iterator<Item = (HandlerId, &H)> {
         let mut exact = self.ticks.exact(subject).iter().peekable();
         let mut matching = self.ticks.matching(subject).peekable();
@@ -248,9 +237,9 @@ impl<H> Default for Handlers<H> {
     }
 }
 
-/// Another request handler has this very pattern. Nothing was registered.
+/// Another request handler has the same pattern. Nothing was registered.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("a request handler for {pattern:?} is registered already")]
+#[error("a request handler for {pattern:?} is already registered")]
 pub struct AlreadyRegistered {
     /// The pattern.
     pub pattern: String,

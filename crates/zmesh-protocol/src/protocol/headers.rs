@@ -1,30 +1,28 @@
-//! Headers: a few texts beside the payload, such as `traceparent` or the name of a tenant.
+//! Headers: string metadata sent with the payload, such as `traceparent` or a tenant name.
 //!
-//! Names are those of HTTP: ASCII, and upper or lower case makes no difference. Each has one value, and they are
-//! kept in the order of their names, so that two sets with the same headers are the same bytes.
+//! Names follow HTTP: they are ASCII and case-insensitive. Each name has one value, and headers are sorted by name, so equal sets have equal encodings.
 //!
 //! ```text
 //! headers   (name bytes u8 | name | value bytes u16 | value)...
 //! ```
 //!
-//! Pure. Invariant: what is in a [`Headers`] keeps every rule and limit of this module.
+//! Pure. Invariant: a [`Headers`] value satisfies every rule and limit of this module.
 
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The most headers of one message.
+/// Maximum number of headers per message.
 pub const HEADERS_MAX: usize = 64;
-/// The most bytes of all headers of one message, with three for each of them besides its name and value.
+/// Maximum total size of a message's headers. Each counts as its name and value plus three bytes.
 pub const HEADERS_BYTES_MAX: usize = 8 * 1024;
-/// The most bytes of a name.
+/// Maximum length of a header name.
 pub const HEADER_NAME_BYTES_MAX: usize = 255;
 
-/// Texts beside the payload of a message, by name. Cheap to clone.
+/// Named string values sent with the payload of a message. Cheap to clone.
 ///
-/// Names are as in HTTP, and in lower case here, however they were written. A name has one value: to set it again
-/// replaces it. Values are any text without control characters other than tabs.
+/// Names follow HTTP and are normalized to lower case. Each name has one value; setting it again replaces it. Values may be any string without control characters other than tabs.
 ///
 /// # Examples
 ///
@@ -44,11 +42,11 @@ impl Headers {
         Self(None)
     }
 
-    /// Headers with these names and values; the last value of a name counts.
+    /// Builds headers from name-value pairs; the last value for a name wins.
     ///
     /// # Errors
     ///
-    /// As [`insert`](Self::insert).
+    /// The same as for [`insert`](Self::insert).
     pub fn from_pairs<N, V>(pairs: impl IntoIterator<Item = (N, V)>) -> Result<Self, InvalidHeader>
     where
         N: AsRef<str>,
@@ -65,7 +63,7 @@ impl Headers {
     ///
     /// # Errors
     ///
-    /// [`InvalidHeader`]: the name or the value is malformed, or there are too many. Nothing has changed.
+    /// [`InvalidHeader`]: the name or value is malformed, or a limit is exceeded. The headers are unchanged.
     pub fn insert(&mut self, name: &str, value: &str) -> Result<(), InvalidHeader> {
         let name = name.to_ascii_lowercase();
         check_name(&name)?;
@@ -89,32 +87,32 @@ impl Headers {
         self.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
-    /// All headers, in the order of their names.
+    /// All headers, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         Entries(self.as_bytes())
     }
 
-    /// How many there are.
+    /// The number of headers.
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// Whether there is none.
+    /// Whether there are no headers.
     pub const fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The bytes on the wire; none if there is no header.
+    /// The wire encoding; empty if there are no headers.
     #[doc(hidden)]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_deref().unwrap_or_default()
     }
 
-    /// Reads headers. There is at least one, and no other bytes mean the same.
+    /// Decodes headers. Accepts only the canonical encoding of at least one header.
     ///
     /// # Errors
     ///
-    /// [`InvalidHeader`]: the bytes break a rule or a limit.
+    /// [`InvalidHeader`]: the bytes violate a rule or a limit.
     #[doc(hidden)]
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidHeader> {
         let mut entries = Entries(bytes);
@@ -135,11 +133,11 @@ impl Headers {
     }
 }
 
-/// Why something cannot be a header.
+/// Why a header is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidHeader {
-    /// The bytes are not those of headers.
+    /// The encoded headers are malformed.
     #[error("the headers are damaged")]
     Damaged,
     /// The name is malformed.
@@ -150,16 +148,16 @@ pub enum InvalidHeader {
         /// The name.
         name: String,
     },
-    /// All headers together are too large.
+    /// The total size of the headers exceeds the limit.
     #[error("headers of {bytes} bytes are over the limit of {HEADERS_BYTES_MAX} for one message")]
     TooLarge {
-        /// Bytes of all headers.
+        /// The total size.
         bytes: usize,
     },
-    /// There are too many.
+    /// There are too many headers.
     #[error("{count} headers are over the limit of {HEADERS_MAX} for one message")]
     TooMany {
-        /// How many there are.
+        /// The number of headers.
         count: usize,
     },
     /// A value has control characters.
@@ -189,7 +187,7 @@ impl<'de> Deserialize<'de> for Headers {
     }
 }
 
-/// Reads one header after the other, and stops where the bytes are none.
+/// Iterates over encoded headers, stopping at the end or at malformed bytes.
 struct Entries<'a>(&'a [u8]);
 
 impl<'a> Iterator for Entries<'a> {
@@ -206,7 +204,7 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Bytes of a header besides its name and value.
+/// Encoding overhead per header.
 const ENTRY_BYTES: usize = 3;
 
 fn put(out: &mut Vec<u8>, name: &str, value: &str) -> Result<(), InvalidHeader> {
@@ -219,8 +217,9 @@ fn put(out: &mut Vec<u8>, name: &str, value: &str) -> Result<(), InvalidHeader> 
 }
 
 fn check_name(name: &str) -> Result<(), InvalidHeader> {
-    let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    match (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_of_name) {
+    let is_name_byte =
+        |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
+    match (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_name_byte) {
         true => Ok(()),
         false => Err(InvalidHeader::Name { name: name.chars().take(64).collect() }),
     }
@@ -247,7 +246,7 @@ mod tests {
 
     use super::*;
 
-    /// A program may write names as it likes and in any order, and gets one value for each.
+    /// Names may be written in any case and order, and each has one value.
     #[test]
     fn names_are_found_in_any_case_and_have_one_value() {
         let mut headers =
@@ -262,7 +261,7 @@ mod tests {
         assert_eq!(format!("{headers:?}"), r#"{"a": "", "b": "ü\t", "tenant": "c"}"#);
     }
 
-    /// Both sides of each limit, and nothing of a refused header stays.
+    /// Tests both sides of each limit. A rejected header leaves no trace.
     #[test]
     fn malformed_headers_and_those_above_a_limit_are_refused() {
         let mut headers = Headers::new();
@@ -289,9 +288,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever a stranger sends is refused, or is the only encoding of what it means.
+        /// Untrusted input is either rejected or a canonical encoding.
         #[test]
-        fn bytes_are_headers_in_one_way_only(
+        fn only_the_canonical_encoding_is_accepted(
             pairs in prop::collection::vec(("[a-zA-Z-]{1,3}", "\\PC{0,5}"), 1..9),
             cut in any::<prop::sample::Index>(),
             changed in any::<(prop::sample::Index, u8)>(),

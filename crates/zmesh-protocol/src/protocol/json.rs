@@ -1,4 +1,4 @@
-//! Payloads as people type and read them: JSON for MessagePack, text or base64 for bytes.
+//! Human-readable payloads: JSON for MessagePack, and text or base64 for raw bytes.
 
 use std::fmt;
 
@@ -10,8 +10,7 @@ use serde_json::{Map, Number, Value, json};
 use super::envelope::Format;
 use super::payload;
 
-/// A payload as one JSON value: MessagePack is converted; bytes are a text, or an object with
-/// `base64` if they are none.
+/// Converts a payload to JSON. MessagePack is converted structurally. Raw bytes become a string, or an object with a `base64` field if they are not UTF-8.
 pub fn to_json(format: Format, bytes: &[u8]) -> Value {
     match format {
         Format::MessagePack => match payload::decode::<Json>(bytes) {
@@ -29,7 +28,7 @@ fn of_bytes(bytes: &[u8]) -> Value {
     }
 }
 
-/// Bytes as JSON has them, and how they are written there.
+/// Encodes bytes as a JSON string, and returns it with the name of the encoding used.
 pub fn encoded(bytes: &[u8]) -> (String, &'static str) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (text.to_owned(), "utf-8"),
@@ -37,37 +36,38 @@ pub fn encoded(bytes: &[u8]) -> (String, &'static str) {
     }
 }
 
-/// How bytes are written as text.
+/// How bytes are represented as text.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Deserialize)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum Coding {
-    /// As they are.
+    /// Plain UTF-8 text.
     #[default]
     #[serde(rename = "utf-8")]
     #[cfg_attr(feature = "clap", value(name = "utf-8"))]
     Utf8,
-    /// In base64, for what is no text.
+    /// Base64, for binary data.
     #[serde(rename = "base64")]
     #[cfg_attr(feature = "clap", value(name = "base64"))]
     Base64,
 }
 
 impl Coding {
-    /// The bytes that a text stands for.
+    /// Decodes `text` to bytes.
     ///
     /// # Errors
     ///
-    /// It is no base64, and why.
+    /// A description of why the text is not valid base64.
     pub fn decode(self, text: &str) -> Result<Vec<u8>, String> {
         match self {
-            Self::Base64 => STANDARD.decode(text).map_err(|error| format!("no base64: {error}")),
+            Self::Base64 => {
+                STANDARD.decode(text).map_err(|error| format!("invalid base64: {error}"))
+            }
             Self::Utf8 => Ok(text.as_bytes().to_vec()),
         }
     }
 }
 
-/// Any MessagePack value as JSON. What JSON has not is written in what it has: bytes as above, keys
-/// that are no texts as their JSON.
+/// Any MessagePack value as JSON. Binary values are converted like raw payloads, and non-string map keys become their JSON text.
 struct Json(Value);
 
 impl<'de> Deserialize<'de> for Json {
@@ -159,7 +159,7 @@ mod tests {
         }
     }
 
-    /// Whatever a node sends is printed as something; only lossless where JSON can say it.
+    /// Every payload is printable, but the conversion is lossless only where JSON can express the value.
     #[test]
     fn message_pack_becomes_json() {
         let value = json!({ "a": [1, -2, 0.5, null, true, "x"] });

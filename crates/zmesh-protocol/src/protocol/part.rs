@@ -1,12 +1,10 @@
-//! Parts: one large envelope in several frames.
+//! Parts: one large envelope fragmented across several frames.
 //!
-//! Over a slow line a large envelope takes longer than a peer may be silent. Some transports show their user, and
-//! count for themselves, only whole frames. A node with such a transport says so by a label, and gets large
-//! envelopes in parts, each of which is a sign of life. `docs/internals/wire.md` has the layout.
+//! On a slow connection, a large envelope can take longer than a peer's idle timeout. Some transports expose, and count as activity, only whole frames. A node with such a transport advertises a label and then receives large envelopes in parts, each of which counts as activity. `docs/internals/wire.md` documents the layout.
 //!
 //! ```text
 //!  0 magic "ZP"   2 version   3 zero
-//!  4 bytes of the envelope    8 where this part begins in it
+//!  4 size of the envelope     8 offset of this part
 //! 12 the part, then the end of the frame
 //! ```
 //!
@@ -14,11 +12,10 @@
 
 use bytes::Bytes;
 
-/// The label by which a node asks for parts.
+/// The label with which a node requests parts.
 #[doc(hidden)]
 pub const PARTS_LABEL: &str = "_parts";
-/// The most bytes of an envelope in one part, and in a frame of its own for whoever asks for parts. At 26 kbit/s
-/// such a frame takes 10 s, the default ghost timeout.
+/// Maximum envelope bytes per part, and the largest envelope sent unfragmented to a node that requests parts. At 26 kbit/s such a frame takes 10 s, the default ghost timeout.
 pub(crate) const PART_BYTES_MAX: usize = 32 * 1024;
 
 const HEADER_BYTES: usize = 12;
@@ -29,23 +26,23 @@ const VERSION: [u8; 2] = [1, 0];
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct Part {
-    /// Bytes of the whole envelope.
+    /// The size of the whole envelope.
     #[doc(hidden)]
     pub total: usize,
-    /// Where the part begins in it.
+    /// The offset of this part in the envelope.
     pub(crate) at: usize,
-    /// The part.
+    /// The contents of this part.
     pub(crate) bytes: Bytes,
 }
 
 impl Part {
-    /// The part of `envelope` that begins at `at`. It is empty only at the end.
+    /// The part of `envelope` at offset `at`. It is empty only at the end.
     pub(crate) fn of(envelope: &Bytes, at: usize) -> Self {
         let end = envelope.len().min(at + PART_BYTES_MAX);
         Self { total: envelope.len(), at, bytes: envelope.slice(at..end) }
     }
 
-    /// Where the next part begins.
+    /// The offset of the next part.
     pub(crate) fn end(&self) -> usize {
         self.at + self.bytes.len()
     }
@@ -59,7 +56,7 @@ impl Part {
     ///
     /// # Panics
     ///
-    /// If the envelope has 4 GiB or more, which no limit allows.
+    /// If the envelope is 4 GiB or larger, which no limit allows.
     pub(crate) fn encode(&self) -> Bytes {
         let number = |bytes: usize| u32::try_from(bytes).expect("limits are below 4 GiB");
         let mut frame = Vec::with_capacity(HEADER_BYTES + self.bytes.len());
@@ -71,7 +68,7 @@ impl Part {
         frame.into()
     }
 
-    /// Takes a received frame apart; none if it is no part, or none that makes sense.
+    /// Decodes a received frame; `None` if it is not a valid part.
     #[doc(hidden)]
     pub fn decode(frame: &Bytes) -> Option<Self> {
         let header: &[u8; HEADER_BYTES] = frame.first_chunk()?;
@@ -88,9 +85,9 @@ impl Part {
 mod tests {
     use super::*;
 
-    /// Put together, the parts are the envelope, and none is larger than it may be.
+    /// The parts reassemble into the envelope, and none exceeds the size limit.
     #[test]
-    fn parts_are_the_whole() {
+    fn parts_reassemble_into_the_envelope() {
         for bytes in [1, PART_BYTES_MAX, PART_BYTES_MAX + 1, 3 * PART_BYTES_MAX + 7] {
             let envelope: Bytes = (0..251_u8).cycle().take(bytes).collect();
             let mut whole = Vec::new();
@@ -113,13 +110,13 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_no_part() {
+    fn invalid_parts_are_rejected() {
         let frame = |text: &'static [u8]| Part::decode(&Bytes::from_static(text));
         assert!(frame(b"ZP\x01\0\x03\0\0\0\0\0\0\0abc").is_some());
         assert_eq!(frame(b"ZP\x01\0\x02\0\0\0\0\0\0\0abc"), None, "longer than the envelope");
         assert_eq!(frame(b"ZP\x01\0\x03\0\0\0\x01\0\0\0abc"), None, "beyond its end");
         assert_eq!(frame(b"ZP\x01\0\x03\0\0\0\x03\0\0\0"), None, "empty");
-        assert_eq!(frame(b"ZP\x01\0\x03\0\0\0\0\0\0"), None, "cut");
+        assert_eq!(frame(b"ZP\x01\0\x03\0\0\0\0\0\0"), None, "truncated");
         assert_eq!(frame(b"ZP\x02\0\x03\0\0\0\0\0\0\0abc"), None, "another version");
         assert_eq!(frame(b"ZM\x01\0\x03\0\0\0\0\0\0\0abc"), None, "an envelope");
     }

@@ -1,13 +1,8 @@
 //! Payloads: any serde type as one MessagePack value, checked before serde sees it.
 //!
-//! A deserializer trusts its input more than a network deserves: a value nested ten thousand deep
-//! overflows the stack inside a recursive type, and 16 MiB of `nil` become hundreds of MiB of
-//! values. [`check`] walks the bytes first, without recursion and without allocation, and lets
-//! through only one well-formed value of bounded depth and element count. Fields and enum variants
-//! go by name, so that sender and receiver may each have their own order, more fields or fewer.
-//! Structs that come as arrays, in the order of their fields, are read as well.
+//! A deserializer trusts its input too much for network data: a value nested ten thousand deep overflows the stack in a recursive type, and 16 MiB of `nil` expand to hundreds of MiB of values. [`check`] scans the bytes first, without recursion or allocation, and accepts only one well-formed value of bounded depth and element count. Fields and enum variants are encoded by name, so sender and receiver may order them differently or have more or fewer fields. Structs encoded as arrays in field order are decoded as well.
 //!
-//! Pure. Invariant: what [`encode`] returns, [`check`] accepts.
+//! Pure. Invariant: [`check`] accepts everything that [`encode`] returns.
 
 mod encoder;
 
@@ -17,24 +12,19 @@ use serde::{Deserialize, Serialize};
 
 use encoder::Encoder;
 
-/// How deep arrays, maps and enum variants may be nested.
+/// Maximum nesting depth of arrays, maps and enum variants.
 pub const DEPTH_MAX: usize = 128;
-/// How many elements all arrays and maps may hold together; a map entry counts twice.
+/// Maximum total number of elements in all arrays and maps; a map entry counts twice.
 pub const ELEMENTS_MAX: u64 = 1 << 20;
 
 /// Encodes a value as MessagePack, structs as maps.
 ///
-/// What would not arrive as it is, is an error here wherever the value alone shows it. That leaves
-/// what only the receiver's type knows: serde reads no 128-bit numbers in tagged and untagged enums,
-/// and takes types for text there that are written shorter, such as `IpAddr`. Decoding fails then.
+/// A value that would not round-trip is an error here, whenever that can be detected from the value alone. Some cases depend on the receiver's type and fail at decoding instead: in tagged and untagged enums, serde cannot read 128-bit numbers, and expects the text form of types that have a compact form, such as `IpAddr`.
 ///
 /// # Errors
 ///
-/// - [`PayloadError::Encode`]: the type refuses to be serialized; or the value holds a `Some(None)`
-///   or `Some(())`, which would arrive as `None`, or a 128-bit number in a flattened field.
-/// - [`PayloadError::Depth`], [`PayloadError::Elements`]: a receiver would refuse the value. The
-///   bytes of a `Vec<u8>` do not count where it is long, except in tagged, untagged and flattened
-///   types; those of a type that serializes as bytes never do.
+/// - [`PayloadError::Encode`]: serialization failed; or the value contains a `Some(None)` or `Some(())`, which would arrive as `None`, or a 128-bit number in a flattened field.
+/// - [`PayloadError::Depth`], [`PayloadError::Elements`]: a receiver would reject the value. The bytes of a long `Vec<u8>` do not count as elements, except in tagged, untagged and flattened types; those of a type that serializes as bytes never do.
 ///
 /// # Examples
 ///
@@ -58,7 +48,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, PayloadError>
     }
 }
 
-/// Decodes one MessagePack value, which may borrow texts and byte strings from `bytes`.
+/// Decodes one MessagePack value, which may borrow strings and byte strings from `bytes`.
 ///
 /// # Errors
 ///
@@ -69,14 +59,13 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, PayloadError
     rmp_serde::from_slice(bytes).map_err(|error| PayloadError::Decode(error.to_string()))
 }
 
-/// Checks that `bytes` are exactly one well-formed MessagePack value within [`DEPTH_MAX`] and
-/// [`ELEMENTS_MAX`], in time linear in their number and without allocating.
+/// Checks that `bytes` are exactly one well-formed MessagePack value within [`DEPTH_MAX`] and [`ELEMENTS_MAX`], in linear time and without allocating.
 ///
-/// Texts are not checked to be UTF-8; the type that is decoded does that.
+/// Strings are not validated as UTF-8; the decoded type does that.
 ///
 /// # Errors
 ///
-/// [`PayloadError`] says which rule the bytes break.
+/// [`PayloadError`] names the violated rule.
 pub fn check(bytes: &[u8]) -> Result<(), PayloadError> {
     let mut scan = Scan { rest: bytes, elements: 0, open: [0; DEPTH_MAX], depth: 0 };
     loop {
@@ -91,11 +80,11 @@ pub fn check(bytes: &[u8]) -> Result<(), PayloadError> {
     }
 }
 
-/// Why bytes are not a payload, or a value cannot be one.
+/// Why a payload cannot be decoded or encoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PayloadError {
-    /// The bytes are well-formed but are not a value of the type that is wanted.
+    /// The bytes are well-formed but are not a value of the requested type.
     #[error("the payload is not of the expected type: {0}")]
     Decode(String),
     /// The value is nested too deep.
@@ -104,22 +93,22 @@ pub enum PayloadError {
     /// Arrays and maps have too many elements.
     #[error("the payload has more than {ELEMENTS_MAX} elements")]
     Elements,
-    /// The type refuses to be serialized.
+    /// The value cannot be serialized.
     #[error("the value cannot be encoded: {0}")]
     Encode(String),
-    /// A length declares more than there is, or the value ends too early.
-    #[error("the payload ends before the value does")]
+    /// A declared length exceeds the input, or the value is truncated.
+    #[error("the payload is truncated")]
     Length,
     /// The byte 0xc1, which MessagePack never uses.
-    #[error("the payload has a byte that begins no value")]
+    #[error("the payload has an invalid MessagePack marker")]
     Marker,
-    /// The bytes are raw: only the application knows what they are.
+    /// The payload is raw bytes, which only the application can interpret.
     #[error("the payload is raw bytes, not MessagePack")]
     NotMessagePack,
-    /// There is something behind the value.
+    /// There are bytes after the value.
     #[error("{bytes} bytes follow the payload's value")]
     Trailing {
-        /// How many bytes follow.
+        /// The number of trailing bytes.
         bytes: usize,
     },
 }
@@ -146,8 +135,7 @@ impl serde::ser::Error for PayloadError {
     }
 }
 
-/// A walk over one value. `open[..depth]` holds how many elements each open container still wants;
-/// between two values every one of them is at least 1.
+/// A scan over one value. `open[..depth]` holds the number of elements that each open container still expects; between two values, each is at least 1.
 struct Scan<'a> {
     rest: &'a [u8],
     elements: u64,
@@ -156,7 +144,7 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Reads one scalar, or the head of one container.
+    /// Reads one scalar or one container header.
     fn value(&mut self) -> Result<(), PayloadError> {
         let marker = self.take::<1>()?[0];
         match marker {
@@ -166,11 +154,11 @@ impl Scan<'_> {
             0x90..=0x9f => self.open(u64::from(marker & 0x0f)),
             0xa0..=0xbf => self.skip(u64::from(marker & 0x1f)),
             0xc1 => Err(PayloadError::Marker),
-            // Byte strings and texts with a length of 1, 2 or 4 bytes.
+            // Byte strings and strings with a length field of 1, 2 or 4 bytes.
             0xc4 | 0xd9 => self.length8().and_then(|bytes| self.skip(bytes)),
             0xc5 | 0xda => self.length16().and_then(|bytes| self.skip(bytes)),
             0xc6 | 0xdb => self.length32().and_then(|bytes| self.skip(bytes)),
-            // Extensions: a type byte and then as much as the length says.
+            // Extensions: a type byte, then data of the declared length.
             0xc7 => self.length8().and_then(|bytes| self.skip(1 + bytes)),
             0xc8 => self.length16().and_then(|bytes| self.skip(1 + bytes)),
             0xc9 => self.length32().and_then(|bytes| self.skip(1 + bytes)),
@@ -187,8 +175,7 @@ impl Scan<'_> {
         }
     }
 
-    /// Opens a container of `elements` values. Every element has at least one byte, so a count
-    /// that the rest cannot hold is refused at once.
+    /// Opens a container of `elements` values. Every element takes at least one byte, so a count that exceeds the remaining input is rejected immediately.
     fn open(&mut self, elements: u64) -> Result<(), PayloadError> {
         if elements > self.rest.len() as u64 {
             return Err(PayloadError::Length);
@@ -199,14 +186,13 @@ impl Scan<'_> {
         if self.depth == DEPTH_MAX {
             return Err(PayloadError::Depth);
         }
-        // One more for the head that was just read: `close` counts that off too.
+        // Add one for the header just read, which `close` also subtracts.
         self.open[self.depth] = elements + 1;
         self.depth += 1;
         Ok(())
     }
 
-    /// Counts off the value that was just read, and every container that it completes. Returns
-    /// whether a container is still open.
+    /// Subtracts the value just read, and every container that it completes. Returns whether a container is still open.
     fn close(&mut self) -> bool {
         while self.depth > 0 {
             let wanted = &mut self.open[self.depth - 1];

@@ -1,16 +1,10 @@
-//! Requests in flight: which replies are awaited, from whom and until when.
+//! In-flight requests: which replies are expected, on which route and by which deadline.
 //!
-//! A reply finds its request by an id that is a slot and a generation, so that finding it is one
-//! index and one comparison, and a reply that comes late or twice finds a slot that has moved on.
-//! A ticket is what the caller wants back: a channel in the node, a number in a test.
+//! A request id consists of a slot and a generation, so matching a reply takes one index and one comparison, and a late or duplicate reply finds a newer generation. A ticket is the caller's per-request data: a channel in the node, a number in a test.
 //!
-//! Deadlines are kept in a heap from which answered requests are removed lazily: at once when they
-//! come to the top, and all together when they outnumber the others two to one. A lost link is
-//! found by a scan over the slots, because links are lost rarely and requests are made often.
+//! Deadlines are kept in a heap. Completed requests are removed from it lazily: immediately when they reach the top, and in bulk when they outnumber the live ones two to one. The requests of a lost link are found by scanning the slots, because lost links are rare and requests are frequent.
 //!
-//! Pure: time enters as `now`. Everything comes out in an order that depends on the calls alone.
-//! Invariants: the top of the heap, if any, is a request in flight; every ticket leaves exactly
-//! once.
+//! Pure: time is passed in as `now`, and output order depends only on the calls. Invariants: the top of the heap, if any, is an in-flight request; every ticket is returned exactly once.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -21,15 +15,14 @@ use crate::id::RequestId;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// Answered requests that may stay in the heap however few are in flight, so that a small heap is
-/// not swept all the time.
+/// Completed requests that may always remain in the heap, so that a small heap is not swept constantly.
 const STALE_MIN: usize = 64;
 
-/// Requests in flight. See the [module](self).
+/// The table of in-flight requests. The [module documentation](self) describes its design.
 #[derive(Debug)]
 pub struct Requests<T> {
     slots: Vec<Slot<T>>,
-    /// Slots without a request; the one that was freed last is used first, while it is in cache.
+    /// Free slots. The most recently freed one is reused first, while it is still in the CPU cache.
     free: Vec<u32>,
     deadlines: BinaryHeap<Reverse<(Time, RequestId)>>,
     limit: usize,
@@ -38,10 +31,9 @@ pub struct Requests<T> {
 }
 
 impl<T> Requests<T> {
-    /// Makes room for up to `limit` requests in flight. Memory grows with use, not with the limit.
+    /// Creates a table for up to `limit` in-flight requests. Memory grows with use, not with the limit.
     ///
-    /// Ids begin with `first_generation`; any number will do. An id comes back after 2^32 requests
-    /// through one slot at the earliest, hours at the highest rates.
+    /// Generations start at `first_generation`, which may be any number. An id repeats only after 2^32 requests through one slot, which takes hours at the highest rates.
     pub fn new(limit: usize, first_generation: u32) -> Self {
         Self {
             slots: Vec::new(),
@@ -53,11 +45,11 @@ impl<T> Requests<T> {
         }
     }
 
-    /// Adds a request that goes out on `route` and wants its reply before `deadline`.
+    /// Adds a request that is sent on `route` and expects its reply before `deadline`.
     ///
     /// # Errors
     ///
-    /// [`Full`] gives the ticket back when as many requests as allowed are in flight.
+    /// [`Full`] returns the ticket if the in-flight limit is reached.
     pub fn insert(
         &mut self,
         deadline: Time,
@@ -80,10 +72,9 @@ impl<T> Requests<T> {
         Ok(id)
     }
 
-    /// Takes the ticket of a request that was answered on `route`.
+    /// Removes a request whose reply arrived on `route`, and returns its ticket.
     ///
-    /// None if the request is not in flight (any more), or was sent on another route: a peer may
-    /// not answer for another. Such a request stays in flight. Both are counted.
+    /// Returns `None` if the request is not in flight, or if it was sent on another route, because one peer may not reply for another. A misrouted request stays in flight. Both cases are counted.
     pub fn complete(&mut self, id: RequestId, route: Route) -> Option<T> {
         match self.pending(id) {
             None => {
@@ -98,13 +89,12 @@ impl<T> Requests<T> {
         }
     }
 
-    /// Takes the ticket of a request whose caller has lost interest. A reply to it will be late.
+    /// Cancels a request and returns its ticket. A reply to it counts as late.
     pub fn cancel(&mut self, id: RequestId) -> Option<T> {
         self.remove(id)
     }
 
-    /// Takes the next request whose deadline has come, earliest deadline first; none when there
-    /// are no more. A deadline of exactly `now` has come.
+    /// Removes the next expired request, earliest deadline first; `None` if there is none. A deadline equal to `now` has expired.
     pub fn poll_expired(&mut self, now: Time) -> Option<(RequestId, T)> {
         let &Reverse((deadline, id)) = self.deadlines.peek()?;
         if deadline > now {
@@ -114,9 +104,9 @@ impl<T> Requests<T> {
         self.remove(id).map(|ticket| (id, ticket))
     }
 
-    /// Takes all requests that went out on a route that was lost, in the order of their slots.
+    /// Removes all requests that were sent on a lost route, in slot order.
     ///
-    /// Scans all slots: as many as were ever in flight at once.
+    /// This scans all slots, whose number is the peak number of in-flight requests.
     pub fn fail_route(&mut self, route: Route) -> Vec<(RequestId, T)> {
         let of_route = |slot: &Slot<T>| slot.pending.as_ref().is_some_and(|p| p.route == route);
         let ids: Vec<RequestId> = (0_u32..)
@@ -127,7 +117,7 @@ impl<T> Requests<T> {
         ids.into_iter().filter_map(|id| Some((id, self.remove(id)?))).collect()
     }
 
-    /// Takes all requests in flight, in the order of their slots.
+    /// Removes all in-flight requests, in slot order.
     pub fn drain(&mut self) -> Vec<(RequestId, T)> {
         let in_flight = |(index, slot): (u32, &Slot<T>)| {
             slot.pending.is_some().then(|| request_id(slot.generation, index))
@@ -146,7 +136,7 @@ impl<T> Requests<T> {
         self.deadlines.peek().map(|Reverse((deadline, _))| *deadline)
     }
 
-    /// The route a request in flight went out on.
+    /// The route on which an in-flight request was sent.
     pub fn route(&self, id: RequestId) -> Option<Route> {
         self.pending(id).map(|pending| pending.route)
     }
@@ -161,7 +151,7 @@ impl<T> Requests<T> {
         self.len() == 0
     }
 
-    /// What was counted since the start.
+    /// The cumulative counters.
     pub fn counters(&self) -> Counters {
         self.counters
     }
@@ -179,7 +169,7 @@ impl<T> Requests<T> {
             return None;
         }
         let pending = slot.pending.take()?;
-        // Generation 0 is left out, so that no id is `RequestId::NONE`.
+        // Skip generation 0, so that no id equals `RequestId::NONE`.
         slot.generation = slot.generation.wrapping_add(1).max(1);
         self.free.push(index);
         self.sweep_deadlines();
@@ -200,7 +190,7 @@ impl<T> Requests<T> {
     }
 }
 
-/// As many requests as allowed are in flight. Nothing was added.
+/// The in-flight limit is reached. Nothing was added.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("too many requests are in flight")]
 pub struct Full<T> {
@@ -208,20 +198,20 @@ pub struct Full<T> {
     pub ticket: T,
 }
 
-/// What [`Requests`] counted since the start.
+/// Cumulative counters of [`Requests`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
 pub struct Counters {
-    /// Requests whose deadline came before their reply.
+    /// Requests that expired before their reply arrived.
     pub expired: u64,
-    /// Replies to requests that were not in flight (any more): late, repeated or made up.
+    /// Replies to requests that were not in flight: late, duplicate or forged.
     pub replies_late: u64,
-    /// Replies that came from another peer than the one that was asked.
+    /// Replies from a different peer than the request was sent to.
     pub replies_misrouted: u64,
 }
 
 #[derive(Debug)]
 struct Slot<T> {
-    /// Goes up when a request leaves the slot, so an id names one request and not its successors.
+    /// Incremented when a request leaves the slot, so that an id never matches a later request.
     generation: u32,
     pending: Option<Pending<T>>,
 }

@@ -1,10 +1,8 @@
-//! System messages: what nodes tell each other about themselves.
+//! System messages: the handshake, heartbeats, labels and peer gossip.
 //!
-//! Each is a small struct, encoded as a MessagePack array, to which later builds may add elements.
-//! Lists and texts have limits, so that no message of a peer makes us keep more than a stated
-//! amount.
+//! Each is a small struct encoded as a MessagePack array, to which later builds may append elements. Lists and strings have limits, which bound the memory that a peer's message can occupy.
 //!
-//! Pure. Invariant: what [`System::decode`] returns keeps every limit of this module.
+//! Pure. Invariant: every message returned by [`System::decode`] is within the limits of this module.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,57 +18,56 @@ use super::payload::{self, PayloadError};
 use crate::id::{Incarnation, NodeId};
 use crate::transport::Address;
 
-/// The most labels a node may announce.
+/// Maximum number of labels that a node may announce.
 pub const LABELS_MAX: usize = 64;
-/// The most bytes of a label's name or value.
+/// Maximum length of a label's name or value.
 pub const LABEL_BYTES_MAX: usize = 256;
-/// The most bytes of a cluster name.
+/// Maximum length of a cluster name.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
-/// The most nodes in one gossip message.
+/// Maximum number of nodes in one gossip message.
 pub const KNOWN_PEERS_MAX: usize = 1_024;
 
-/// The most bytes of any system payload: above the largest that the other limits allow.
+/// Maximum size of any system payload; larger than anything the other limits allow.
 pub const SYSTEM_PAYLOAD_BYTES_MAX: usize = 512 * 1024;
 
-/// Facts a node announces about itself, such as `role` = `math`.
+/// Name-value pairs that a node announces about itself, such as `role` = `math`.
 ///
-/// Names that begin with `_` belong to the system.
+/// Names that start with `_` are reserved for the system.
 pub type Labels = BTreeMap<String, String>;
 
-/// What this build understands beyond the first release, one bit each: the last element of a greeting.
+/// Feature bits for what this build supports beyond the first release; sent as the last element of a handshake message.
 const FEATURES: u64 = HEADERS_FEATURE;
 /// Envelopes with [headers](super::headers).
 #[doc(hidden)]
 pub const HEADERS_FEATURE: u64 = 1;
 
-/// What the sender of a greeting understands beyond the first release; other bits than those of this module mean
-/// nothing here. Earlier builds do not say anything, and skip it in our greetings.
+/// The feature bits in the payload of a handshake message. Bits not defined in this module are meaningless to this build. Earlier builds send no bits, and skip them when they receive them.
 pub fn features(greeting: &[u8]) -> u64 {
     type Skipped = IgnoredAny;
     type Features = (Skipped, Skipped, Skipped, Skipped, Skipped, Skipped, Skipped, u64);
-    known::<Features>(greeting).map_or(0, |greeting| greeting.7)
+    decode_known::<Features>(greeting).map_or(0, |greeting| greeting.7)
 }
 
 /// A system message, by the kind of its envelope.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum System {
-    /// Either side leaves on purpose.
+    /// Either side: a graceful disconnect.
     Goodbye,
-    /// Dialer to listener: our identity, and the request to join.
+    /// Dialer to listener: the dialer's identity and a request to join.
     Hello(Greeting),
-    /// Server to client: I do not know you (any more); greet me again.
+    /// Listener to dialer: the dialer is unknown and must repeat the handshake.
     HelloAgain,
-    /// Either side: these are my labels from now on.
+    /// Either side: the sender's new labels.
     Labels(LabelsUpdate),
-    /// Either side: nodes that I know and that can be dialed.
+    /// Either side: dialable nodes known to the sender.
     Peers(KnownPeers),
-    /// Client to server: I am alive; are you?
+    /// Dialer to listener: a heartbeat.
     Ping(Ping),
-    /// Server to client: I am alive.
+    /// Listener to dialer: the reply to a heartbeat.
     Pong(Ping),
-    /// Server to client: you may not join.
+    /// Listener to dialer: the handshake is rejected.
     Refuse(Refusal),
-    /// Listener to dialer: you have joined, and this is our identity.
+    /// Listener to dialer: the handshake is accepted; carries the listener's identity.
     Welcome(Greeting),
 }
 
@@ -92,8 +89,7 @@ impl System {
 
     /// Encodes the message: the kind of its envelope and the payload.
     ///
-    /// The limits are the sender's to keep; a receiver drops what breaks them. [`System::check`]
-    /// tells whether a message does.
+    /// The sender must respect the limits, because a receiver drops messages that exceed them. Use [`System::check`] to verify a message.
     pub fn encode(&self) -> (Kind, Vec<u8>) {
         let payload = match self {
             Self::Goodbye | Self::HelloAgain => Vec::new(),
@@ -110,22 +106,21 @@ impl System {
     ///
     /// # Errors
     ///
-    /// [`SystemError`]: the message must be dropped. A greeting that fails here is answered with
-    /// [`RefuseReason::Malformed`].
+    /// [`SystemError`]: the message must be dropped. A handshake message that fails here is rejected with [`RefuseReason::Malformed`].
     pub fn decode(kind: Kind, payload: &[u8]) -> Result<Self, SystemError> {
         if payload.len() > SYSTEM_PAYLOAD_BYTES_MAX {
             return Err(SystemError::TooLarge { bytes: payload.len() });
         }
         let message = match kind {
             Kind::Goodbye => without_body(Self::Goodbye, payload)?,
-            Kind::Hello => Self::Hello(known(payload)?),
+            Kind::Hello => Self::Hello(decode_known(payload)?),
             Kind::HelloAgain => without_body(Self::HelloAgain, payload)?,
-            Kind::Labels => Self::Labels(known(payload)?),
-            Kind::Peers => Self::Peers(known(payload)?),
-            Kind::Ping => Self::Ping(known(payload)?),
-            Kind::Pong => Self::Pong(known(payload)?),
-            Kind::Refuse => Self::Refuse(known(payload)?),
-            Kind::Welcome => Self::Welcome(known(payload)?),
+            Kind::Labels => Self::Labels(decode_known(payload)?),
+            Kind::Peers => Self::Peers(decode_known(payload)?),
+            Kind::Ping => Self::Ping(decode_known(payload)?),
+            Kind::Pong => Self::Pong(decode_known(payload)?),
+            Kind::Refuse => Self::Refuse(decode_known(payload)?),
+            Kind::Welcome => Self::Welcome(decode_known(payload)?),
             Kind::Error | Kind::Reply | Kind::Request | Kind::Tick => {
                 return Err(SystemError::NotSystem(kind));
             }
@@ -138,7 +133,7 @@ impl System {
     ///
     /// # Errors
     ///
-    /// [`SystemError`] says which limit the message breaks.
+    /// [`SystemError`] names the exceeded limit.
     pub fn check(&self) -> Result<(), SystemError> {
         match self {
             Self::Hello(greeting) | Self::Welcome(greeting) => greeting.check(),
@@ -166,33 +161,33 @@ impl Greeting {
     }
 }
 
-/// Why a system message is refused.
+/// Why a system message is rejected.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SystemError {
     /// The name of the cluster is too long.
     #[error("a cluster name of {bytes} bytes is over the limit of {CLUSTER_NAME_BYTES_MAX}")]
     ClusterName {
-        /// Bytes of the name.
+        /// The length of the name.
         bytes: usize,
     },
-    /// An incarnation is zero, which stands for "not known".
+    /// An incarnation is zero, which is reserved for "unknown".
     #[error("an incarnation may not be zero")]
     Incarnation,
     /// A label's name or value is too long.
     #[error("a label of {bytes} bytes is over the limit of {LABEL_BYTES_MAX}")]
     LabelBytes {
-        /// Bytes of the name or value.
+        /// The length of the name or value.
         bytes: usize,
     },
     /// There are too many labels.
     #[error("{count} labels are over the limit of {LABELS_MAX}")]
     Labels {
-        /// How many there are.
+        /// The number of labels.
         count: usize,
     },
-    /// The kind is an application's.
-    #[error("{0:?} is no system message")]
+    /// The kind is an application message kind.
+    #[error("{0:?} is not a system message")]
     NotSystem(Kind),
     /// The payload is not the MessagePack array of this kind.
     #[error(transparent)]
@@ -200,13 +195,13 @@ pub enum SystemError {
     /// There are too many known peers.
     #[error("{count} peers are over the limit of {KNOWN_PEERS_MAX}")]
     Peers {
-        /// How many there are.
+        /// The number of peers.
         count: usize,
     },
     /// The payload is larger than any system message.
     #[error("a payload of {bytes} bytes is over the limit of {SYSTEM_PAYLOAD_BYTES_MAX}")]
     TooLarge {
-        /// Bytes of the payload.
+        /// The size of the payload.
         bytes: usize,
     },
 }
@@ -214,32 +209,32 @@ pub enum SystemError {
 /// The identity of a node, which both sides of a handshake send.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Greeting {
-    /// The version of the protocol the sender speaks.
+    /// The sender's protocol version.
     pub version: u8,
     /// The mesh the sender belongs to.
     pub cluster: String,
-    /// Its name.
+    /// The sender's name.
     pub node: NodeId,
-    /// Its incarnation.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// Where it can be dialed; none for a node that only dials.
+    /// The sender's dialable address; `None` if it does not listen.
     pub address: Option<Address>,
-    /// Its labels.
+    /// The sender's labels.
     pub labels: Labels,
-    /// How often that has changed in this life [default: 0].
+    /// How many times the labels have changed in this incarnation [default: 0].
     #[serde(default)]
     pub revision: u64,
 }
 
 impl Greeting {
-    /// The fields in their order, and behind them what this build understands.
+    /// Encodes the fields in order, followed by this build's feature bits.
     fn to_array(&self) -> Vec<u8> {
         let Self { version, cluster, node, incarnation, address, labels, revision } = self;
         to_array(&(version, cluster, node, incarnation, address, labels, revision, FEATURES))
     }
 }
 
-/// Labels that changed at run time. A lower revision than the last one is old news.
+/// Labels that changed at run time. An update with a lower revision than the last is stale.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LabelsUpdate {
     /// Counts the changes in one incarnation, from 1.
@@ -248,7 +243,7 @@ pub struct LabelsUpdate {
     pub labels: Labels,
 }
 
-/// Nodes that the sender knows, so that one address is enough to find the mesh.
+/// Nodes known to the sender, so that one seed address is enough to discover the mesh.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct KnownPeers {
     /// At most [`KNOWN_PEERS_MAX`].
@@ -266,18 +261,15 @@ pub struct KnownPeer {
     pub address: Address,
 }
 
-/// A sign of life. The answer carries the same number.
+/// A heartbeat. The reply carries the same number.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Ping {
     /// Counts the pings of one link, from 1.
     pub number: u64,
-    /// How often the labels of the sender have changed [default: 0]. A receiver that knows of fewer changes
-    /// has missed one, and greets again.
+    /// How many times the sender's labels have changed [default: 0]. A receiver with a lower revision has missed an update, and repeats the handshake.
     #[serde(default)]
     pub revision: u64,
-    /// How many ticks the sender has sent to the receiver so far [default: 0], over all links that the same
-    /// one of the two incarnations has dialed. The number is filled in when the message is sent; ticks that
-    /// have not arrived before it are lost.
+    /// The number of ticks the sender has sent to the receiver so far [default: 0], summed over all links between these two incarnations that were dialed by the same side. It is filled in at send time; ticks that have not arrived before this message are lost.
     #[serde(default)]
     pub ticks: u64,
 }
@@ -286,8 +278,8 @@ pub struct Ping {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RefuseReason {
-    /// The server has as many clients as it takes.
-    #[error("the node takes no more peers")]
+    /// The listener has reached its peer limit.
+    #[error("the node accepts no more peers")]
     Capacity,
     /// The nodes belong to different meshes.
     #[error("the node belongs to another cluster")]
@@ -295,25 +287,25 @@ pub enum RefuseReason {
     /// Another live node has this id.
     #[error("another node with this id has joined")]
     DuplicateId,
-    /// The name is not that of the key.
+    /// The node's name is not allowed for its key.
     #[error("the key is not allowed under this name")]
     Key,
     /// The node dialed itself.
     #[error("the node dialed itself")]
     Itself,
-    /// The greeting breaks a limit of the protocol.
-    #[error("the greeting is malformed")]
+    /// The handshake message violates a protocol limit.
+    #[error("the handshake is malformed")]
     Malformed,
     /// A newer incarnation of the node has joined.
     #[error("a newer incarnation of this node has joined")]
     Stale,
-    /// The application refused.
+    /// The application rejected the peer.
     #[error("the application refused")]
     Application,
-    /// The versions of the protocol have nothing in common.
+    /// The nodes have no protocol version in common.
     #[error("the node speaks another version of the protocol")]
     Version,
-    /// The server is stopping.
+    /// The listener is stopping.
     #[error("the node is stopping")]
     Stopping,
 }
@@ -321,7 +313,7 @@ pub enum RefuseReason {
 /// The body of a refusal.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Refusal {
-    /// Why.
+    /// Why the handshake was rejected.
     pub reason: RefuseReason,
 }
 
@@ -343,9 +335,8 @@ fn check_labels(labels: &Labels) -> Result<(), SystemError> {
     }
 }
 
-/// Decodes the elements that this build knows, of an array that may have more: a later one adds its
-/// own behind them, and nodes of both share a mesh while one replaces the other.
-fn known<T: DeserializeOwned>(payload: &[u8]) -> Result<T, PayloadError> {
+/// Decodes the leading array elements that this build knows and skips the rest. Later builds append elements, and both share a mesh during a rolling upgrade.
+fn decode_known<T: DeserializeOwned>(payload: &[u8]) -> Result<T, PayloadError> {
     payload::decode(payload).map(|Known(message)| message)
 }
 
@@ -381,7 +372,7 @@ fn without_body(message: System, payload: &[u8]) -> Result<System, SystemError> 
 }
 
 fn to_array<T: Serialize>(body: &T) -> Vec<u8> {
-    rmp_serde::to_vec(body).expect("numbers, texts, lists and maps always encode")
+    rmp_serde::to_vec(body).expect("numbers, strings, lists and maps always encode")
 }
 
 #[cfg(test)]

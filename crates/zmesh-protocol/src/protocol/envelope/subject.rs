@@ -1,7 +1,6 @@
-//! Subjects: what requests and ticks are addressed to.
+//! Subjects: the names that requests and ticks are addressed to.
 //!
-//! The rules are narrow, so that a subject can be a metric's label, a log field or part of a
-//! pattern without escaping.
+//! The syntax is strict, so that a subject can be a metric label, a log field or part of a pattern without escaping.
 //!
 //! Pure. Invariant: a subject is empty or has passed [`Subject::check`].
 
@@ -9,7 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// The most bytes of a subject: its length is one byte of the header.
+/// Maximum subject length, which must fit one byte of the header.
 pub const SUBJECT_BYTES_MAX: usize = 255;
 
 /// A subject: up to 255 bytes of dotted words, such as `math.sum`.
@@ -30,21 +29,21 @@ pub const SUBJECT_BYTES_MAX: usize = 255;
 pub struct Subject(Bytes);
 
 impl Subject {
-    /// Checks `text` and makes a subject of it.
+    /// Validates `text` and creates a subject from it.
     ///
     /// # Errors
     ///
-    /// [`InvalidSubject`] says what is wrong with the text.
+    /// [`InvalidSubject`] describes the problem.
     pub fn new(text: &str) -> Result<Self, InvalidSubject> {
         Self::check(text.as_bytes())?;
         Ok(Self(Bytes::copy_from_slice(text.as_bytes())))
     }
 
-    /// Checks `text` without keeping it.
+    /// Validates `text` without allocating.
     ///
     /// # Errors
     ///
-    /// [`InvalidSubject`] says what is wrong with the text.
+    /// [`InvalidSubject`] describes the problem.
     pub fn check(text: &[u8]) -> Result<(), InvalidSubject> {
         if text.is_empty() || text.len() > SUBJECT_BYTES_MAX {
             return Err(InvalidSubject::Length { bytes: text.len() });
@@ -64,7 +63,7 @@ impl Subject {
 
     /// The subject as text.
     pub fn as_str(&self) -> &str {
-        // Checked to be ASCII when it was made, so the default is never taken.
+        // Validated as ASCII at construction, so the default is never used.
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 
@@ -78,12 +77,12 @@ impl Subject {
         self.0.is_empty()
     }
 
-    /// Whether the subject belongs to the system: it begins with `_`.
+    /// Whether this is a system subject, which starts with `_`.
     pub fn is_system(&self) -> bool {
         self.0.first() == Some(&b'_')
     }
 
-    /// Checks the bytes of a received frame and keeps them without copying.
+    /// Validates the subject bytes of a received frame and keeps them without copying.
     pub(super) fn from_wire(bytes: Bytes) -> Result<Self, InvalidSubject> {
         Self::check(&bytes)?;
         Ok(Self(bytes))
@@ -96,23 +95,23 @@ impl fmt::Display for Subject {
     }
 }
 
-/// Why a text is no subject.
+/// Why a string is not a valid subject.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidSubject {
-    /// It has a space, a control character, a character outside ASCII, `*` or `>`.
-    #[error("a subject may not hold the byte {byte:#04x}")]
+    /// The subject contains a space, a control character, a non-ASCII character, `*` or `>`.
+    #[error("a subject may not contain the byte {byte:#04x}")]
     Character {
         /// The first byte that is not allowed.
         byte: u8,
     },
-    /// It begins or ends with a dot or has two in a row.
+    /// The subject starts or ends with a dot, or has two in a row.
     #[error("a subject may not have an empty word")]
     EmptyWord,
-    /// It is empty or too long.
+    /// The subject is empty or too long.
     #[error("a subject must have 1 to {SUBJECT_BYTES_MAX} bytes, not {bytes}")]
     Length {
-        /// Bytes it has.
+        /// Its length.
         bytes: usize,
     },
 }

@@ -6,7 +6,7 @@ use super::*;
 
 const LIMITS: Limits = Limits { payload_bytes_max: 4096 };
 
-/// Writes the checksum that makes a forged frame pass the first test.
+/// Writes a valid checksum into a forged frame.
 fn seal(mut frame: Vec<u8>) -> Bytes {
     let sum = checksum(&frame).to_le_bytes();
     frame[CHECKSUM_AT..CHECKSUM_AT + CHECKSUM_BYTES].copy_from_slice(&sum);
@@ -29,7 +29,7 @@ fn request() -> Envelope {
     }
 }
 
-/// A request with one byte of it changed and the checksum made right again.
+/// Decodes a request with one byte changed and the checksum recomputed.
 fn forged(at: usize, byte: u8) -> Result<Envelope, EnvelopeError> {
     let mut frame = request().encode().to_vec();
     frame[at] = byte;
@@ -78,7 +78,7 @@ prop_compose! {
 }
 
 proptest! {
-    /// Whatever is sent arrives as it was, in a frame of the size that was announced.
+    /// Every envelope round-trips, in a frame of the predicted size.
     #[test]
     fn envelopes_round_trip(envelope in envelopes()) {
         let frame = envelope.encode();
@@ -86,14 +86,13 @@ proptest! {
         prop_assert_eq!(Envelope::decode(&frame, &LIMITS), Ok(envelope));
     }
 
-    /// The input is whatever a stranger sends.
+    /// An unauthenticated peer can send arbitrary bytes.
     #[test]
     fn any_bytes_are_refused_without_panic(bytes: Vec<u8>) {
         prop_assert!(Envelope::decode(&bytes.into(), &LIMITS).is_err());
     }
 
-    /// Random bytes hardly get past the magic, so this gives them magic, version, lengths and
-    /// checksum. What is accepted must be the only encoding of what it means.
+    /// Random bytes rarely pass the magic check, so this supplies a valid magic, version, lengths and checksum. Anything accepted must be a canonical encoding.
     #[test]
     fn well_framed_bytes_are_refused_or_are_canonical(
         mut header: [u8; HEADER_BYTES],
@@ -118,7 +117,7 @@ proptest! {
         }
     }
 
-    /// A frame that was cut anywhere is refused, and one with a byte too many as well.
+    /// A frame that is truncated anywhere, or has an extra byte, is rejected.
     #[test]
     fn truncations_and_extensions_are_refused(envelope in envelopes()) {
         let frame = envelope.encode();
@@ -145,7 +144,7 @@ proptest! {
     }
 }
 
-/// Receiving must cost the frame and no more: subject and payload lie inside it.
+/// Decoding does not copy: subject and payload point into the frame.
 #[test]
 fn decoding_copies_neither_subject_nor_payload() {
     let frame = request().encode();
@@ -155,7 +154,7 @@ fn decoding_copies_neither_subject_nor_payload() {
     assert!(inside.contains(&envelope.payload.as_ptr()));
 }
 
-/// Each rule of the header has its own error, so that a counter says what is wrong out there.
+/// Each header rule has a distinct error, so that counters identify what peers are doing wrong.
 #[test]
 fn every_broken_rule_has_its_own_error() {
     let field = |kind, field| Err(EnvelopeError::Field { kind, field });
@@ -187,7 +186,7 @@ fn every_broken_rule_has_its_own_error() {
     assert_eq!(Envelope::decode(&short, &LIMITS), Err(EnvelopeError::Truncated { bytes: 47 }));
 }
 
-/// The longest length that a header can declare must not overflow anything on the way to refusal.
+/// The largest lengths that a header can declare are rejected without overflow.
 #[test]
 fn largest_declared_lengths_are_refused() {
     let mut frame = request().encode().to_vec();
@@ -213,7 +212,7 @@ fn payload_limit_is_inclusive() {
     );
 }
 
-/// Less than a millisecond left is not "no limit", and a century is not a second.
+/// Less than a millisecond must not become "no limit", and a huge duration must not wrap.
 #[test]
 fn time_left_rounds_up_and_saturates() {
     for (sent, received_ms) in [
@@ -244,7 +243,7 @@ fn subjects_are_dotted_words() {
     assert!(!Subject::default().is_system());
 }
 
-/// Numbers are a promise to other languages.
+/// Implementations in other languages depend on these numbers.
 #[test]
 fn kinds_round_trip_through_their_numbers() {
     let known: Vec<_> = (0..=255).filter_map(Kind::from_number).collect();

@@ -19,7 +19,7 @@ fn registry(verb: Verb, patterns: &[&'static str]) -> Handlers<&'static str> {
     handlers
 }
 
-/// The rules of NATS, which people know.
+/// Wildcards follow the familiar NATS rules.
 #[test]
 fn wildcards_match_whole_words() {
     for (text, matching, other) in [
@@ -40,7 +40,7 @@ fn wildcards_match_whole_words() {
     }
 }
 
-/// A pattern that could never match, or not as written, is a mistake to hear about at once.
+/// A pattern that could never match as written is rejected immediately.
 #[test]
 fn malformed_patterns_are_refused() {
     for bad in ["a*", "a.>.b", ">>", "a.b>", "*b.c"] {
@@ -59,7 +59,7 @@ fn malformed_patterns_are_refused() {
     assert!(Pattern::regex(&"a".repeat(REGEX_BYTES_MAX)).is_ok());
 }
 
-/// The answer must not depend on the order in which handlers were registered.
+/// The result must not depend on registration order.
 #[test]
 fn most_specific_request_handler_wins() {
     let by_specificity = ["a.b.c", "a.b.*", "a.b.>", "a.*.c", "a.*.*", "a.>", "*.b.c", "*.>", ">"];
@@ -93,7 +93,7 @@ fn expressions_come_after_wildcards() {
     }
 }
 
-/// Each tick handler is called, once, first come first.
+/// Each tick handler is called once, in registration order.
 #[test]
 fn tick_handlers_are_found_in_order_of_registration() {
     let all = ["a.>", "a.b", "regex:^a", "a.c", "a.b", "*.b", "a.b", ">"];
@@ -111,7 +111,7 @@ fn tick_handlers_are_found_in_order_of_registration() {
     assert_eq!(found(&handlers, "a.b"), ["a.>", "regex:^a", "a.b", "*.b", "a.b", ">"]);
 }
 
-/// Two handlers for one request would be a silent choice; verbs do not get in each other's way.
+/// Two handlers for one request pattern would be ambiguous. Request and tick handlers do not conflict.
 #[test]
 fn second_request_handler_with_the_same_pattern_is_refused() {
     for text in ["a.b", "a.*", "regex:a.b"] {
@@ -130,7 +130,7 @@ fn second_request_handler_with_the_same_pattern_is_refused() {
 }
 
 proptest! {
-    /// Against the same rule written as a regular expression.
+    /// Compares each wildcard pattern with the equivalent regular expression.
     #[test]
     fn wildcards_agree_with_their_expression(
         words in prop::collection::vec("[ab*]", 1..4),

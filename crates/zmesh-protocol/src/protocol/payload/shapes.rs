@@ -1,4 +1,4 @@
-//! Every shape that serde's derive can make arrives as it was sent, or is refused by its sender.
+//! Every shape that serde can derive either round-trips or is rejected by the sender.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -12,17 +12,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{ELEMENTS_MAX, PayloadError, check, decode, encode};
 
-/// Sends a value; what is read is the same, also by who takes structs for arrays and maps alike.
-fn trip<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
+/// Asserts that a value passes `check` and round-trips.
+fn round_trip<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
     let bytes = encode(value).unwrap_or_else(|error| panic!("{value:?}: {error}"));
     check(&bytes).unwrap_or_else(|error| panic!("{value:?}: {error}"));
     let read: T = decode(&bytes).unwrap_or_else(|error| panic!("{value:?}: {error}"));
     assert_eq!(read, *value);
 }
 
-/// As [`trip`], and what the released encoder made of the value, without names, is read as well.
-fn trip_both<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
-    trip(value);
+/// Like [`round_trip`], and also decodes the positional encoding of the released encoder.
+fn round_trip_both<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
+    round_trip(value);
     let by_position = rmp_serde::to_vec(value).unwrap();
     let read: T = decode(&by_position).unwrap_or_else(|error| panic!("{value:?}: {error}"));
     assert_eq!(read, *value, "by position");
@@ -233,56 +233,56 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn structs_arrive_as_they_were(
+    fn structs_round_trip(
         plain in plains(),
         left_out in left_outs(),
         (first, byte, inner) in any::<(i64, u8, Option<u16>)>(),
     ) {
-        trip_both(&plain);
-        trip(&left_out);
-        trip_both(&(Unit, Newtype(byte), Transparent { inner }));
-        trip_both(&Tuple(first, plain.maybe.clone(), Newtype(byte), Unit));
-        trip(&TaggedStruct { first, second: plain.text });
+        round_trip_both(&plain);
+        round_trip(&left_out);
+        round_trip_both(&(Unit, Newtype(byte), Transparent { inner }));
+        round_trip_both(&Tuple(first, plain.maybe.clone(), Newtype(byte), Unit));
+        round_trip(&TaggedStruct { first, second: plain.text });
     }
 
     #[test]
-    fn enums_arrive_as_they_were(
+    fn enums_round_trip(
         external in externals(),
         internal in internals(),
         adjacent in adjacents(),
         untagged in untagged(),
     ) {
-        trip(&external);
-        trip(&internal);
-        trip(&adjacent);
-        trip(&untagged);
+        round_trip(&external);
+        round_trip(&internal);
+        round_trip(&adjacent);
+        round_trip(&untagged);
     }
 
     #[test]
-    fn flattened_parts_arrive_as_they_were(
+    fn flattened_parts_round_trip(
         query: String,
         page in plains(),
         kind in externals(),
         rest in prop::collection::btree_map("[a-k]{1,5}", untagged(), 0..5),
     ) {
-        trip(&Flattened { query, page, kind, rest });
+        round_trip(&Flattened { query, page, kind, rest });
     }
 
     #[test]
-    fn collections_arrive_as_they_were(value in collections()) {
-        trip(&value);
+    fn collections_round_trip(value in collections()) {
+        round_trip(&value);
     }
 
     #[test]
-    fn types_of_the_standard_library_arrive_as_they_were(
+    fn types_of_the_standard_library_round_trip(
         (lasts, host, wide, wider, letter) in any::<(Duration, IpAddr, i128, u128, char)>(),
         small in prop::num::f32::ANY.prop_filter("equal to itself", |number| !number.is_nan()),
         large in prop::num::f64::ANY.prop_filter("equal to itself", |number| !number.is_nan()),
     ) {
-        trip_both(&Known { lasts, host, wide, wider, small, large, letter });
+        round_trip_both(&Known { lasts, host, wide, wider, small, large, letter });
     }
 
-    /// Programs in other languages, and the hashes of payloads, count on one way to write a value.
+    /// Other languages and payload hashes depend on a single encoding for each value.
     #[test]
     fn values_are_written_as_rmp_serde_writes_them(value in collections(), number: i64) {
         prop_assert_eq!(encode(&value).unwrap(), rmp_serde::to_vec_named(&value).unwrap());
@@ -290,7 +290,7 @@ proptest! {
     }
 }
 
-/// The next release of a service has fields in another order, more of them, and fewer.
+/// A new release of a service may reorder, add and remove fields.
 #[test]
 fn releases_of_a_type_read_each_other() {
     #[derive(Debug, Deserialize, PartialEq, Serialize)]
@@ -312,7 +312,7 @@ fn releases_of_a_type_read_each_other() {
     assert_eq!(new, New { from: "ada".into(), receiver: "bob".into(), added: None });
 }
 
-/// Sent from a buffer and read into slices of one.
+/// Encodes borrowed data, and decodes into slices of the input buffer.
 #[test]
 fn borrowed_data_is_sent_and_read() {
     #[derive(Debug, Deserialize, PartialEq, Serialize)]
@@ -333,7 +333,7 @@ fn borrowed_data_is_sent_and_read() {
     assert_eq!(read, Borrowed { text: "name", maybe: "other".into(), bytes: &[1, 200] });
 }
 
-/// They would arrive as `None`.
+/// Such values would be decoded as `None`.
 #[test]
 fn a_some_without_content_is_refused_by_the_sender() {
     #[derive(Serialize)]
@@ -342,12 +342,12 @@ fn a_some_without_content_is_refused_by_the_sender() {
     refused(&vec![Some(())], "would arrive as None");
     refused(&Some(serde_json::Value::Null), "would arrive as None");
     refused(&(1, Some(Wrapper(None))), "would arrive as None");
-    trip(&Some(Some(3)));
-    trip(&None::<Option<u8>>);
-    trip(&Some(Unit));
+    round_trip(&Some(Some(3)));
+    round_trip(&None::<Option<u8>>);
+    round_trip(&Some(Unit));
 }
 
-/// serde sets flattened fields aside before it knows their types, and 128 bits have no place there.
+/// serde buffers flattened fields before it knows their types, and that buffer cannot hold 128-bit numbers.
 #[test]
 fn wide_numbers_of_flattened_fields_are_refused_by_the_sender() {
     #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -365,12 +365,12 @@ fn wide_numbers_of_flattened_fields_are_refused_by_the_sender() {
     refused(&Order { price, items: items.clone(), rest: Total { total: 1 } }, "128-bit number");
     let rest: BTreeMap<String, i128> = [("a".to_owned(), 1)].into();
     refused(&Order { price, items: items.clone(), rest }, "128-bit number");
-    trip(&Order { price, items, rest: Plain::default() });
+    round_trip(&Order { price, items, rest: Plain::default() });
 }
 
-/// serde reads what it has set aside as if it were for people, whatever the format says.
+/// serde decodes buffered fields as human-readable, regardless of the format.
 #[test]
-fn types_with_a_form_for_people_can_be_flattened() {
+fn types_with_a_human_readable_form_can_be_flattened() {
     let rest: BTreeMap<String, SocketAddr> = [("at".into(), "[::1]:7700".parse().unwrap())].into();
     #[derive(Debug, Deserialize, PartialEq, Serialize)]
     struct Service {
@@ -378,10 +378,10 @@ fn types_with_a_form_for_people_can_be_flattened() {
         #[serde(flatten)]
         rest: BTreeMap<String, SocketAddr>,
     }
-    trip(&Service { host: "127.0.0.1".parse().unwrap(), rest });
+    round_trip(&Service { host: "127.0.0.1".parse().unwrap(), rest });
 }
 
-/// A byte costs a receiver a byte, whatever serde calls it. Numbers that need more stay elements.
+/// A `u8` costs the receiver one byte, so it does not count as an element. Wider types still do.
 #[test]
 fn bytes_are_sent_up_to_the_limit_of_payloads() {
     let over = usize::try_from(ELEMENTS_MAX).unwrap() + 1;
@@ -389,7 +389,7 @@ fn bytes_are_sent_up_to_the_limit_of_payloads() {
     let sent = encode(&(1, &bytes)).unwrap();
     assert_eq!(sent.len(), bytes.len() + 7);
     assert!(decode::<(u8, Vec<u8>)>(&sent).unwrap() == (1, bytes));
-    trip(&(vec![vec![Some(7_u8); 2]; 3], vec![7_u8; over]));
+    round_trip(&(vec![vec![Some(7_u8); 2]; 3], vec![7_u8; over]));
     assert_eq!(encode(&vec![7_u16; over]), Err(PayloadError::Elements));
     assert_eq!(encode(&vec![Newtype(7); over]), Err(PayloadError::Elements));
     assert_eq!(encode(&vec![Some(7_u8); over]), Err(PayloadError::Elements));

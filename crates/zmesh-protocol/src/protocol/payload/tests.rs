@@ -14,7 +14,7 @@ enum Tree {
     Node(Box<Self>),
 }
 
-/// Runs on a stack as small as that of a thread in a crowded process, so that recursion shows.
+/// Runs a test on a small stack, so that unbounded recursion overflows it.
 fn on_a_small_stack(test: impl FnOnce() + Send + 'static) {
     let thread = std::thread::Builder::new().stack_size(256 * 1024).spawn(test).unwrap();
     thread.join().unwrap();
@@ -64,7 +64,7 @@ fn recursive_enum_never_reaches_serde_too_deep() {
     });
 }
 
-/// What a receiver would refuse is refused by the sender, where the bug is.
+/// The sender rejects what a receiver would reject, so that the error appears where the bug is.
 #[test]
 fn encode_refuses_what_a_receiver_would_refuse() {
     let too_deep = (0..=DEPTH_MAX).fold(Tree::Leaf, |tree, _| Tree::Node(Box::new(tree)));
@@ -73,7 +73,7 @@ fn encode_refuses_what_a_receiver_would_refuse() {
     assert!(matches!(encode(&too_many), Err(PayloadError::Elements)));
 }
 
-/// A length is a promise that must be kept before anybody reserves memory for it.
+/// A declared length must be verified before any memory is reserved for it.
 #[test]
 fn lengths_beyond_the_bytes_are_refused() {
     on_a_small_stack(|| {
@@ -124,7 +124,7 @@ fn trailing_bytes_are_refused() {
     assert!(matches!(decode::<u64>(&[]), Err(PayloadError::Length)));
 }
 
-/// Text from a peer becomes file names and keys: it must be text, and a node id must be one.
+/// Strings from peers become file names and keys, so they must be valid UTF-8 and valid node ids.
 #[test]
 fn invalid_text_is_refused_by_the_type() {
     assert!(matches!(decode::<String>(b"\xa2\xff\xfe"), Err(PayloadError::Decode(_))));
@@ -133,7 +133,7 @@ fn invalid_text_is_refused_by_the_type() {
     assert!(matches!(decode::<NodeId>(b"\xa4../b"), Err(PayloadError::Decode(_))));
 }
 
-/// Numbers at the ends of their ranges arrive as they are or not at all.
+/// Extreme numbers decode exactly or fail.
 #[test]
 fn extreme_numbers_do_not_wrap() {
     let max = encode(&u64::MAX).unwrap();
@@ -148,11 +148,11 @@ fn extreme_numbers_do_not_wrap() {
     assert!(matches!(decode::<u64>(&nan), Err(PayloadError::Decode(_))));
 }
 
-/// One value for every marker byte, so that no length of a format is wrong in the walk.
+/// Checks the scanned length of one value for every marker byte.
 #[test]
 fn every_marker_has_the_length_of_the_format() {
     for marker in 0..=0xff_u8 {
-        // What follows: a length of zero where there is one, then zeros, which are numbers.
+        // Follow the marker with zeros, which act as a zero length or as small numbers.
         let lengths: Vec<usize> = (1..64)
             .filter(|&len| check(&[&[marker][..], &vec![0; len - 1]].concat()).is_ok())
             .collect();
@@ -192,7 +192,7 @@ prop_compose! {
 }
 
 proptest! {
-    /// The walk agrees with rmp-serde about where every value ends.
+    /// The scan agrees with rmp-serde about where every value ends.
     #[test]
     fn values_round_trip_and_every_truncation_fails(value in samples()) {
         let bytes = encode(&value).unwrap();
@@ -202,7 +202,7 @@ proptest! {
         }
     }
 
-    /// The input is whatever a peer sends.
+    /// A peer can send arbitrary bytes.
     #[test]
     fn any_bytes_are_refused_or_accepted_without_panic(bytes: Vec<u8>) {
         let well_formed = check(&bytes).is_ok();

@@ -28,7 +28,7 @@ fn reply_is_accepted_once() {
     assert_eq!(requests.complete(second, A), Some("second"));
 }
 
-/// A peer that guesses ids must not be able to answer for another, nor to stop its answer.
+/// A peer that guesses ids must not be able to reply for another peer or suppress its reply.
 #[test]
 fn reply_from_another_route_is_not_accepted() {
     let mut requests = Requests::new(8, 1);
@@ -39,7 +39,7 @@ fn reply_from_another_route_is_not_accepted() {
     assert_eq!(requests.complete(id, A), Some(()));
 }
 
-/// Ids that were never given out come from strangers.
+/// A hostile peer can send ids that were never issued.
 #[test]
 fn unknown_ids_are_late_replies() {
     let mut requests = Requests::<()>::new(8, 1);
@@ -50,7 +50,7 @@ fn unknown_ids_are_late_replies() {
     assert_eq!(requests.counters().replies_late, 4);
 }
 
-/// The timer asks once, and each request expires once, in the order of deadlines.
+/// Each request expires exactly once, in deadline order.
 #[test]
 fn requests_expire_in_order_and_not_early() {
     let mut requests = Requests::new(8, 1);
@@ -68,7 +68,7 @@ fn requests_expire_in_order_and_not_early() {
     assert_eq!(requests.complete(early, B), None);
 }
 
-/// A lost link fails what was sent on it, at once, and nothing else.
+/// A lost link immediately fails its own requests and no others.
 #[test]
 fn lost_route_fails_its_requests_only() {
     let mut requests = Requests::new(8, 1);
@@ -80,7 +80,7 @@ fn lost_route_fails_its_requests_only() {
     assert_eq!(requests.complete(ids[1], B), Some(B));
 }
 
-/// The ticket comes back, and a reply makes room for another.
+/// A rejected insert returns the ticket, and a reply frees capacity.
 #[test]
 fn limit_holds_and_gives_the_ticket_back() {
     let mut requests = Requests::new(2, 1);
@@ -91,8 +91,7 @@ fn limit_holds_and_gives_the_ticket_back() {
     assert!(requests.insert(at(5), A, 3).is_ok());
 }
 
-/// 300,000 requests a second with five seconds each must not keep 1.5 million dead deadlines, even
-/// behind one request that stays.
+/// 300,000 requests per second with a five-second timeout must not keep 1.5 million stale deadlines, even behind one long-lived request.
 #[test]
 fn answered_requests_do_not_pile_up_in_the_heap() {
     let mut requests = Requests::new(1_000, 1);
@@ -108,7 +107,7 @@ fn answered_requests_do_not_pile_up_in_the_heap() {
     assert_eq!(requests.deadlines.len(), 0);
 }
 
-/// When generations wrap, no request gets the id that stands for "no request".
+/// When generations wrap, no request gets the id that means "no request".
 #[test]
 fn no_id_is_none_even_when_generations_wrap() {
     for first_generation in [0, u32::MAX] {
@@ -146,8 +145,7 @@ fn route(is_a: bool) -> Route {
 }
 
 proptest! {
-    /// Against a model that is an ordered map: every ticket leaves once, for the right reason, and
-    /// deadlines are those of the requests in flight.
+    /// Checks against an ordered map: every ticket is returned once, for the right reason, and the deadlines are those of the in-flight requests.
     #[test]
     fn behaves_like_an_ordered_map(steps in steps()) {
         let mut requests = Requests::new(40, 7);
@@ -191,7 +189,7 @@ proptest! {
                     let deadline = now + Duration::from_secs(after);
                     match requests.insert(deadline, route(is_a), ticket) {
                         Ok(id) => {
-                            prop_assert!(!given.contains(&id), "an id came back");
+                            prop_assert!(!given.contains(&id), "an id was reused");
                             given.push(id);
                             model.insert(id, (deadline, route(is_a), ticket));
                         }

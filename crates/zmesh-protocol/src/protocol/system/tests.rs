@@ -42,7 +42,7 @@ fn decoded(message: &System) -> Result<System, SystemError> {
     System::decode(kind, &payload)
 }
 
-/// Each message survives the wire, and only whole: cut short or extended it is refused.
+/// Each message round-trips, and is rejected if truncated or extended.
 #[test]
 fn messages_round_trip_and_only_whole() {
     for message in every_message() {
@@ -56,8 +56,7 @@ fn messages_round_trip_and_only_whole() {
     }
 }
 
-/// Every kind is either a system message or an error, never a panic.
-/// What a later build adds behind what this one knows changes nothing of it.
+/// Elements that a later build appends do not affect the known ones.
 #[test]
 fn further_elements_are_skipped() {
     for message in every_message() {
@@ -70,6 +69,7 @@ fn further_elements_are_skipped() {
     }
 }
 
+/// Decoding an application kind is an error, never a panic.
 #[test]
 fn kinds_of_the_application_are_refused() {
     let is_not_system = |kind| matches!(System::decode(kind, &[]), Err(SystemError::NotSystem(_)));
@@ -114,7 +114,7 @@ fn largest_gossip_fits() {
     assert!(matches!(System::decode(Kind::Peers, &payload), Err(SystemError::TooLarge { .. })));
 }
 
-/// An incarnation of zero would match every envelope that is not meant for anybody.
+/// A zero incarnation would match every envelope whose receiver is unknown.
 #[test]
 fn incarnation_zero_is_refused() {
     let zero = Incarnation::UNKNOWN;
