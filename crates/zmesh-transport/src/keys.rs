@@ -1,9 +1,6 @@
 //! Keys: how a node proves its identity, and which other nodes it accepts.
 //!
-//! A node has a [`KeyPair`] of Curve25519. Its public half follows the `#` in its
-//! [`Address`](crate::transport::Address), so that a node that dials it knows which key to expect. An [`AllowList`] says
-//! which keys may connect, under which names and in which [`Role`]. With both, links use CURVE (ZeroMQ RFC
-//! 26/CurveZMQ): encrypted, authenticated in both directions, with fresh keys for every connection.
+//! A node has a Curve25519 [`KeyPair`]. The public key follows the `#` in its [`Address`](crate::transport::Address), so that a dialer knows which key to expect. An [`AllowList`] defines which keys may connect, under which names and in which [`Role`]. With both, links use CURVE (ZeroMQ RFC 26/CurveZMQ): encrypted and mutually authenticated, with new session keys for every connection.
 //!
 //! Keys are written in hexadecimal, not in ZeroMQ's Z85, which has characters with a special meaning in
 //! shells, addresses and lists.
@@ -21,7 +18,7 @@ pub use file::{KeyFileError, read_allow_list, read_key_pair, read_sound_allow_li
 #[cfg(feature = "write-keys")]
 pub use write::{put_in_allow_list, write_key_pair};
 
-/// Bytes of a key, public or secret.
+/// The length of a public or secret key.
 pub const KEY_BYTES: usize = 32;
 
 /// The public half of a [`KeyPair`], by which others identify its owner.
@@ -89,11 +86,11 @@ pub struct KeyPair {
 }
 
 impl KeyPair {
-    /// A new pair, from the system's source of randomness.
+    /// Generates a key pair from the system's random number generator.
     ///
     /// # Errors
     ///
-    /// [`InvalidKey::NoRandomness`]: the system has none.
+    /// [`InvalidKey::NoRandomness`]: the generator is unavailable.
     pub fn generate() -> Result<Self, InvalidKey> {
         let mut secret = zeroize::Zeroizing::new([0; KEY_BYTES]);
         getrandom::fill(&mut *secret)
@@ -101,11 +98,11 @@ impl KeyPair {
         Self::from_secret(&*secret)
     }
 
-    /// The pair of this secret key.
+    /// Derives the key pair from a secret key.
     ///
     /// # Errors
     ///
-    /// [`InvalidKey`]: the bytes are not 32, or all of them are zero.
+    /// [`InvalidKey`]: the input is not 32 bytes long, or is all zeros.
     pub fn from_secret(secret: &[u8]) -> Result<Self, InvalidKey> {
         let secret = crypto_box::SecretKey::from(key_bytes(secret)?);
         let public = PublicKey(*secret.public_key().as_bytes());
@@ -117,7 +114,7 @@ impl KeyPair {
         self.public
     }
 
-    /// The secret half, for what encrypts with it.
+    /// The secret key, for the encryption code.
     pub(crate) const fn secret(&self) -> &crypto_box::SecretKey {
         &self.secret
     }
@@ -129,33 +126,31 @@ impl fmt::Debug for KeyPair {
     }
 }
 
-/// Why something is no key.
+/// Why a key is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidKey {
     /// Not 64 hexadecimal digits.
     #[error("a key has 64 hexadecimal digits")]
     Digits,
-    /// The system gives no randomness to make a key of.
-    #[error("the system gives no randomness: {0}")]
+    /// The system's random number generator is unavailable.
+    #[error("the system's random number generator failed: {0}")]
     NoRandomness(String),
-    /// What is encrypted for this key can be read by everybody: it is one of the few points of Curve25519 with a small
-    /// order, which no secret key has.
-    #[error("this key is nobody's, and would protect nothing")]
+    /// The key is one of the few low-order points of Curve25519. No secret key produces it, and anyone can read data encrypted for it.
+    #[error("this is a weak key and would protect nothing")]
     Weak,
     /// All bytes are zero, which is not a valid key.
-    #[error("a key of zeros is nobody's")]
+    #[error("a key must not be all zeros")]
     Zeros,
 }
 
-/// Whether a public key makes the same shared secret with every secret key, as libsodium tells it: its point has a
-/// small order.
+/// Whether a public key is a low-order point, which yields the same shared secret with every secret key. This is the same check as in libsodium.
 fn is_weak(public: &[u8; KEY_BYTES]) -> bool {
     let mut point = *public;
     // Curve25519 ignores the highest bit.
     point[KEY_BYTES - 1] &= 0x7f;
     let ends_in_ones = point[1..KEY_BYTES - 1].iter().all(|byte| *byte == 0xff);
-    // 0 and 1, and the prime less 1, the prime, and 1 more, which are the same numbers in other words.
+    // Check 0, 1 and p - 1, and also p and p + 1, which are non-canonical encodings of 0 and 1.
     let is_small = point[0] <= 1 && point[1..].iter().all(|byte| *byte == 0);
     let is_prime =
         (0xec..=0xee).contains(&point[0]) && ends_in_ones && point[KEY_BYTES - 1] == 0x7f;

@@ -1,6 +1,6 @@
 //! The allow-list: which keys may connect, under which names and in which roles.
 //!
-//! Pure: time enters as the time of day.
+//! Pure: the wall-clock time is passed in.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,21 +11,21 @@ use std::time::SystemTime;
 use super::PublicKey;
 use crate::id::NodeId;
 
-/// The most bytes that an allow-list may have as text.
+/// Maximum size of an allow-list file.
 pub const ALLOW_LIST_BYTES_MAX: usize = 8 << 20;
 
-/// What the owner of a key may do; each role may do what the ones before it may.
+/// What the owner of a key may do. Each role includes the permissions of the preceding ones.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Serialize)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Nothing: the key was revoked, whatever other lines say.
+    /// No access: the key is revoked, regardless of other lines.
     Revoked,
     /// Requests and ticks, and reading and writing keys and logs.
     Client,
-    /// Everything, including changes of members.
+    /// Everything, including membership changes.
     Admin,
-    /// A node of the mesh: is dialed, and replicates.
+    /// A node of the mesh, which can be dialed and can replicate.
     Peer,
 }
 
@@ -48,24 +48,23 @@ impl fmt::Display for Role {
     }
 }
 
-/// The word of a line that allows a node to hand on messages of others.
+/// The keyword of a line that allows a node to relay messages from other nodes.
 const SPEAKS_FOR: &str = "speaks-for";
 
 /// One line of an [`AllowList`].
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Allowed {
-    /// Whose key it is. A peer joins under this name only; of the others, several processes may
-    /// share the key, under this name and under any that the list does not have.
+    /// The key's owner. A peer may join only under this name. For other roles, several processes may share the key, under this name or any name that is not on the list.
     pub node: NodeId,
     /// What its owner may do.
     pub role: Role,
-    /// The end of the time in which the key is good; none for no end.
+    /// When the key expires; `None` if it never does.
     #[serde(serialize_with = "as_text")]
     pub until: Option<SystemTime>,
 }
 
 impl Allowed {
-    /// The line of a list for `key`.
+    /// Formats the allow-list line for `key`.
     pub(super) fn line(&self, key: &PublicKey) -> String {
         let Self { node, role, until } = self;
         match until {
@@ -77,17 +76,15 @@ impl Allowed {
     }
 }
 
-/// The keys that may come in. A node may have several, such as an old and a new one.
+/// The keys that may connect. A node may have several, such as an old and a new one.
 ///
-/// As text, each line is `NAME ROLE KEY [UNTIL]`, such as `b peer 8f…  2027-01-31T00:00:00Z`;
-/// empty lines and what follows a `#` mean nothing. A key may stand in several lines that say the same.
+/// In the text format, each line is `NAME ROLE KEY [UNTIL]`, such as `b peer 8f…  2027-01-31T00:00:00Z`. Empty lines and comments starting with `#` are ignored. A key may appear on several lines if they agree.
 ///
-/// A line `NAME speaks-for NAMES` allows a node to hand on messages of others, which it has seen and this one has not:
-/// that of a [site](crate::site) or a hub. The names are separated by spaces; `*` at the end of one stands for anything.
+/// A line `NAME speaks-for NAMES` allows a node, typically a [site](crate::site) node or a hub, to relay messages from nodes that it has seen and this node has not. The names are separated by spaces, and a trailing `*` is a wildcard.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct AllowList {
     keys: BTreeMap<PublicKey, Allowed>,
-    /// Who may speak for whom: names, or beginnings of names with a `*` behind them.
+    /// For each relaying node, the names it may relay for; a trailing `*` makes a name a prefix.
     speakers: BTreeMap<NodeId, BTreeSet<Box<str>>>,
 }
 
@@ -102,7 +99,7 @@ impl AllowList {
         self.keys.get(key)
     }
 
-    /// What the owner of `key` may do; nothing if the list does not have it.
+    /// The role of `key`; [`Role::Revoked`] if it is not on the list.
     pub fn role(&self, key: &PublicKey) -> Role {
         self.get(key).map_or(Role::Revoked, |allowed| allowed.role)
     }
@@ -119,15 +116,15 @@ impl AllowList {
         }
     }
 
-    /// Allows `node` to hand on messages of nodes with this name, or with this beginning if a `*` follows.
+    /// Allows `node` to relay messages from the node called `names`, or from all nodes with that prefix if it ends in `*`.
     ///
     /// # Errors
     ///
-    /// Why `names` is neither.
+    /// A description of why `names` is not a valid name or prefix.
     pub fn allow_to_speak_for(&mut self, node: NodeId, names: &str) -> Result<(), String> {
-        let begin = names.strip_suffix('*').unwrap_or(names);
-        if !begin.is_empty() {
-            NodeId::new(begin).map_err(|error| format!("name {names:?}: {error}"))?;
+        let prefix = names.strip_suffix('*').unwrap_or(names);
+        if !prefix.is_empty() {
+            NodeId::new(prefix).map_err(|error| format!("name {names:?}: {error}"))?;
         }
         if names.is_empty() {
             return Err("a name is missing".to_owned());
@@ -136,17 +133,17 @@ impl AllowList {
         Ok(())
     }
 
-    /// Whether `speaker` may hand on messages of `node`.
+    /// Whether `speaker` may relay messages from `node`.
     pub fn speaks_for(&self, speaker: &NodeId, node: &NodeId) -> bool {
         let is_meant = |names: &str| match names.strip_suffix('*') {
-            Some(begin) => node.as_str().starts_with(begin),
+            Some(prefix) => node.as_str().starts_with(prefix),
             None => node.as_str() == names,
         };
         speaker == node
             || self.speakers.get(speaker).is_some_and(|all| all.iter().any(|names| is_meant(names)))
     }
 
-    /// The list as it is at `now`: without the keys whose time is over.
+    /// The list without the keys that have expired at `now`.
     #[must_use]
     pub fn at(&self, now: SystemTime) -> Self {
         let good = |allowed: &Allowed| allowed.until.is_none_or(|until| now < until);
@@ -155,16 +152,16 @@ impl AllowList {
         Self { keys, speakers: self.speakers.clone() }
     }
 
-    /// Reads a list of which some lines may be wrong, and says which they are.
+    /// Parses a list that may contain invalid lines, and returns those lines' errors too.
     ///
-    /// The other lines count. But a key that stands in a wrong line is revoked, whatever else is said of it:
-    /// the line may be there to revoke it. So is one of which two lines say different things.
-    #[expect(clippy::missing_panics_doc, reason = "the name is one")]
+    /// Valid lines take effect. A key that appears on an invalid line is revoked regardless of other lines, because that line may have been meant to revoke it. So is a key with two conflicting lines.
+    #[expect(clippy::missing_panics_doc, reason = "the literal is a valid name")]
     pub fn read_sound(text: &str) -> (Self, Vec<InvalidAllowList>) {
         let (mut list, mut wrong, mut revoked) = (Self::default(), Vec::new(), Vec::new());
         for (number, line) in text.lines().enumerate() {
-            let said = line.split_once('#').map_or(line, |(said, _)| said);
-            let words: Vec<&str> = said.split(is_blank).filter(|word| !word.is_empty()).collect();
+            let content = line.split_once('#').map_or(line, |(content, _)| content);
+            let words: Vec<&str> =
+                content.split(is_blank).filter(|word| !word.is_empty()).collect();
             if words.is_empty() {
                 continue;
             }
@@ -179,7 +176,7 @@ impl AllowList {
             let reason = match entry(&words) {
                 Ok((key, allowed)) => match list.keys.entry(key) {
                     Entry::Occupied(known) if *known.get() != allowed => {
-                        format!("key {key} is there twice")
+                        format!("key {key} is listed twice")
                     }
                     Entry::Occupied(_) => continue,
                     Entry::Vacant(free) => {
@@ -190,11 +187,11 @@ impl AllowList {
                 Err(reason) => reason,
             };
             wrong.push(InvalidAllowList { line: number + 1, reason });
-            let digits = said.split(|character: char| !character.is_ascii_hexdigit());
+            let digits = content.split(|character: char| !character.is_ascii_hexdigit());
             revoked.extend(digits.filter_map(|digits| digits.parse::<PublicKey>().ok()));
         }
         for key in revoked {
-            let unknown = || NodeId::new("unknown").expect("a name");
+            let unknown = || NodeId::new("unknown").expect("a valid name");
             let node = list.get(&key).map_or_else(unknown, |allowed| allowed.node.clone());
             list.insert(key, Allowed { node, role: Role::Revoked, until: None });
         }
@@ -204,7 +201,7 @@ impl AllowList {
     fn read_speaker(&mut self, speaker: &str, names: &[&str]) -> Result<(), String> {
         let node = NodeId::new(speaker).map_err(|error| format!("name {speaker:?}: {error}"))?;
         if names.is_empty() {
-            return Err(format!("whom {speaker} speaks for is missing"));
+            return Err(format!("the names that {speaker} speaks for are missing"));
         }
         names.iter().try_for_each(|names| self.allow_to_speak_for(node.clone(), names))
     }
@@ -234,7 +231,7 @@ impl FromStr for AllowList {
     }
 }
 
-/// Also what nobody sees: blanks of a web page, and marks that come with a text that was pasted.
+/// Whitespace, including invisible characters that are copied along with pasted text.
 fn is_blank(character: char) -> bool {
     character.is_whitespace() || matches!(character, '\0' | '\u{200b}' | '\u{feff}')
 }
@@ -243,7 +240,7 @@ fn entry(words: &[&str]) -> Result<(PublicKey, Allowed), String> {
     let (node, role, key, until) = match words {
         [node, role, key] => (node, role, key, None),
         [node, role, key, until] => (node, role, key, Some(until)),
-        _ => return Err("a line is NAME ROLE KEY [UNTIL]".to_owned()),
+        _ => return Err("expected NAME ROLE KEY [UNTIL]".to_owned()),
     };
     let node = NodeId::new(node).map_err(|error| format!("name {node:?}: {error}"))?;
     let role = Role::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(role));
@@ -254,17 +251,17 @@ fn entry(words: &[&str]) -> Result<(PublicKey, Allowed), String> {
     Ok((key, Allowed { node, role, until }))
 }
 
-/// What is wrong with a line of an allow-list.
+/// An error in one line of an allow-list.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("line {line}: {reason}")]
 pub struct InvalidAllowList {
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// For people.
+    /// A human-readable reason.
     pub reason: String,
 }
 
-#[expect(clippy::ref_option, reason = "the signature that serde asks for")]
+#[expect(clippy::ref_option, reason = "the signature that serde requires")]
 fn as_text<S: serde::Serializer>(until: &Option<SystemTime>, to: S) -> Result<S::Ok, S::Error> {
     match until {
         Some(until) => to.collect_str(&humantime::format_rfc3339_seconds(*until)),

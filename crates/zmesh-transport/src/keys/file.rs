@@ -10,14 +10,14 @@ use zmesh_base::platform::permissions;
 use super::{ALLOW_LIST_BYTES_MAX, AllowList, InvalidAllowList, InvalidKey, KeyPair, PublicKey};
 use crate::text;
 
-/// More than any key file has.
+/// An upper bound on the size of a key file.
 const KEY_FILE_BYTES_MAX: u64 = 4 << 10;
 
 /// Reads a key pair.
 ///
 /// # Errors
 ///
-/// [`KeyFileError`]: the file cannot be read, is open to others than its owner, or holds no pair.
+/// [`KeyFileError`]: the file cannot be read, is accessible to other users, or contains no valid key pair.
 pub fn read_key_pair(path: &Path) -> Result<KeyPair, KeyFileError> {
     let error = |reason| KeyFileError::Key { path: path.to_owned(), reason };
     let mut file = File::open(path).map_err(|source| KeyFileError::io(path, source))?;
@@ -36,16 +36,17 @@ fn parse_pair(text: &str) -> Result<KeyPair, &'static str> {
         match line.split_once(char::is_whitespace).map(|(name, key)| (name, key.trim_start())) {
             _ if line.is_empty() || line.starts_with('#') => {}
             Some(("public", key)) if public.is_none() => {
-                public = Some(key.parse::<PublicKey>().map_err(|_| "`public` is no key")?);
+                public = Some(key.parse::<PublicKey>().map_err(|_| "`public` is not a valid key")?);
             }
             Some(("secret", key)) if secret.is_none() => {
-                secret = Some(super::from_hex(key).map_err(|_| "`secret` is no key")?);
+                secret = Some(super::from_hex(key).map_err(|_| "`secret` is not a valid key")?);
             }
-            _ => return Err("a line is neither `public KEY` nor `secret KEY`, or there twice"),
+            _ => return Err("a line is neither `public KEY` nor `secret KEY`, or is duplicated"),
         }
     }
-    let (public, secret) = public.zip(secret).ok_or("it needs `public KEY` and `secret KEY`")?;
-    let pair = KeyPair::from_secret(&*secret).map_err(|_| "`secret` is nobody's key")?;
+    let (public, secret) =
+        public.zip(secret).ok_or("the file needs `public KEY` and `secret KEY`")?;
+    let pair = KeyPair::from_secret(&*secret).map_err(|_| "`secret` is not a usable key")?;
     match pair.public() == public {
         true => Ok(pair),
         false => Err("`public` is not the key that belongs to `secret`: are they swapped?"),
@@ -56,13 +57,13 @@ fn parse_pair(text: &str) -> Result<KeyPair, &'static str> {
 ///
 /// # Errors
 ///
-/// [`KeyFileError`]: the file cannot be read, or a line of it cannot be understood.
+/// [`KeyFileError`]: the file cannot be read, or has an invalid line.
 pub fn read_allow_list(path: &Path) -> Result<AllowList, KeyFileError> {
     let text = read_allow_list_text(path)?;
     text.parse().map_err(|source| KeyFileError::AllowList { path: path.to_owned(), source })
 }
 
-/// Reads what is [sound](AllowList::read_sound) of an allow-list, and says which lines are wrong.
+/// Reads the [valid lines](AllowList::read_sound) of an allow-list, and returns errors for the others.
 ///
 /// # Errors
 ///
@@ -79,7 +80,7 @@ pub(super) fn read_allow_list_text(path: &Path) -> Result<String, KeyFileError> 
 }
 
 fn read_bytes(file: &mut File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, KeyFileError> {
-    // Room for all of it, so that no part of a secret is left where a shorter buffer was.
+    // Allocate the full size up front, so that no reallocation leaves a copy of the secret behind.
     let length = file.metadata().map_or(0, |found| found.len()).min(bytes_max);
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or(0) + 1);
     let read = file.take(bytes_max + 1).read_to_end(&mut bytes);
@@ -89,46 +90,46 @@ fn read_bytes(file: &mut File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, K
     }
 }
 
-/// What is wrong with a file of keys.
+/// Why a key file or allow-list cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyFileError {
-    /// A line of an allow-list cannot be understood.
+    /// An allow-list has an invalid line.
     #[error("{path}: {source}", path = path.display())]
     AllowList {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The error in that line.
         source: InvalidAllowList,
     },
-    /// The system refused.
+    /// An I/O operation failed.
     #[error("{path}: {source}", path = path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// In its words.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It holds no key pair.
+    /// The file contains no valid key pair.
     #[error("{path}: {reason}", path = path.display())]
     Key {
         /// The file.
         path: PathBuf,
-        /// For people; never a part of a key.
+        /// A human-readable reason. It never includes key material.
         reason: String,
     },
-    /// No new pair could be made.
-    #[error("no new key: {0}")]
+    /// A new key pair could not be generated.
+    #[error("cannot generate a key: {0}")]
     New(#[from] InvalidKey),
-    /// Others than its owner may read or write the secret.
-    #[error("{path} is open to others (mode {mode:03o}): chmod 600 it", path = path.display())]
+    /// Users other than the owner can access the secret key.
+    #[error("{path} is accessible to other users (mode {mode:03o}): chmod 600 it", path = path.display())]
     Open {
         /// The file.
         path: PathBuf,
         /// Its permissions.
         mode: u32,
     },
-    /// It is larger than any such file.
+    /// The file exceeds the size limit.
     #[error("{path} is larger than {bytes_max} bytes", path = path.display())]
     TooLarge {
         /// The file.
@@ -143,7 +144,7 @@ impl KeyFileError {
         Self::Io { path: path.to_owned(), source }
     }
 
-    /// Whether the file is not there.
+    /// Whether the file does not exist.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }

@@ -1,4 +1,4 @@
-//! Keys, their files and lists of them, good and bad.
+//! Tests of keys, key files and allow-lists, both valid and invalid.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -19,7 +19,7 @@ fn list(text: &str) -> AllowList {
     text.parse().unwrap()
 }
 
-/// libzmq makes keys of its own; ours must be of the same kind.
+/// Keys must be compatible with those that libzmq generates.
 #[test]
 fn public_key_is_the_one_that_libzmq_derives() {
     let theirs = ::zmq::CurveKeyPair::new().unwrap();
@@ -36,7 +36,7 @@ fn keys_differ_and_stay_out_of_debug_output() {
 }
 
 #[test]
-fn texts_that_are_no_keys_are_refused() {
+fn malformed_keys_are_rejected() {
     let (short, long) = ("a".repeat(63), "a".repeat(65));
     for text in ["", "xyz", &short, &long, &"g".repeat(64), &"é".repeat(32), &"+1".repeat(32)] {
         assert_eq!(text.parse::<PublicKey>(), Err(InvalidKey::Digits), "{text}");
@@ -45,9 +45,9 @@ fn texts_that_are_no_keys_are_refused() {
     assert_eq!(KeyPair::from_secret(&[0; 32]).unwrap_err(), InvalidKey::Zeros);
 }
 
-/// Everybody shares the same secret with such a key, as the boxes show, so that nobody could be told apart.
+/// A weak key yields the same shared secret for everyone, as the ciphertexts show, so it authenticates no one.
 #[test]
-fn keys_that_protect_nothing_are_refused() {
+fn weak_keys_are_rejected() {
     let sealed = |key: &[u8; KEY_BYTES], secret| {
         let with = crypto_box::SalsaBox::new(&(*key).into(), pair(secret).secret());
         crypto_box::aead::Aead::encrypt(&with, &[0; 24].into(), &b"text"[..]).unwrap()
@@ -68,7 +68,7 @@ fn keys_that_protect_nothing_are_refused() {
 }
 
 #[test]
-fn key_file_is_its_owners_alone_and_is_never_overwritten() {
+fn key_file_is_private_and_never_overwritten() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("deep/node.key");
     write_key_pair(&path, &pair(1)).unwrap();
@@ -84,7 +84,7 @@ fn key_file_is_its_owners_alone_and_is_never_overwritten() {
 }
 
 #[test]
-fn files_that_hold_no_pair_are_refused_without_repeating_them() {
+fn invalid_key_files_are_rejected_without_leaking_them() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("node.key");
     let (one, other) = (pair(1).public(), "05".repeat(32));
@@ -124,16 +124,18 @@ fn allow_list_reads_what_it_writes() {
     assert_eq!(list(&read.to_string()), read);
 }
 
-/// Whoever wrote a comment wants to find it again.
+/// Edits preserve comments and unrelated lines.
 #[test]
-fn changes_of_an_allow_list_leave_the_rest_of_it_alone() {
+fn allow_list_edits_preserve_other_lines() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("node.allow");
     let [one, other] = [1, 2].map(|seed| pair(seed).public());
     let allowed = |name: &str, role| Allowed { node: node(name), role, until: None };
     put_in_allow_list(&path, &[(one, allowed("b", Role::Peer))]).unwrap();
-    let begun = fs::read_to_string(&path).unwrap();
-    assert!(begun.starts_with("# NAME ROLE KEY") && begun.ends_with(&format!("b peer {one}\n")));
+    let created = fs::read_to_string(&path).unwrap();
+    assert!(
+        created.starts_with("# NAME ROLE KEY") && created.ends_with(&format!("b peer {one}\n"))
+    );
     fs::write(&path, format!("# ours\n\nb peer {one} # the old one")).unwrap();
     put_in_allow_list(&path, &[(other, allowed("b", Role::Peer))]).unwrap();
     put_in_allow_list(&path, &[(one, allowed("b", Role::Revoked))]).unwrap();
@@ -147,9 +149,9 @@ fn changes_of_an_allow_list_leave_the_rest_of_it_alone() {
     assert_eq!(fs::read_to_string(&path).unwrap(), "nonsense");
 }
 
-/// Two people at once, or a script that goes through a list.
+/// Several operators or scripts may edit the list concurrently.
 #[test]
-fn changes_at_once_are_all_made() {
+fn concurrent_edits_are_all_applied() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("node.allow");
     std::thread::scope(|scope| {
@@ -165,10 +167,10 @@ fn changes_at_once_are_all_made() {
 }
 
 #[test]
-fn lines_of_an_allow_list_that_mean_nothing_are_named() {
+fn invalid_allow_list_lines_are_reported() {
     let key = pair(1).public();
     for (text, expected) in [
-        ("b peer".to_owned(), "line 1: a line is NAME ROLE KEY [UNTIL]"),
+        ("b peer".to_owned(), "line 1: expected NAME ROLE KEY [UNTIL]"),
         (format!("\nb king {key}"), "line 2: the role must be peer, admin, client or revoked"),
         ("b peer 12".to_owned(), "line 1: key \"12\": a key has 64 hexadecimal digits"),
         (format!("b/c peer {key}"), "line 1: name \"b/c\""),
@@ -180,9 +182,9 @@ fn lines_of_an_allow_list_that_mean_nothing_are_named() {
     }
 }
 
-/// A line with a mistake may have been there to take a key back. It costs nobody else anything.
+/// An invalid line may have been meant to revoke a key. Other keys are unaffected.
 #[test]
-fn keys_in_wrong_lines_are_revoked_and_the_others_stay() {
+fn only_keys_on_invalid_lines_are_revoked() {
     let [app, ops, twice, old] = [1, 2, 3, 4].map(|seed| pair(seed).public());
     let (list, wrong) = AllowList::read_sound(&format!(
         "app client {app}\napp revokd {app}\nops admin {ops}\nops ADMIN {ops} # the same\n\
@@ -191,7 +193,7 @@ fn keys_in_wrong_lines_are_revoked_and_the_others_stay() {
     assert_eq!(wrong.iter().map(|wrong| wrong.line).collect::<Vec<_>>(), [2, 6, 7, 8]);
     assert_eq!(list.role(&ops), Role::Admin);
     for key in [app, twice, old] {
-        // An entry is needed: the key may have come with an address.
+        // An explicit entry is needed, because the key may also be known from an address.
         assert_eq!(list.get(&key).map(|allowed| allowed.role), Some(Role::Revoked));
     }
 }
@@ -219,7 +221,7 @@ fn a_name_on_the_list_belongs_to_its_keys() {
 }
 
 #[test]
-fn keys_are_good_until_their_time_is_over() {
+fn keys_are_valid_until_they_expire() {
     let key = pair(1).public();
     let end = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000);
     let list = list(&format!("b peer {key} 1970-01-01T00:16:40Z"));

@@ -15,7 +15,7 @@ use super::{AllowList, Allowed, KeyPair, PublicKey, Role};
 ///
 /// # Errors
 ///
-/// [`KeyFileError`]: the file exists already, which is left as it is, or cannot be written.
+/// [`KeyFileError`]: the file already exists, in which case it is unchanged, or it cannot be written.
 pub fn write_key_pair(path: &Path, pair: &KeyPair) -> Result<(), KeyFileError> {
     let mut text = Zeroizing::new(format!(
         "# Whoever has the secret key is taken for its owner: keep this file to yourself.\n\
@@ -29,29 +29,30 @@ pub fn write_key_pair(path: &Path, pair: &KeyPair) -> Result<(), KeyFileError> {
     replace(path, text.as_bytes(), false)
 }
 
-/// Replaces the entries of these keys in an allow-list, or adds them. The rest of the file is unchanged,
-/// including comments, but written in UTF-8 with the line ends of Unix; a missing file is created.
+/// Adds or replaces the entries for these keys in an allow-list, creating the file if it is missing. Other lines and comments are preserved, but the file is rewritten as UTF-8 with Unix line endings.
 ///
 /// # Errors
 ///
-/// [`KeyFileError`]: the list cannot be read or written, or has a line that cannot be understood; it is as it
-/// was. Such a line hinders nobody from revoking a key.
-pub fn put_in_allow_list(path: &Path, said: &[(PublicKey, Allowed)]) -> Result<(), KeyFileError> {
+/// [`KeyFileError`]: the list cannot be read or written, or has an invalid line; the file is unchanged. An invalid line does not prevent revoking a key.
+pub fn put_in_allow_list(
+    path: &Path,
+    entries: &[(PublicKey, Allowed)],
+) -> Result<(), KeyFileError> {
     let io = |source| KeyFileError::io(path, source);
     let directory = directory(path);
     fs::create_dir_all(directory).map_err(io)?;
-    // Concurrent changes of the list wait for each other, or one of them would be lost.
+    // Serialize concurrent edits; otherwise one of them would be lost.
     let directory = File::open(directory).map_err(io)?;
     directory.lock().map_err(io)?;
     let mut text = match read_allow_list_text(path) {
         Err(error) if error.is_missing() => ALLOW_LIST_HEAD.to_owned(),
         read => read?,
     };
-    if said.iter().any(|(_, allowed)| allowed.role != Role::Revoked) {
+    if entries.iter().any(|(_, allowed)| allowed.role != Role::Revoked) {
         let invalid = |source| KeyFileError::AllowList { path: path.to_owned(), source };
         text.parse::<AllowList>().map_err(invalid)?;
     }
-    for (key, allowed) in said {
+    for (key, allowed) in entries {
         text = with_line(&text, key, &allowed.line(key));
     }
     replace(path, text.as_bytes(), true)
@@ -62,15 +63,15 @@ const ALLOW_LIST_HEAD: &str = "\
 # within a second.
 ";
 
-/// The text with this line about the key, where the first about it was before, or else at the end.
+/// Replaces all lines for `key` with `new`, at the position of the first one or else at the end.
 fn with_line(text: &str, key: &PublicKey, new: &str) -> String {
     let is_about = |line: &str| {
-        let said = line.split('#').next().unwrap_or_default();
-        said.split_whitespace().nth(2).and_then(|word| word.parse().ok()) == Some(*key)
+        let content = line.split('#').next().unwrap_or_default();
+        content.split_whitespace().nth(2).and_then(|word| word.parse().ok()) == Some(*key)
     };
-    let place = text.lines().position(is_about);
+    let position = text.lines().position(is_about);
     let mut lines: Vec<&str> = text.lines().filter(|line| !is_about(line)).collect();
-    lines.insert(place.unwrap_or(lines.len()), new);
+    lines.insert(position.unwrap_or(lines.len()), new);
     lines.join("\n") + "\n"
 }
 
@@ -78,7 +79,7 @@ fn replace(path: &Path, bytes: &[u8], overwrite: bool) -> Result<(), KeyFileErro
     let write = || {
         let directory = directory(path);
         fs::create_dir_all(directory)?;
-        // Only its owner may read it, from its first byte on.
+        // A temporary file is created with owner-only permissions.
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(bytes)?;
         file.as_file().sync_all()?;
