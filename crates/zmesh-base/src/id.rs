@@ -1,8 +1,6 @@
 //! The names and numbers that identify nodes, processes and requests.
 //!
-//! A [`NodeId`] is chosen by a person and outlives restarts. An [`Incarnation`] is drawn at random at every
-//! process start, so that a restarted node is not mistaken for the earlier one. A [`RequestId`] distinguishes
-//! the requests of one incarnation.
+//! A [`NodeId`] is chosen by the operator and survives restarts. An [`Incarnation`] is chosen at random at every process start, so that a restarted node is not mistaken for the previous one. A [`RequestId`] distinguishes the requests of one incarnation.
 //!
 //! Pure: random numbers are passed in.
 
@@ -14,12 +12,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The most bytes a node id may have.
+/// Maximum length of a node id.
 pub const NODE_ID_BYTES_MAX: usize = 64;
 
 /// The name of a node: 1 to 64 bytes of ASCII letters, digits, `-`, `_` and `.`.
 ///
-/// Cheap to clone. It must be unique within a mesh; the handshake refuses a second holder.
+/// Cheap to clone. It must be unique within a mesh; the handshake rejects a duplicate.
 ///
 /// # Examples
 ///
@@ -35,7 +33,7 @@ pub struct NodeId(Arc<str>);
 
 impl Ord for NodeId {
     fn cmp(&self, other: &Self) -> Ordering {
-        // Most lookups are made with a clone of the key.
+        // Most lookups use a clone of the stored key.
         if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
     }
 }
@@ -47,11 +45,11 @@ impl PartialOrd for NodeId {
 }
 
 impl NodeId {
-    /// Checks `name` and makes a node id of it.
+    /// Validates `name` and creates a node id from it.
     ///
     /// # Errors
     ///
-    /// [`InvalidNodeId`] says what is wrong with the name.
+    /// [`InvalidNodeId`] describes the problem.
     pub fn new(name: &str) -> Result<Self, InvalidNodeId> {
         if name.is_empty() || name.len() > NODE_ID_BYTES_MAX {
             return Err(InvalidNodeId::Length { bytes: name.len() });
@@ -135,21 +133,21 @@ pub enum InvalidNodeId {
     /// The name is empty or too long.
     #[error("node id must have 1 to {NODE_ID_BYTES_MAX} bytes, not {bytes}")]
     Length {
-        /// Bytes the name has.
+        /// The length of the name.
         bytes: usize,
     },
 }
 
-/// Identifies one run of a node: drawn at random at every process start, never zero.
+/// Identifies one run of a node. It is chosen at random at every process start and is never zero.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// Stands for "not known yet" in an envelope.
+    /// Means "not known yet" in an envelope.
     pub const UNKNOWN: Self = Self(0);
 
-    /// Draws a new incarnation.
+    /// Generates a random incarnation.
     pub fn random(rng: &mut fastrand::Rng) -> Self {
         Self(rng.u64(1..))
     }
@@ -161,12 +159,12 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// One request of one incarnation; zero stands for "no request".
+/// Identifies one request of one incarnation; zero means "no request".
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct RequestId(pub u64);
 
 impl RequestId {
-    /// Stands for "not a request" in an envelope.
+    /// Means "not a request" in an envelope.
     pub const NONE: Self = Self(0);
 }
 
@@ -180,7 +178,7 @@ impl fmt::Display for RequestId {
 mod tests {
     use super::*;
 
-    /// Both sides of the length limit, and the first character that is refused.
+    /// Tests both sides of the length limit, and that the first invalid character is reported.
     #[test]
     fn node_id_refuses_what_could_not_be_a_file_name() {
         assert!(NodeId::new(&"a".repeat(64)).is_ok());
@@ -190,7 +188,7 @@ mod tests {
         assert_eq!(NodeId::new("a\0"), Err(InvalidNodeId::Character { character: '\0' }));
     }
 
-    /// A peer's bytes reach `NodeId` through serde, so the check must be there too.
+    /// A peer's bytes reach `NodeId` through serde, so deserialization must validate too.
     #[test]
     fn node_id_is_checked_when_it_is_deserialized() {
         let bytes = rmp_serde::to_vec("a b").unwrap();

@@ -2,34 +2,33 @@
 //!
 //! Pure.
 
-/// What a replica is at present.
+/// A replica's current Raft role.
 #[derive(
     Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, serde::Deserialize, serde::Serialize,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// It asks to become leader.
+    /// The replica is campaigning to become leader.
     Candidate,
-    /// It follows a leader, or waits for one.
+    /// The replica follows a leader, or is waiting for one.
     Follower,
-    /// It leads.
+    /// The replica is the leader.
     Leader,
 }
 
-/// How a leader treats a follower.
+/// A follower's replication state, as tracked by the leader.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FollowerState {
-    /// One message at a time, to find out where its log ends.
+    /// The leader sends one message at a time to find where the follower's log ends.
     Probing,
-    /// Everything that fits into its window.
+    /// The leader streams entries, up to the in-flight window.
     Replicating,
-    /// It waits for a snapshot.
+    /// The follower is waiting for a snapshot.
     Snapshot,
 }
 
-/// The feature level that members have before they agree on another: that of the first release.
+/// The feature level of the first release, which members use until they agree on a higher one.
 pub const LEVEL_MIN: u32 = 1;
-/// The newest feature level that this build understands. It takes neither entries nor snapshots of
-/// members that have agreed on more, rather than misunderstand them.
+/// The highest feature level that this build supports. It rejects entries and snapshots from members that have agreed on a higher level, rather than misinterpret them.
 pub const LEVEL_MAX: u32 = 3;

@@ -1,32 +1,30 @@
-//! Text as people save it: in UTF-8 or UTF-16, with or without a byte order mark, and with the line ends of
-//! Unix, of Windows or of old Macs.
+//! Decodes text files: UTF-8 or UTF-16, with or without a byte order mark, and with Unix, Windows or classic Mac line endings.
 //!
-//! Whatever people write for zmesh is read through here, so that no file is refused or misread for what an
-//! editor has made of it. Pure.
+//! All hand-written input to zmesh is read through this module, so that no file is rejected or misread because of how an editor saved it. Pure.
 
 use zeroize::Zeroizing;
 
-/// How a text is written.
+/// A text encoding.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Encoding {
-    /// UTF-16, the high byte of each unit first.
+    /// UTF-16, big endian.
     Utf16Be,
-    /// UTF-16, the low byte first.
+    /// UTF-16, little endian.
     Utf16Le,
     /// UTF-8.
     Utf8,
 }
 
-/// The bytes are not text in any encoding that is read.
+/// The bytes are not valid in any supported encoding.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("not text in UTF-8 or UTF-16 (byte {offset})")]
 pub struct NotText {
-    /// The first byte that is wrong, from 0.
+    /// The zero-based offset of the first invalid byte.
     pub offset: usize,
 }
 
 impl Encoding {
-    /// The encoding that a byte order mark tells, and the length of the mark.
+    /// The encoding indicated by a byte order mark, and the length of the mark.
     pub const fn by_mark(bytes: &[u8]) -> Option<(Self, usize)> {
         match bytes {
             [0xEF, 0xBB, 0xBF, ..] => Some((Self::Utf8, 3)),
@@ -36,7 +34,7 @@ impl Encoding {
         }
     }
 
-    /// The encoding of a text without a mark that begins with a character of ASCII.
+    /// Infers the encoding of text that has no byte order mark and starts with an ASCII character.
     const fn by_first_character(bytes: &[u8]) -> Self {
         match bytes {
             [first, 0, ..] if *first != 0 => Self::Utf16Le,
@@ -45,7 +43,7 @@ impl Encoding {
         }
     }
 
-    /// The text, as it is.
+    /// Decodes `bytes` without normalizing line endings.
     ///
     /// # Errors
     ///
@@ -60,7 +58,7 @@ impl Encoding {
             }
         };
         let (units, rest) = bytes.as_chunks::<2>();
-        // A text that never has to grow leaves no copies of a secret behind.
+        // Preallocate, so that no reallocation leaves a copy of a secret behind.
         let mut text = String::with_capacity(units.len() * 3);
         for character in char::decode_utf16(units.iter().map(|bytes| unit(*bytes))) {
             let wrong = |_| NotText { offset: text.encode_utf16().count() * 2 };
@@ -71,8 +69,7 @@ impl Encoding {
     }
 }
 
-/// The text of a file that begins with a character of ASCII, as all files do that zmesh reads. Its lines end
-/// with `\n`, and it has no mark.
+/// Decodes a file that starts with an ASCII character, as all files that zmesh reads do. The result has `\n` line endings and no byte order mark.
 ///
 /// # Errors
 ///
@@ -85,8 +82,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     Ok(if text.contains('\r') { with_unix_ends(&Zeroizing::new(text)) } else { text })
 }
 
-/// As [`decode`], for files in which only comments may have letters beyond ASCII: other bytes are taken for
-/// those of Latin-1, which every editor had before UTF-8.
+/// Like [`decode`], but falls back to Latin-1, the usual encoding before UTF-8. For files in which only comments may contain non-ASCII characters.
 pub fn decode_any(bytes: &[u8]) -> String {
     decode(bytes).unwrap_or_else(|_| {
         let mut text = Zeroizing::new(String::with_capacity(bytes.len() * 2));
@@ -115,7 +111,7 @@ mod tests {
         text.encode_utf16().flat_map(bytes).collect()
     }
 
-    /// What Notepad, PowerShell, a spreadsheet and an old Mac make of the same text.
+    /// The same text as saved by Notepad, PowerShell, a spreadsheet and a classic Mac.
     #[test]
     fn text_is_the_same_however_it_was_saved() {
         let clean = "a = \"é 🦀\"\n\nb\n";
@@ -140,9 +136,9 @@ mod tests {
         }
     }
 
-    /// A name with letters that were lost is worse than a refusal; in a comment they do not matter.
+    /// Rejecting a file is better than silently corrupting a name. In a comment, wrong characters are harmless.
     #[test]
-    fn other_bytes_are_refused_where_they_begin() {
+    fn invalid_bytes_are_rejected_with_their_offset() {
         for (bytes, offset) in [
             (&b"caf\xe9\n"[..], 3),
             (b"\xef\xbb\xbfa\xff", 4),

@@ -1,4 +1,4 @@
-//! Shell: Time as the state machines see it: a number that is passed in.
+//! Shell: Time for the state machines, which receive it as a parameter.
 //!
 //! [`Time`] is monotonic and counts from an arbitrary start, so that a simulation can begin at
 //! zero and a test can do arithmetic. Only shells read a clock, through [`Clock`].
@@ -20,12 +20,12 @@ impl Time {
     /// The start.
     pub const ZERO: Self = Self(Duration::ZERO);
 
-    /// The point that lies `since_start` after the start.
+    /// The point `since_start` after the start.
     pub const fn from_start(since_start: Duration) -> Self {
         Self(since_start)
     }
 
-    /// How long after the start this point lies.
+    /// The time elapsed from the start to this point.
     pub const fn since_start(self) -> Duration {
         self.0
     }
@@ -81,45 +81,44 @@ impl Clock {
     }
 }
 
-/// Reads the clock on the wall, which is for people and may jump.
+/// Reads the wall clock, which is meant for display and may jump.
 #[derive(Clone, Debug, Default)]
-pub struct Wall(Option<Arc<SetByHand>>);
+pub struct Wall(Option<Arc<Simulated>>);
 
 #[derive(Debug)]
-struct SetByHand {
+struct Simulated {
     clock: Clock,
-    /// The time when `clock` shows zero, in milliseconds since 1970.
+    /// The wall-clock time when `clock` reads zero, in milliseconds since the Unix epoch.
     start_ms: AtomicU64,
 }
 
 impl Wall {
-    /// The clock of the system.
+    /// The system clock.
     pub fn system() -> Self {
         Self(None)
     }
 
-    /// A clock that starts at this time since the beginning of 1970, runs with the runtime's clock, and can
-    /// be set. For simulations.
+    /// A simulated clock that starts at this time since the Unix epoch, advances with the runtime's clock, and can be adjusted.
     pub fn set_by_hand(since_1970: Duration) -> Self {
         let start_ms = AtomicU64::new(millis(since_1970));
-        Self(Some(Arc::new(SetByHand { clock: Clock::start(), start_ms })))
+        Self(Some(Arc::new(Simulated { clock: Clock::start(), start_ms })))
     }
 
-    /// Lets a clock that is set by hand jump by so many milliseconds.
+    /// Makes a simulated clock jump by `by_ms` milliseconds. Has no effect on the system clock.
     pub fn jump(&self, by_ms: i64) {
-        if let Some(SetByHand { start_ms, .. }) = self.0.as_deref() {
+        if let Some(Simulated { start_ms, .. }) = self.0.as_deref() {
             let start = start_ms.load(Ordering::Relaxed);
             start_ms.store(start.saturating_add_signed(by_ms), Ordering::Relaxed);
         }
     }
 
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub fn unix_ms(&self) -> u64 {
         match self.0.as_deref() {
-            Some(SetByHand { clock, start_ms }) => {
+            Some(Simulated { clock, start_ms }) => {
                 start_ms.load(Ordering::Relaxed).saturating_add(millis(clock.now().since_start()))
             }
-            None => millis(of_the_system()),
+            None => millis(system_time()),
         }
     }
 }
@@ -128,13 +127,13 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn of_the_system() -> Duration {
-    #[expect(clippy::disallowed_methods, reason = "for people to read; nothing is decided by it")]
+fn system_time() -> Duration {
+    #[expect(clippy::disallowed_methods, reason = "for display; no decision depends on it")]
     let now = std::time::SystemTime::now();
     now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The earlier of two deadlines, where none means never.
+/// The earlier of two deadlines, where `None` means never.
 pub fn earliest(a: Option<Time>, b: Option<Time>) -> Option<Time> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
@@ -146,9 +145,9 @@ pub fn earliest(a: Option<Time>, b: Option<Time>) -> Option<Time> {
 mod tests {
     use super::*;
 
-    /// A clock that is set by hand goes on, and jumps both ways, but not before 1970.
+    /// A simulated clock advances and jumps in both directions, but not to before the Unix epoch.
     #[tokio::test(start_paused = true)]
-    async fn wall_goes_on_and_jumps() {
+    async fn simulated_wall_clock_advances_and_jumps() {
         let wall = Wall::set_by_hand(Duration::from_secs(100));
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(wall.unix_ms(), 101_000);
@@ -156,7 +155,7 @@ mod tests {
         wall.clone().jump(500);
         assert_eq!(wall.unix_ms(), 99_500);
         wall.jump(i64::MIN);
-        assert_eq!(wall.unix_ms(), 1_000, "what has passed since the start");
+        assert_eq!(wall.unix_ms(), 1_000, "the time elapsed since the start");
     }
 
     /// `None` is "never", not "now".

@@ -1,4 +1,4 @@
-//! A future that its owner keeps between two polls.
+//! Stores an in-progress future between polls.
 //!
 //! Pure.
 
@@ -10,18 +10,17 @@ use parking_lot::Mutex;
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Holds at most one future. A clone starts without one. The lock never blocks: it only allows the owner to
-/// be shared between threads.
+/// Holds at most one future. A clone starts empty. The lock is never contended: it only makes the owner `Sync`.
 pub(crate) struct Pending<T>(Mutex<Option<Boxed<T>>>);
 
 impl<T> Pending<T> {
-    /// Polls the present future, or a new one. Its result is returned once.
-    pub(crate) fn poll<F>(&mut self, cx: &mut Context<'_>, begin: impl FnOnce() -> F) -> Poll<T>
+    /// Polls the stored future, or creates one with `start` if there is none. The future is dropped once it completes.
+    pub(crate) fn poll<F>(&mut self, cx: &mut Context<'_>, start: impl FnOnce() -> F) -> Poll<T>
     where
         F: Future<Output = T> + Send + 'static,
     {
         let kept = self.0.get_mut();
-        let done = ready!(kept.get_or_insert_with(|| Box::pin(begin())).as_mut().poll(cx));
+        let done = ready!(kept.get_or_insert_with(|| Box::pin(start())).as_mut().poll(cx));
         *kept = None;
         Poll::Ready(done)
     }

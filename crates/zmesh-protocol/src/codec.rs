@@ -1,12 +1,10 @@
-//! Reads and writes the fields of commands, answers and snapshots.
+//! Reads and writes the fields of commands, responses and snapshots.
 //!
-//! Numbers are little endian. Bytes are preceded by their length: names by one byte, keys by two, values by
-//! four. Pure; reading never panics, copies nothing out of [`Bytes`], and allocates nothing for data that are
-//! announced but missing.
+//! Numbers are little endian. Byte strings have a length prefix: one byte for names, two for keys, four for values. Pure; reading never panics, never copies out of [`Bytes`], and never allocates for data that is declared but missing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 
-/// The bytes end too early, go on after their end, or are not what they should be.
+/// The input is truncated, has trailing bytes, or is otherwise invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Malformed;
 
@@ -16,7 +14,7 @@ impl From<TryGetError> for Malformed {
     }
 }
 
-/// Reads fields from the front.
+/// Reads fields from the front of a buffer.
 pub trait Reader: Buf + Sized {
     fn u8(&mut self) -> Result<u8, Malformed> {
         Ok(self.try_get_u8()?)
@@ -61,12 +59,12 @@ pub trait Reader: Buf + Sized {
         self.front(usize::try_from(bytes).map_err(|_| Malformed)?)
     }
 
-    /// The next bytes.
+    /// Reads the next `bytes` bytes.
     fn front(&mut self, bytes: usize) -> Result<Bytes, Malformed> {
         if bytes > self.remaining() { Err(Malformed) } else { Ok(self.copy_to_bytes(bytes)) }
     }
 
-    /// A count and as many items. Nothing is reserved on the word of the count.
+    /// Reads a count and that many items. The untrusted count is not used to reserve memory.
     fn list<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, Malformed>,
@@ -79,7 +77,7 @@ pub trait Reader: Buf + Sized {
         Ok(items)
     }
 
-    /// Nothing may be left.
+    /// Checks that no input remains.
     fn end(&self) -> Result<(), Malformed> {
         if self.has_remaining() { Err(Malformed) } else { Ok(()) }
     }
@@ -87,15 +85,15 @@ pub trait Reader: Buf + Sized {
 
 impl<B: Buf> Reader for B {}
 
-/// Writes fields behind what is there.
+/// Appends fields to a buffer.
 pub trait Writer {
-    /// At most 255 bytes.
+    /// Appends a name of at most 255 bytes.
     fn put_name(&mut self, name: &[u8]);
-    /// At most 65,535 bytes.
+    /// Appends a key of at most 65,535 bytes.
     fn put_key(&mut self, key: &[u8]);
-    /// Less than 4 GiB.
+    /// Appends a value of less than 4 GiB.
     fn put_value(&mut self, value: &[u8]);
-    /// Less than 2^32 items.
+    /// Appends a list of fewer than 2^32 items.
     fn put_list<T>(&mut self, items: &[T], item: impl Fn(&mut Self, &T));
 }
 
@@ -125,7 +123,7 @@ impl Writer for BytesMut {
 mod tests {
     use super::*;
 
-    /// Every field comes back, and no announced length takes what is not there.
+    /// Every field round-trips, and no declared length reads past the end.
     #[test]
     fn fields_are_read_as_written_and_never_beyond_the_end() {
         let mut out = BytesMut::new();

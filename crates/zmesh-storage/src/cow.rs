@@ -1,6 +1,6 @@
-//! Collections that copy on write: a clone shares their memory, and a change copies only the part that it touches.
+//! Copy-on-write collections: clones share memory, and a change copies only the part that it touches.
 //!
-//! A snapshot is written from such clones while the state goes on changing.
+//! A snapshot is written from such clones while the state continues to change.
 
 mod map;
 mod queue;

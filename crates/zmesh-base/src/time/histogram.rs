@@ -1,30 +1,30 @@
-//! How often something took how long.
+//! A lock-free latency histogram.
 //!
-//! Pure. A duration costs one comparison for each limit below it and two additions, from any thread.
+//! Pure. Recording a duration costs one comparison for each limit below it and two additions, from any thread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper limits of the buckets, in seconds: from a sync of a quick disk to an election over a bad network.
+/// Upper bounds of the buckets, in seconds: from a sync on a fast disk to an election on a bad network.
 pub const LIMITS: [f64; 17] = [
     0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5,
     1.0, 2.5, 5.0, 10.0,
 ];
 
-/// See the [module](self).
+/// Counts durations in the fixed buckets of [`LIMITS`].
 #[derive(Debug, Default)]
 pub struct Histogram {
-    /// The last one is for what took longer than all limits.
+    /// The last bucket counts durations above all limits.
     counts: [AtomicU64; LIMITS.len() + 1],
     nanos: AtomicU64,
 }
 
-/// What a histogram has counted since the start.
+/// A snapshot of a histogram's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Durations {
-    /// For each of the [`LIMITS`], those that took longer than the limit before, and at the end those above the last.
+    /// The non-cumulative count for each of the [`LIMITS`], followed by the overflow bucket.
     pub counts: [u64; LIMITS.len() + 1],
-    /// All together, in seconds.
+    /// The sum of all durations, in seconds.
     pub sum: f64,
 }
 

@@ -1,8 +1,6 @@
-//! A sorted map whose clones share their nodes: a B+ tree that copies the path to a change.
+//! A sorted map whose clones share nodes: a B+ tree with path copying.
 //!
-//! Pure. Invariants: all leaves are equally deep. A node has fewer than [`FULL`] entries and, unless it is the
-//! root, at least [`LEAST`]. The key beside a child is above all keys of the children before it, and not above any
-//! of its own; only at the left edge of the tree it means nothing.
+//! Pure. Invariants: all leaves have the same depth. A node has fewer than [`FULL`] entries and, unless it is the root, at least [`LEAST`]. A child's separator key is greater than all keys in the preceding children and no greater than any of its own; on the left edge of the tree it is meaningless.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -11,12 +9,12 @@ use std::ops::{Bound, RangeBounds};
 
 use triomphe::Arc;
 
-/// A node with so many entries is split.
+/// A node that reaches this many entries is split.
 const FULL: usize = 32;
 /// A node with fewer entries is merged with a neighbour.
 const LEAST: usize = FULL / 4;
 
-/// See the [module](self).
+/// A copy-on-write sorted map that is cheap to clone.
 #[derive(Clone)]
 pub struct Map<K, V> {
     root: Arc<Node<K, V>>,
@@ -57,8 +55,7 @@ impl<K: Ord, V> Map<K, V> {
         }
     }
 
-    /// The values of several keys. It descends one level for all of them at a time, so the processor waits for
-    /// their memory side by side. `touch` reads a little of a key.
+    /// Looks up several keys. All lookups descend one level at a time, so that their cache misses overlap. `touch` reads part of a key to prefetch it.
     pub fn get_many<T>(&self, keys: &[K], touch: impl Fn(&K) -> T) -> Vec<Option<&V>> {
         let touch = |key: &K| drop(black_box(touch(key)));
         let (mut nodes, mut values) =
@@ -95,7 +92,7 @@ impl<K: Ord, V> Map<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The entries within bounds; none if they end before they begin.
+    /// The entries within `bounds`; empty if the end precedes the start.
     pub fn range<Q: Ord + ?Sized>(&self, bounds: impl RangeBounds<Q>) -> Range<'_, K, V>
     where
         K: Borrow<Q>,
@@ -128,7 +125,7 @@ impl<K: Clone + Ord, V: Clone> Map<K, V> {
         }
     }
 
-    /// Gives a key a value, and returns the one that it had.
+    /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let root = Arc::make_mut(&mut self.root);
         let former = root.insert(key, value);
@@ -163,7 +160,7 @@ impl<K, V> Node<K, V> {
         }
     }
 
-    /// The first entry whose key is not low, and those after it in its leaf.
+    /// The first entry for which `is_low` is false, and the rest of its leaf.
     fn after(&self, is_low: &impl Fn(&K) -> bool) -> &[(K, V)] {
         match self {
             Self::Branch(children) => {
@@ -174,7 +171,7 @@ impl<K, V> Node<K, V> {
         }
     }
 
-    /// The last entry whose key is low, and those before it in its leaf.
+    /// The last entry for which `is_low` is true, and the preceding entries of its leaf.
     fn up_to(&self, is_low: &impl Fn(&K) -> bool) -> &[(K, V)] {
         match self {
             Self::Branch(children) => {
@@ -187,7 +184,7 @@ impl<K, V> Node<K, V> {
 }
 
 impl<K: Clone + Ord, V: Clone> Node<K, V> {
-    /// Leaves it to the caller to split this node.
+    /// Inserts into this subtree. The caller must split this node if it becomes full.
     fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self {
             Self::Branch(children) => {
@@ -209,7 +206,7 @@ impl<K: Clone + Ord, V: Clone> Node<K, V> {
         }
     }
 
-    /// Leaves it to the caller to merge this node.
+    /// Removes from this subtree. The caller must merge this node if it becomes too small.
     fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
     where
         K: Borrow<Q>,
@@ -227,7 +224,7 @@ impl<K: Clone + Ord, V: Clone> Node<K, V> {
         }
     }
 
-    /// Merges a child into the one before it, and splits them evenly if that is too much.
+    /// Merges a child into its left sibling, and splits the result evenly if it is full.
     fn merge(children: &mut Vec<Child<K, V>>, at: usize) {
         let (_, mut right) = children.remove(at);
         let left = Arc::make_mut(&mut children[at - 1].1);
@@ -250,16 +247,15 @@ impl<K: Clone + Ord, V: Clone> Node<K, V> {
 
     fn split<T>(entries: &mut Vec<(K, T)>, node: fn(Vec<(K, T)>) -> Self) -> Child<K, V> {
         let right = entries.split_off(entries.len() / 2);
-        // Where keys come in order, nothing is ever added to the left half.
+        // With ascending keys, nothing is ever added to the left half.
         entries.shrink_to_fit();
         (right[0].0.clone(), Arc::new(node(right)))
     }
 }
 
-/// How many of the first entries have low keys.
+/// The number of leading entries for which `is_low` is true.
 ///
-/// The search of the standard library has no branches, so it waits for each key before it fetches the next. With
-/// branches the processor fetches ahead, which pays where a map is larger than the caches.
+/// The standard library's binary search is branchless, so it waits for each key before fetching the next. Branches let the CPU fetch speculatively, which is faster when the map exceeds the caches.
 fn count_low<K, T>(entries: &[(K, T)], is_low: impl Fn(&K) -> bool) -> usize {
     const STEP: usize = 5;
     let skipped =
@@ -271,16 +267,16 @@ fn child_for<K: Borrow<Q>, V, Q: Ord + ?Sized>(children: &[Child<K, V>], key: &Q
     count_low(&children[1..], |first| first.borrow() <= key)
 }
 
-/// Where a key is, or else where it belongs.
+/// The position of a key, or the position at which to insert it.
 fn search<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
     let at = count_low(entries, |other| other.borrow() < key);
     if entries.get(at).is_some_and(|it| it.0.borrow() == key) { Ok(at) } else { Err(at) }
 }
 
-/// Entries of a [`Map`] in order. It finds each next leaf from the root, and so needs no stack.
+/// An ordered iterator over a [`Map`]. It finds each next leaf from the root, so it needs no stack.
 pub struct Range<'a, K, V> {
     root: &'a Node<K, V>,
-    /// Begins with the next entry; empty when none is left.
+    /// Starts with the next entry; empty when the iterator is exhausted.
     front: &'a [(K, V)],
     /// Ends with the last entry.
     back: &'a [(K, V)],
@@ -332,7 +328,7 @@ mod tests {
 
     use super::*;
 
-    /// The depth of a node in which the invariants hold.
+    /// Asserts the invariants of a subtree and returns its depth.
     fn depth(node: &Node<u32, u32>) -> usize {
         assert!(node.len() < FULL);
         let Node::Branch(children) = node else { return 1 };
@@ -368,13 +364,13 @@ mod tests {
     }
 
     #[test]
-    fn map_and_its_clones_are_like_those_of_the_standard_library() {
+    fn map_and_its_clones_match_btree_map() {
         let mut deepest = 0;
         for seed in 0..48_u8 {
             let mut rng = Rng::with_seed(seed.into());
             let keys = [3, 70, 2_000, 20_000][usize::from(seed % 4)];
             let (mut map, mut model, mut clones) = (Map::default(), BTreeMap::new(), Vec::new());
-            // It grows and shrinks, with keys that rise, fall or come at random.
+            // Grow and shrink the map with ascending, descending and random keys.
             for inserts in [9, 5, 0, 0, 9, 1] {
                 let order = rng.usize(..3);
                 for step in 0..keys {

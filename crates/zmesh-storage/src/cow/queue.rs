@@ -7,10 +7,10 @@ use std::ops::Range;
 
 use triomphe::Arc;
 
-/// A clone costs a pointer for so many items, and the first change after it copies as many.
+/// Items per chunk. A clone costs one pointer per chunk, and the first change after it copies one chunk.
 const CHUNK: usize = 256;
 
-/// See the [module](self).
+/// A copy-on-write FIFO queue that is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Queue<T> {
     chunks: VecDeque<Arc<Vec<Option<T>>>>,
@@ -27,8 +27,8 @@ impl<T> Queue<T> {
         self.len == 0
     }
 
-    pub fn get(&self, place: usize) -> Option<&T> {
-        let slot = place.checked_add(self.taken)?;
+    pub fn get(&self, index: usize) -> Option<&T> {
+        let slot = index.checked_add(self.taken)?;
         self.chunks.get(slot / CHUNK)?.get(slot % CHUNK)?.as_ref()
     }
 
@@ -36,11 +36,11 @@ impl<T> Queue<T> {
         self.range(0..self.len)
     }
 
-    pub fn range(&self, places: Range<usize>) -> impl DoubleEndedIterator<Item = &T> {
-        places.filter_map(|place| self.get(place))
+    pub fn range(&self, indexes: Range<usize>) -> impl DoubleEndedIterator<Item = &T> {
+        indexes.filter_map(|index| self.get(index))
     }
 
-    /// The place of the first item that is not low, if all low ones come first.
+    /// The index of the first item for which `is_low` is false. The items must be partitioned by `is_low`.
     pub fn partition_point(&self, is_low: impl Fn(&T) -> bool) -> usize {
         let is_low = |slot: &Option<T>| slot.as_ref().is_none_or(&is_low);
         let chunks = self.chunks.partition_point(|chunk| chunk.last().is_some_and(is_low));
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queue_and_its_clones_are_like_those_of_the_standard_library() {
+    fn queue_and_its_clones_match_vec_deque() {
         let mut rng = fastrand::Rng::with_seed(1);
         let (mut queue, mut model, mut clones) = (Queue::default(), VecDeque::new(), Vec::new());
         for item in 0..40_000_usize {
@@ -98,10 +98,10 @@ mod tests {
             } else {
                 assert_eq!(queue.pop_front(), model.pop_front());
             }
-            let place = rng.usize(..=model.len());
-            assert_eq!((queue.len(), queue.get(place)), (model.len(), model.get(place)));
-            let least = model.get(place).copied().unwrap_or(usize::MAX);
-            assert_eq!(queue.partition_point(|item| *item < least), place);
+            let index = rng.usize(..=model.len());
+            assert_eq!((queue.len(), queue.get(index)), (model.len(), model.get(index)));
+            let least = model.get(index).copied().unwrap_or(usize::MAX);
+            assert_eq!(queue.partition_point(|item| *item < least), index);
             if rng.u8(..) == 0 {
                 clones.push((queue.clone(), model.clone()));
             }
