@@ -4,7 +4,7 @@
 //! by id: math-2 in zone b
 //! any two with role math: math-1, math-2
 //! all with 8 cores or more: math-2, store-1
-//! nobody matches: no joined peer matches the filter (two nodes that only dial never meet: one of them has to listen, with bind)
+//! nobody matches: no joined peer matches the filter (two nodes that only dial cannot reach each other: one must listen, with bind)
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows its result")]

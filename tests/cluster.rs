@@ -218,7 +218,7 @@ async fn everything_comes_back_from_the_disks_except_a_wiped_one() {
     std::fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
     let (code, log) = cluster.spawn_in_vain(wiped).await;
     assert_eq!(code, Some(2), "{log}");
-    assert!(log.contains("has begun without this directory"), "{log}");
+    assert!(log.contains("was formed without this directory"), "{log}");
     fresh_kv.set("k", "two of three go on").await.unwrap();
     assert_eq!(fresh_kv.get("k").await.unwrap().unwrap().value, "two of three go on");
 }

@@ -187,7 +187,7 @@ async fn record_without_a_key_is_refused() {
     let topic = topic(&cluster).await;
     let error = topic.append(Record::new("x")).await.unwrap_err();
     assert_eq!(error, Refusal::KeyMissing.into());
-    assert!(error.to_string().contains("need a key"), "{error}");
+    assert!(error.to_string().contains("must have a key"), "{error}");
     assert_eq!(topic.append(record(0)).await.unwrap().first, 0);
 }
 

@@ -634,7 +634,7 @@ fn addresses_need_what_keeps_others_out() {
     for (node, gateway, missing) in [
         ("", "http = \"127.0.0.1:7780\"", None),
         ("", "http = \"http://localhost:7780/\"", None),
-        ("", "http = \"7780\"", Some("no address such as")),
+        ("", "http = \"7780\"", Some("not a valid address")),
         ("", "token_file = \"t\"", Some("set gateway.http")),
         (keys, "http = \"127.0.0.1:7780\"", Some("gateway.token_file")),
         (keys, "http = \"127.0.0.1:7780\"\ntoken_file = \"t\"", None),

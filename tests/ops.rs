@@ -84,7 +84,7 @@ async fn replica_whose_state_differs_from_the_majority_stops_for_good() {
     let again = tokio::time::timeout(DEADLINE, cluster.service(0, "count").stopped());
     let again = again.await.expect("it is refused");
     assert_eq!(again.cause, StopCause::Corrupt);
-    assert!(again.reason.contains("is not to be used any more"), "{}", again.reason);
+    assert!(again.reason.contains("must no longer be used"), "{}", again.reason);
 }
 
 /// A file that nobody reads has changed on the disk of the leader. It finds that by itself, hands the

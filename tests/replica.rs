@@ -423,7 +423,7 @@ async fn member_with_a_wiped_directory_stays_out_and_does_not_vote() {
     std::fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
     cluster.restart(wiped).await.unwrap();
     let reason = why_stopped(cluster.replica(wiped)).await;
-    assert!(reason.contains("has begun without this directory"), "{reason}");
+    assert!(reason.contains("was formed without this directory"), "{reason}");
     let not_ready = cluster.replica(wiped).ready(DEADLINE).await.unwrap_err();
     assert_eq!(not_ready, ReplicaError::Io { reason }, "whoever waits is told why");
 
@@ -459,7 +459,7 @@ async fn member_that_lost_its_log_only_does_not_come_back_as_its_former_self() {
     }
     cluster.restart(wiped).await.unwrap();
     let reason = why_stopped(cluster.replica(wiped)).await;
-    assert!(reason.contains("has begun without this directory"), "{reason}");
+    assert!(reason.contains("was formed without this directory"), "{reason}");
 }
 
 /// One member may begin, and another lose its disk, before the third has heard of everybody. The first
@@ -483,7 +483,7 @@ async fn member_that_comes_late_to_the_beginning_is_told_how_it_was() {
         cluster.restart(number).await.unwrap();
     }
     let reason = why_stopped(cluster.replica(wiped)).await;
-    assert!(reason.contains("has begun without this directory"), "{reason}");
+    assert!(reason.contains("was formed without this directory"), "{reason}");
     assert_eq!(read(&kv, "k").await.unwrap(), "v");
     kv.set("k", "two are enough").await.unwrap();
 }

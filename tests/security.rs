@@ -77,11 +77,11 @@ async fn strangers_stay_out() {
     let address = cluster.address(0).to_string();
     let refused = zmesh(&["kv", "set", "a", "1", "--connect", &address], &stranger);
     assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
-    assert!(stderr(&refused).contains("refused: it does not allow our key"));
+    assert!(stderr(&refused).contains("refused: the peer does not allow our key"));
     let other = cluster.address(0).clone().with_key(cluster.address(1).key()).to_string();
     let refused = zmesh(&["kv", "set", "a", "1", "--connect", &other], &stranger);
     assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
-    assert!(stderr(&refused).contains("it has not proved to have the key in the address"));
+    assert!(stderr(&refused).contains("the peer did not prove the key in the address"));
     let log = std::fs::read_to_string(cluster.log(0)).unwrap();
     assert!(log.contains("refused a key that is not allowed"), "{log}");
     assert!(log.contains(&pair.public().to_string()), "an audit names the key: {log}");
@@ -137,7 +137,7 @@ async fn clients_and_administrators_are_no_members() {
     let refused = run(&["member", "remove", "n3"], &app);
     assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
     assert!(
-        stderr(&refused).contains("a key in the role client may not ask for _kv.member.remove")
+        stderr(&refused).contains("a key with the role client may not call _kv.member.remove")
     );
     let removed = run(&["member", "remove", "n3"], &ops);
     assert!(removed.status.success(), "{}", stderr(&removed));

@@ -261,7 +261,7 @@ async fn errors_of_the_log_have_their_codes() {
     assert_eq!(read(&mut client, 1).await, (Some(0x04), record("r1")));
     error(read(&mut client, 3).await, Code::InvalidOffset, "the next record gets the offset 3");
     cluster.log().topic("log").trim(1).await.unwrap();
-    error(read(&mut client, 0).await, Code::RecordNotFound, "the oldest offset that is kept is 1");
+    error(read(&mut client, 0).await, Code::RecordNotFound, "the oldest retained offset is 1");
     // What is wrong with one packet does not matter to the next.
     error(packet(&mut client, 0x01, b"?").await, Code::InvalidMessage, "no record");
     error(packet(&mut client, 0x20, &[0; 16]).await, Code::InvalidMessage, "over the mesh");

@@ -63,7 +63,7 @@ fn mistakes_in_a_file_name_line_and_key() {
         (
             "[node]\npeers = [\"tcp://::1:1\"]",
             "zmesh.toml:2: node.peers: invalid address \"tcp://::1:1\": \
-             an IPv6 address must stand in brackets",
+             an IPv6 address must be in brackets",
         ),
         (
             "[replica]\nsync = \"sometimes\"",

@@ -256,7 +256,7 @@ async fn wiped_member_is_replaced_under_load() {
         std::fs::remove_dir_all(scene.cluster.data_dir(victim)).unwrap();
         let (code, said) = scene.cluster.spawn_in_vain(victim).await;
         assert_eq!(code, Some(2), "{said}");
-        assert!(said.contains("has begun without this directory"), "{said}");
+        assert!(said.contains("was formed without this directory"), "{said}");
         scene.goes_on("the wiped one was refused").await;
         replace(&mut scene, victim).await;
         scene.goes_on("it votes again").await;

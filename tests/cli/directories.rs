@@ -105,7 +105,7 @@ fn repair_says_first_and_puts_the_directory_aside_only_when_asked() {
     for args in [["repair", "data"].as_slice(), &["repair", "data", "--cut-unsynced", "--apply"]] {
         let plan = on(&dir, args);
         assert_eq!(plan.exit, 5, "{plan:?}");
-        let text = format!("cannot do anything about data/kv/{name}: ");
+        let text = format!("cannot repair data/kv/{name}: ");
         assert!(plan.stdout.starts_with(&text), "{plan:?}");
         assert!(plan.stderr.ends_with("zmesh repair data --rejoin --apply\n"), "{plan:?}");
         assert!(image(&dir.path().join("data")) == before, "the directory was changed");
@@ -236,7 +236,7 @@ fn dump_is_restored_whole_or_not_at_all() {
     assert!(text.contains("{\"key\":{\"key\":\"key-200\",\"value\":\"200\"}}\n"), "{text}");
     assert_eq!(served.run(&["dump"]).stdout, text, "the same to standard output");
     let again = served.run(&["dump", "all.dump"]);
-    assert_eq!((again.exit, again.stderr.contains("all.dump exists")), (1, true), "{again:?}");
+    assert_eq!((again.exit, again.stderr.contains("all.dump already exists")), (1, true), "{again:?}");
 
     let full = served.run(&["restore", "all.dump"]);
     assert_eq!(full.exit, 1, "{full:?}");
@@ -318,7 +318,7 @@ fn directory_in_use_is_not_looked_at() {
     assert!(check.stderr.starts_with("error: data/kv is in use by another process\n"));
     std::fs::create_dir(served.dir().join("empty")).unwrap();
     let nothing = finish(zmesh(served.dir()).args(["check", "empty"]));
-    let stderr = "error: empty holds no replica\n  next: name the --data-dir of a node\n";
+    let stderr = "error: empty holds no replica\n  next: specify the --data-dir of a node\n";
     assert_eq!(nothing, failed(1, stderr));
 }
 
@@ -329,6 +329,6 @@ fn recovery_says_which_group_begins_empty() {
     std::fs::remove_dir_all(dir.path().join("data/log0")).unwrap();
     let recovered = on(&dir, &["recover", "--force", "data", "--to", "new", "--yes"]);
     assert_eq!((recovered.exit, recovered.stderr.as_str()), (0, ""), "{recovered:?}");
-    let remark = "\nlog0: nothing was found, so it begins empty\n";
+    let remark = "\nlog0: no data found, starting empty\n";
     assert!(recovered.stdout.contains(remark), "{recovered:?}");
 }

@@ -11,8 +11,8 @@ use super::nodes::{Served, done, failed};
 #[test]
 fn document_is_made_changed_listed_and_deleted() {
     let served = Served::start(&["--data-dir", "data"]);
-    let none = "error: NOT_FOUND: there is no document plan\n  \
-                next: see `zmesh doc list`, or make it: zmesh doc set NAME JSON\n";
+    let none = "error: NOT_FOUND: document plan does not exist\n  \
+                next: see `zmesh doc list`, or create it: zmesh doc set NAME JSON\n";
     assert_eq!(served.run(&["doc", "get", "plan"]), failed(1, none));
     let made = served.run(&["doc", "set", "plan", r#"{"tasks": [], "title": "A"}"#]);
     assert_eq!(made, done("OK version 1\n"));
@@ -37,7 +37,7 @@ fn refused_change_says_why_and_what_to_do() {
     let title = |title: &str| format!(r#"[{{"op":"replace","path":"/title","value":"{title}"}}]"#);
     let missing = served.run(&["doc", "patch", "plan", &title("B")]);
     assert_eq!(missing.exit, 1);
-    assert!(missing.stderr.contains("make it with `zmesh doc set`"), "{}", missing.stderr);
+    assert!(missing.stderr.contains("create it with `zmesh doc set`"), "{}", missing.stderr);
     assert_eq!(served.run(&["doc", "set", "plan", r#"{"title":"A"}"#, "--on", "0"]).exit, 0);
     assert_eq!(served.run(&["doc", "set", "plan", "1", "--on", "0"]).exit, 1);
     assert_eq!(served.run(&["doc", "patch", "plan", &title("B"), "--on", "1"]).exit, 0);
@@ -45,7 +45,7 @@ fn refused_change_says_why_and_what_to_do() {
     assert_eq!(lost.exit, 1);
     assert!(lost.stderr.starts_with("error: CAS_FAILED: cli-"), "{}", lost.stderr);
     let end = "has changed /title first, in version 2; nothing was changed\n  \
-               next: look at version 2, and make the change on that\n";
+               next: read version 2 and base the change on it\n";
     assert!(lost.stderr.ends_with(end), "{}", lost.stderr);
     for (value, why) in [
         ("{", "the document is not JSON: EOF while parsing an object at line 1 column 1"),

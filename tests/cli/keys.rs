@@ -55,7 +55,7 @@ fn allow_lists_are_made_changed_and_listed() {
     assert_eq!(after[1..], [r#""n1" "revoked" null"#, r#""unknown" "revoked" null"#]);
     let nobody = run(&["key", "revoke", "nobody", "--allow-list", &list]);
     assert_eq!(nobody.exit, 1);
-    assert!(nobody.stderr.contains("has no key of nobody"), "{}", nobody.stderr);
+    assert!(nobody.stderr.contains("has no key for nobody"), "{}", nobody.stderr);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn wrong_keys_and_lists_are_refused() {
     std::fs::write(&list, "n1 king\n").unwrap();
     let broken = run(&["key", "allow", "n1", &key, "--allow-list", &shown]);
     assert_eq!(broken.exit, 2);
-    assert!(broken.stderr.contains("line 1: a line is NAME ROLE KEY [UNTIL]"), "{}", broken.stderr);
+    assert!(broken.stderr.contains("line 1: expected NAME ROLE KEY [UNTIL]"), "{}", broken.stderr);
     assert_eq!(std::fs::read_to_string(&list).unwrap(), "n1 king\n", "nothing was written");
 }
 
@@ -89,13 +89,13 @@ fn missing_and_open_key_files_stop_a_node_with_a_remedy() {
     let serve = || run(&["serve", "--bind", "tcp://127.0.0.1:0", "--key-file", &file]);
     let missing = serve();
     assert_eq!(missing.exit, 2);
-    assert!(missing.stderr.contains(&format!("make it: zmesh key new {file}")), "{missing:?}");
+    assert!(missing.stderr.contains(&format!("generate it: zmesh key new {file}")), "{missing:?}");
     public(&run(&["key", "new", &file]));
     let open = <std::fs::Permissions as std::os::unix::fs::PermissionsExt>::from_mode(0o644);
     std::fs::set_permissions(&file, open).unwrap();
     let open = serve();
     assert_eq!(open.exit, 2);
-    assert!(open.stderr.contains("is open to others (mode 644): chmod 600 it"), "{open:?}");
+    assert!(open.stderr.contains("is accessible to other users (mode 644): chmod 600 it"), "{open:?}");
 }
 
 /// Whoever takes a key back is in a hurry, and the list may be as any editor has left it.

@@ -68,7 +68,7 @@ fn records_are_appended_read_and_trimmed() {
 
     let expected = ["append", "jobs", "iron", "--key", "shirt", "--expected", "2"];
     assert_eq!(run(&expected), done("OK offset 2\n"));
-    let mismatch = "error: OFFSET_MISMATCH: the next offset is 3, not the one that was expected; \
+    let mismatch = "error: OFFSET_MISMATCH: the next offset is 3, not the expected offset; \
                     nothing was changed\n";
     assert_eq!(run(&expected), failed(1, mismatch));
     let mut found = lines(&served, &["log", "read", "jobs", "--from", "2"]);
@@ -89,8 +89,8 @@ fn records_are_appended_read_and_trimmed() {
 
     assert_eq!(run(&["trim", "jobs", "--before", "2"]), done("OK first offset 2\n"));
     assert_eq!(run(&["read", "jobs", "--count", "1"]), done("iron\n"));
-    let old = "error: OFFSET_TOO_OLD: the oldest offset that is kept is 2\n  \
-               next: go on there: --from first\n";
+    let old = "error: OFFSET_TOO_OLD: the oldest retained offset is 2\n  \
+               next: resume at the oldest record: --from first\n";
     assert_eq!(run(&["read", "jobs", "--from", "0"]), failed(1, old));
 }
 
@@ -102,7 +102,7 @@ fn topics_are_created_listed_configured_and_deleted() {
     let create = ["create", "events", "--age", "1h", "--bytes", "1MiB"];
     assert_eq!((run(&create), run(&create)), (done("OK\n"), done("OK\n")));
     let exists = run(&["create", "events"]);
-    let message = "error: TOPIC_EXISTS: the topic exists with other options; nothing was changed\n";
+    let message = "error: TOPIC_EXISTS: the topic exists with different options; nothing was changed\n";
     assert_eq!(exists, failed(1, message));
     assert_eq!(run(&["configure", "events", "--records", "10"]), done("OK\n"));
     assert_eq!(run(&["append", "orders", "x"]), done("OK offset 0\n"));
@@ -110,7 +110,7 @@ fn topics_are_created_listed_configured_and_deleted() {
         ["create", "prices", "--compact", "--compact-after", "1m", "--dirty-percent", "30"];
     assert_eq!(run(&compacted), done("OK\n"));
     assert_eq!(run(&["append", "prices", "9", "--key", "tea"]), done("OK offset 0\n"));
-    let keyless = "error: INVALID_PAYLOAD: records of this topic need a key: it is compacted; nothing \
+    let keyless = "error: INVALID_PAYLOAD: records in a compacted topic must have a key; nothing \
                    was changed\n";
     assert_eq!(run(&["append", "prices", "9"]), failed(1, keyless));
     assert_eq!(run(&["create", "other", "--compact-after", "1m"]).exit, 2);
@@ -195,7 +195,7 @@ fn groups_are_shown_and_their_dead_letters_settled() {
     let create = ["groups", "create", "jobs", "workers", "--tries-max", "1"];
     assert_eq!((run(&create), run(&create)), (done("OK\n"), done("OK\n")));
     assert_eq!(run(&["groups", "create", "jobs", "workers"]).exit, 1, "with other options");
-    let unknown = "error: GROUP_NOT_FOUND: the topic has no such group\n  \
+    let unknown = "error: GROUP_NOT_FOUND: the topic has no such consumer group\n  \
                    next: see `zmesh log groups list TOPIC`\n";
     assert_eq!(run(&["groups", "show", "jobs", "nobody"]), failed(1, unknown));
 
@@ -227,7 +227,7 @@ fn groups_are_shown_and_their_dead_letters_settled() {
     assert_eq!(run(&["groups", "drop", "jobs", "workers", "1"]), done("OK 1 of 1\n"));
     let stale = run(&["groups", "drop", "jobs", "workers", "1"]);
     assert_eq!((stale.exit, stale.stdout.as_str()), (1, "OK 0 of 1\n"));
-    assert!(stale.stderr.starts_with("error: NOT_FOUND: record 1 is no dead letter"));
+    assert!(stale.stderr.starts_with("error: NOT_FOUND: record 1 is not a dead letter"));
     assert_eq!(run(&["groups", "requeue", "jobs", "workers", "--all"]), done("OK 1 of 1\n"));
     runtime.block_on(async move {
         let mut member = member;
@@ -316,7 +316,7 @@ fn interrupted_commands_end_and_say_that_something_is_missing() {
     let mut first = [0; 2];
     std::io::Read::read_exact(tail.stdout.as_mut().unwrap(), &mut first).unwrap();
     interrupt(&tail);
-    assert_eq!(ended(tail), failed(1, "error: interrupted before the end\n"));
+    assert_eq!(ended(tail), failed(1, "error: interrupted before completion\n"));
 
     let mut writer = spawn(&served, &["log", "append", "jobs", "-"]);
     // Held open: the input has no end.
@@ -325,7 +325,7 @@ fn interrupted_commands_end_and_say_that_something_is_missing() {
     while served.run(&["log", "read", "jobs"]).stdout != "a\nb\n" {}
     interrupt(&writer);
     let message =
-        "error: interrupted before the end of standard input; 1 records before it were appended\n";
+        "error: interrupted before the end of standard input; 1 earlier records were appended\n";
     assert_eq!(ended(writer), failed(1, message));
 }
 
@@ -372,8 +372,8 @@ fn lines_are_appended_up_to_the_one_that_does_not_fit() {
 
     assert_eq!(served.run(&["log", "create", "short", "--record-bytes-max", "3"]).exit, 0);
     let refused = append(&served, &["short", "-"], b"one\ntwo\nthree\nsix\n");
-    let message = "error: PAYLOAD_TOO_LARGE: line 3 of standard input: it has 5 bytes; a record of \
-                   this topic has at most 3 bytes; 2 records before it were appended\n  next: ";
+    let message = "error: PAYLOAD_TOO_LARGE: line 3 of standard input: it has 5 bytes; records in \
+                   this topic are limited to 3 bytes; 2 earlier records were appended\n  next: ";
     assert!(refused.exit == 1 && refused.stderr.starts_with(message), "{}", refused.stderr);
     assert_eq!(served.run(&["log", "read", "short"]), done("one\ntwo\n"));
 
@@ -400,14 +400,14 @@ fn options_out_of_their_limits_are_named() {
         ("--compact-after", "1ms"),
     ] {
         let refused = served.run(&["log", "create", "jobs", "--compact", option, value]);
-        let message = format!("error: {option} is outside its limits: ");
+        let message = format!("error: {option} is out of range: ");
         assert!(refused.exit == 2 && refused.stderr.starts_with(&message), "{}", refused.stderr);
     }
     for (option, value) in
         [("--ack-timeout", "2days"), ("--tries-max", "0"), ("--pending-max", "0")]
     {
         let refused = served.run(&["log", "groups", "create", "jobs", "workers", option, value]);
-        let message = format!("error: {option} is outside its limits: ");
+        let message = format!("error: {option} is out of range: ");
         assert!(refused.exit == 2 && refused.stderr.starts_with(&message), "{}", refused.stderr);
     }
     let months = served.run(&["log", "create", "jobs", "--age", "5M"]);

@@ -124,11 +124,11 @@ fn help_goes_to_stdout_and_lists_every_command() {
     }
     assert!(help.stdout.ends_with(
         "Exit codes:
-  0  done
-  1  refused, or nothing found
-  2  wrong usage or configuration
+  0  success
+  1  refused or not found
+  2  invalid usage or configuration
   3  unreachable or timed out; nothing was changed
-  4  outcome unknown: look before trying again
+  4  outcome unknown: check before retrying
   5  data corrupt
 "
     ));
@@ -218,7 +218,7 @@ For more information, try '--help'.
         (
             &["serve", "--peer", "tcp://::1:7700"],
             "error: invalid value 'tcp://::1:7700' for '--peer <ADDRESS>': invalid address \
-             \"tcp://::1:7700\": an IPv6 address must stand in brackets
+             \"tcp://::1:7700\": an IPv6 address must be in brackets
 
 For more information, try '--help'.
 ",
@@ -250,7 +250,7 @@ For more information, try '--help'.
             &["config", "check", "--log-level", "zmesh=loud"],
             "error: log level \"zmesh=loud\": error parsing level filter: expected \
              one of \"off\", \"error\", \"warn\", \"info\", \"debug\", \"trace\", or a number 0-5
-  next: use error, warn, info, debug, trace, or such as info,zmesh=debug
+  next: use error, warn, info, debug, trace, or a filter such as info,zmesh=debug
 ",
         ),
     ] {
@@ -264,26 +264,26 @@ fn peer_lists_that_cannot_be_meant_are_refused() {
     for (args, message) in [
         (
             ["--peer", "tcp://b:1", "--peer", "tcp://b:1"].as_slice(),
-            "error: node.peers (--peer): tcp://b:1 is there twice\n",
+            "error: node.peers (--peer): tcp://b:1 is listed twice\n",
         ),
         (
             &["--peer", "tcp://b:0"],
-            "error: node.peers (--peer): tcp://b:0 names no host and port that could be dialed\n",
+            "error: node.peers (--peer): tcp://b:0 is not a dialable host and port\n",
         ),
         (
             &["--bind", "tcp://*:7700"],
-            "error: node.bind (--bind): tcp://*:7700 listens on every interface, so peers must be \
-             told which address to dial: set node.advertise (--advertise)\n",
+            "error: node.bind (--bind): tcp://*:7700 listens on every interface, so peers need an \
+             address to dial: set node.advertise (--advertise)\n",
         ),
         (
             &["--bind", "tcp://0.0.0.0:7700", "--advertise", "tcp://a:7700"],
             "error: node.bind (--bind): other machines can reach tcp://0.0.0.0:7700, so this node \
-             needs keys: make them (zmesh key new FILE) and give node.key_file (--key-file), or do \
-             without encryption with node.insecure (--insecure)\n",
+             needs keys: generate them (zmesh key new FILE) and set node.key_file (--key-file), or \
+             disable encryption with node.insecure (--insecure)\n",
         ),
         (
             &["--id", "a", "--data-dir", "d", "--members", "a,b,a"],
-            "error: replica.members (--members): a is there twice\n",
+            "error: replica.members (--members): a is listed twice\n",
         ),
     ] {
         let args = [&["config", "check"], args].concat();
@@ -313,9 +313,9 @@ fn settings_that_cannot_work_together_are_refused() {
         ),
         (
             &["--id", "a", "--data-dir", "d", "--peer", "tcp://127.0.0.1:7701"],
-            "error: replica.members (default): a replica among peers has to name the members of \
-             its store, itself included: set replica.members (--members); a new member of a \
-             cluster that has begun sets replica.join (--join)\n",
+            "error: replica.members (default): a replica with peers must list the cluster's \
+             members, including itself: set replica.members (--members); to join an existing \
+             cluster, set replica.join (--join)\n",
         ),
     ] {
         let args = [&["config", "check"], args].concat();
@@ -367,7 +367,7 @@ fn huge_configuration_file_is_refused_unread() {
     let file = std::fs::File::create(dir.path().join("huge")).unwrap();
     file.set_len(1 << 30).unwrap();
     let run = finish(zmesh(dir.path()).args(["config", "check", "--config", "huge"]));
-    assert_eq!(run, usage("error: huge: larger than 1MiB, so it is no configuration\n"));
+    assert_eq!(run, usage("error: huge: exceeds the 1MiB configuration size limit\n"));
 }
 
 /// A data directory that is a file is found before anything starts.
@@ -435,7 +435,7 @@ fn doubtful_configuration_passes_with_a_warning() {
     let run = check_file(b"", &["--id", "a", "--data-dir", "d", "--members", "a,b"]);
     assert_eq!((run.exit, run.stderr.as_str()), (0, ""));
     assert!(
-        run.stdout.ends_with("warning: 2 members survive the loss of 0, no more than 1 would\n"),
+        run.stdout.ends_with("warning: 2 members tolerate the loss of 0, the same as 1\n"),
         "{}",
         run.stdout
     );
@@ -511,7 +511,7 @@ fn cluster_commands_without_a_cluster_say_how_to_start_one() {
                 exit: 1,
                 stdout: String::new(),
                 stderr: "error: there is no cluster in zmesh-cluster\n  \
-                    next: start one: zmesh cluster start, or say where it is: --dir DIR\n"
+                    next: start one: zmesh cluster start, or specify its directory with --dir DIR\n"
                     .to_owned(),
             }
         );
@@ -530,7 +530,7 @@ fn damaged_cluster_file_is_refused_and_kept() {
         Run {
             exit: 5,
             stdout: String::new(),
-            stderr: "error: ./cluster.json cannot be understood: EOF while parsing a value at \
+            stderr: "error: cannot parse ./cluster.json: EOF while parsing a value at \
                 line 1 column 11\n"
                 .to_owned(),
         }

@@ -74,11 +74,11 @@ fn node_joins_votes_and_takes_the_place_of_the_first() {
     assert_eq!(served.run(&["member", "transfer", "b"]), done("kv: b leader\nlog0: b leader\n"));
     let removed = served.run(&["member", "remove", "a"]);
     let text =
-        "kv: a removed\nlog0: a removed\nstop a, if it runs: its directory cannot come back\n";
+        "kv: a removed\nlog0: a removed\nstop a if it is running: its data directory cannot be reused\n";
     assert_eq!(removed, done(text));
     assert_eq!(served.run(&["kv", "get", "colour"]), done("green"));
     let gone =
-        failed(1, "error: MEMBER_UNKNOWN: a is no member\n  next: see `zmesh member list`\n");
+        failed(1, "error: MEMBER_UNKNOWN: a is not a member\n  next: see `zmesh member list`\n");
     assert_eq!(served.run(&["member", "remove", "a"]), gone);
 }
 
@@ -94,10 +94,10 @@ fn member_is_replaced_by_one_command_that_may_be_repeated() {
     let _third = Joined::start(&served, "c", &[]);
     let replaced = served.run(&["member", "replace", "b", "c"]);
     let text = "kv: c learner\nlog0: c learner\nkv: c voter\nlog0: c voter\nkv: b removed\nlog0: b removed\n\
-                stop b, if it runs: its directory cannot come back\n";
+                stop b if it is running: its data directory cannot be reused\n";
     assert_eq!(result(&replaced), (0, text), "{}", replaced.stderr);
     let again = served.run(&["member", "replace", "b", "c"]);
-    let text = "kv: c learner\nlog0: c learner\nkv: c voter\nlog0: c voter\nb was removed before\n";
+    let text = "kv: c learner\nlog0: c learner\nkv: c voter\nlog0: c voter\nb was already removed\n";
     assert_eq!(result(&again), (0, text), "{}", again.stderr);
     assert_eq!(
         served.json(&["member", "transfer", "c", "--service", "kv"]),
@@ -162,12 +162,12 @@ fn wrong_names_are_refused_before_anything_is_changed() {
     assert_eq!(served.run(&["kv", "set", "colour", "green"]).exit, 0);
     let absent = failed(
         1,
-        "error: MEMBER_UNKNOWN: b is not in the mesh, or has no directory for kv, log0 there\n  \
-         next: start it: zmesh serve --id b --join --data-dir DIR --peer ADDRESS, DIR being empty\n",
+        "error: MEMBER_UNKNOWN: b is not in the mesh, or has no replica of kv, log0\n  \
+         next: start it: zmesh serve --id b --join --data-dir DIR --peer ADDRESS (DIR must be empty)\n",
     );
     assert_eq!(served.run(&["member", "add", "b"]), absent);
     let gone =
-        failed(1, "error: MEMBER_UNKNOWN: x is no member\n  next: see `zmesh member list`\n");
+        failed(1, "error: MEMBER_UNKNOWN: x is not a member\n  next: see `zmesh member list`\n");
     assert_eq!(served.run(&["member", "replace", "x", "b"]), gone);
     assert_eq!(served.run(&["member", "replace", "a", "a"]).exit, 2);
     let none = served.run(&["member", "transfer", "a", "--service", "nothing"]);

@@ -214,12 +214,12 @@ fn missing_links_are_listed_with_their_cause() {
     // One list of peers for all nodes has its own address in it.
     let served = Served::start(&["--peer", "ipc://nobody,ipc://socket"]);
     let table = "\n NODE  NOT LINKED TO  CAUSE\n \
-                 a     ipc://nobody   nobody listens there (connection refused)\n";
+                 a     ipc://nobody   nothing is listening (connection refused)\n";
     let peers = format!(" NODE  ADDRESS  DIRECTION  QUEUED  IN FLIGHT  LABELS\n{table}");
     assert_eq!(served.run(&["peers"]), done(&peers));
     let status = served.run(&["status"]).stdout;
     assert!(status.ends_with(table), "{status}");
-    let cause = "nobody listens there (connection refused)";
+    let cause = "nothing is listening (connection refused)";
     let unlinked = json!([{ "address": "ipc://nobody", "cause": cause }]);
     let status = served.json(&["status"]);
     assert_eq!((&status["unlinked"], &status["peers"]), (&unlinked, &json!([])));
@@ -243,19 +243,19 @@ fn requests_are_answered_or_say_why_not() {
     let nobody = failed(
         1,
         "error: NO_HANDLER: a: no handler for math.sum\n  \
-         next: check the subject, or name a node that handles it: --to NAME\n",
+         next: check the subject, or select a node that handles it with --to NAME\n",
     );
     assert_eq!(run(&["request", "math.sum", "[1]"]), nobody);
     let invalid = run(&["request", "zmesh.echo", "{a:1}"]);
     assert_eq!(invalid.exit, 2);
-    assert!(invalid.stderr.starts_with("error: the payload is no JSON: "), "{}", invalid.stderr);
+    assert!(invalid.stderr.starts_with("error: the payload is not valid JSON: "), "{}", invalid.stderr);
     let absent = finish(
         zmesh(served.dir.path())
             .args(["request", "zmesh.echo", "--to", "b", "--timeout", "200ms"])
             .args(["--connect", "ipc://socket"]),
     );
     let stderr = "error: node b is not in the mesh; joined within 200ms: a\n  \
-        next: see `zmesh peers` for names and labels; --timeout waits longer\n";
+        next: see `zmesh peers` for names and labels, or increase --timeout\n";
     assert_eq!(absent, failed(3, stderr));
     let header = run(&["request", "zmesh.echo", "7", "--header", "a=b", "--header", "c: d"]);
     assert_eq!(header, done("7\n"));
@@ -297,8 +297,8 @@ fn nobody_there_is_said_in_time() {
         &["tick", "a.b"],
         &["bench", "get"],
     ] {
-        let stderr = "error: nobody answered at ipc://nobody within 100ms: nobody listens there \
-            (connection refused)\n  next: start a node (zmesh serve), or say where one is: --connect ADDRESS\n";
+        let stderr = "error: no node responded at ipc://nobody within 100ms: nothing is listening \
+            (connection refused)\n  next: start a node (zmesh serve), or specify one with --connect ADDRESS\n";
         assert_eq!(nobody(args), failed(3, stderr), "{args:?}");
     }
 }
@@ -308,7 +308,7 @@ fn nobody_there_is_said_in_time() {
 fn other_mesh_refuses_and_says_so() {
     let served = Served::start(&[]);
     let stderr = "error: ipc://socket refused: the node belongs to another cluster\n  \
-        next: name the mesh with --cluster, and its keys, if it has any: HOST:PORT#KEY, --key-file\n";
+        next: set the mesh name with --cluster; if the mesh uses keys, use HOST:PORT#KEY and --key-file\n";
     for args in [["kv", "get", "k"].as_slice(), &["bench", "get"]] {
         let other = served.run(&[args, &["--cluster", "other"]].concat());
         assert_eq!(other, failed(1, stderr), "{args:?}");
@@ -338,9 +338,9 @@ fn cluster_that_has_not_begun_says_whom_it_waits_for() {
             .args(["kv", "set", "k", "v", "--timeout", "1s"])
             .args(["--connect", "ipc://socket"]),
     );
-    let stderr = "error: NOT_FORMED: the cluster has not begun: it waits for b, c; \
+    let stderr = "error: NOT_FORMED: the cluster has not formed: waiting for b, c; \
         nothing was written\n  \
-        next: start the nodes that are missing; it begins when all have been up\n";
+        next: start the missing nodes; the cluster forms once all members have started\n";
     assert_eq!(forming, failed(3, stderr));
 }
 
@@ -352,7 +352,7 @@ fn what_belongs_to_another_process_is_refused() {
     let taken = run(&["serve", "--bind", &address, "--log-level", "off"]);
     let stderr = format!(
         "error: cannot bind {address}: Address already in use (os error 98)\n  \
-         next: stop what listens there, or choose another address with --bind\n"
+         next: stop the process that listens there, or choose another address with --bind\n"
     );
     assert_eq!(taken, failed(2, &stderr));
 
@@ -395,7 +395,7 @@ fn damaged_log_ends_the_node_with_its_own_exit_code() {
     let run = finish(zmesh(dir.path()).args(args).args(["--log-level", "off"]));
     assert_eq!((run.exit, run.stdout.as_str()), (5, ""), "{}", run.stderr);
     assert!(run.stderr.starts_with("error: CORRUPT: "), "{}", run.stderr);
-    let next = "\n  next: see what is damaged, and what can be done: zmesh repair data\n";
+    let next = "\n  next: list the damage and the repair options: zmesh repair data\n";
     assert!(run.stderr.ends_with(next), "{}", run.stderr);
     assert_eq!(std::fs::read(&segment).unwrap(), bytes, "the file was changed");
 }
@@ -419,7 +419,7 @@ fn data_directory_of_another_kind_is_refused() {
     let other = failed(
         2,
         "error: data was made for 2 groups of the log, not for 4: the number never changes\n  \
-         next: give --log-groups 2, or another --data-dir\n",
+         next: use --log-groups 2, or another --data-dir\n",
     );
     assert_eq!(serve(), other);
 

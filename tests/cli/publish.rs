@@ -112,7 +112,7 @@ fn subjects_that_are_none_are_wrong_usage() {
     assert_eq!(served.run(&["publish", "a..b", "x"]), failed(2, error));
     let error = "error: INVALID_SUBJECT: a subject may not have an empty word\n";
     assert_eq!(served.run(&["subscribe", "a..b"]), failed(2, error));
-    let error = "error: INVALID_SUBJECT: pattern \"_kv.>\" belongs to the system\n";
+    let error = "error: INVALID_SUBJECT: pattern \"_kv.>\" is reserved for the system\n";
     assert_eq!(served.run(&["subscribe", "_kv.>"]), failed(2, error));
     let typed = served.run(&["publish", "a", "{", "--message-pack"]);
     assert_eq!(typed.exit, 2, "{}", typed.stderr);

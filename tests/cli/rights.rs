@@ -63,7 +63,7 @@ fn read_only_data_directory_is_refused_with_a_remedy() {
     let mut command = unprivileged_node(dir.path());
     let refused = finish(command.args(["--bind", "tcp://127.0.0.1:0", "--data-dir", "data"]));
     let stderr = "error: data/log-groups.new: Permission denied (os error 13)\n  \
-        next: this node has to be able to write its --data-dir: see whose it is\n";
+        next: the node needs write access to its --data-dir: check the owner and permissions\n";
     assert_eq!(refused, failed(1, stderr));
 }
 
@@ -127,7 +127,7 @@ fn running_node_follows_its_allow_list_and_tells_its_mistakes() {
         while status("app.key").exit != 0 {}
     }
     write(line("revokd") + &admin);
-    let told = "a: its allow-list has 1 wrong lines, from line 2 on: ";
+    let told = "a: its allow-list has 1 invalid lines, starting at line 2: ";
     while !status("ops.key").stdout.contains(told) {}
     write(line("revoked") + &admin);
     while status("ops.key").stdout.contains("allow-list") {}

@@ -207,7 +207,7 @@ fn command_runs_under_a_lock_and_its_writes_are_fenced() {
     assert_eq!(served.run(&under(is)), failed(1, fenced));
     let elsewhere = served.run(&under(was));
     let message = format!(
-        "error: OTHER_CLUSTER: this belongs to the cluster {was}, and the replicas are of {is}; \
+        "error: OTHER_CLUSTER: expected cluster {was}, but the replicas belong to cluster {is}; \
          nothing was written\n"
     );
     assert_eq!(elsewhere.exit, 1);
@@ -255,7 +255,7 @@ fn command_is_ended_with_all_it_has_started_when_its_lock_is_lost() {
     for break_lock in [&revoke as &dyn Fn() -> Run, &clear] {
         let (holder, stdout) = hold(&served, &[], FAMILY);
         let refused = finish(&mut lock(&served, &["--try"], "exit 0"));
-        assert_eq!(refused, failed(1, "error: somebody has the lock l, or waits for it\n"));
+        assert_eq!(refused, failed(1, "error: the lock l is held or has waiters\n"));
         assert_eq!(break_lock().exit, 0);
         assert_eq!(rest(stdout), "");
         let output = holder.wait_with_output().unwrap();
@@ -335,8 +335,8 @@ fn waiting_for_a_lock_can_be_limited() {
     let served = start();
     let (mut holder, stdout) = hold(&served, &[], "sleep 30; echo left");
     for (flags, exit, error) in [
-        (["--wait", "0s"], 1, "error: somebody has the lock l, or waits for it\n"),
-        (["--wait", "100ms"], 3, "error: somebody still has the lock l after 100ms;"),
+        (["--wait", "0s"], 1, "error: the lock l is held or has waiters\n"),
+        (["--wait", "100ms"], 3, "error: the lock l is still held after 100ms;"),
     ] {
         let refused = finish(&mut lock(&served, &flags, "echo ran"));
         assert_eq!((refused.exit, refused.stdout.as_str()), (exit, ""));
@@ -433,7 +433,7 @@ fn keys_of_any_bytes_are_printed_and_taken_again() {
     let watch = lines(&served, &["kv", "watch", "--after", "0", "--limit", "6"]);
     assert_eq!(watch.iter().filter(|event| event["key"] == "/wA=").count(), 2);
     let wrong = served.run(&["kv", "get", "?", "--key-encoding", "base64"]);
-    assert!(wrong.exit == 2 && wrong.stderr.contains("no base64"), "{wrong:?}");
+    assert!(wrong.exit == 2 && wrong.stderr.contains("invalid base64"), "{wrong:?}");
 }
 
 /// Variables from a file that Windows has saved, and lists as people type them.
@@ -471,7 +471,7 @@ fn refusals_of_the_store_name_the_part_and_the_way_on() {
     let first = state["first"].to_string();
     let watch = served.run(&["kv", "watch", "--after", "1"]);
     let message =
-        format!("error: COMPACTED: the oldest revision that is known is {first}\n  next: ");
+        format!("error: COMPACTED: the oldest available revision is {first}\n  next: ");
     assert!(watch.exit == 1 && watch.stderr.starts_with(&message), "{}", watch.stderr);
     assert!(watch.stderr.contains(&format!("--after {first}")), "{}", watch.stderr);
     assert_eq!(served.run(&["kv", "get", "k", "--revision", &first]), done("w"));

@@ -43,10 +43,10 @@ fn plain_tcp_is_for_this_machine_unless_somebody_says_otherwise() {
     for (args, words) in [
         (&["--tcp-kv", "0.0.0.0:6555"][..], "other machines can reach it"),
         (&["--tcp-log", "*"], "other machines can reach it"),
-        (&["--tcp-kv", "localhost", "--key-file", "k"], "this node has keys"),
-        (&["--tcp-kv", "here:there"], "is no address such as 127.0.0.1:6555"),
+        (&["--tcp-kv", "localhost", "--key-file", "k"], "this node uses keys"),
+        (&["--tcp-kv", "here:there"], "is not a valid address (example: 127.0.0.1:6555)"),
         (&["--tcp-log-topic", "orders"], "set tcp.log (--tcp-log)"),
-        (&["--tcp-log", "--tcp-log-topic", "a b"], "a name has 1 to 255 letters"),
+        (&["--tcp-log", "--tcp-log-topic", "a b"], "must be 1 to 255 ASCII letters"),
     ] {
         let refused = check(args);
         assert_eq!(refused.exit, 2, "{args:?}: {refused:?}");

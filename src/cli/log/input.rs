@@ -356,7 +356,7 @@ mod tests {
             ("{\"vlaue\":\"a\"}", "unknown field `vlaue`"),
             ("{\"value\":5}", "expected a string"),
             ("{\"key\":\"a\"}", "missing field `value`"),
-            ("{\"value\":\"?\",\"encoding\":\"base64\"}", "value: no base64"),
+            ("{\"value\":\"?\",\"encoding\":\"base64\"}", "value: invalid base64"),
         ] {
             let error = all(format!("{{\"value\":\"\"}}\n{bad}").as_bytes(), &json).unwrap_err();
             let error = format!("{error:?}");

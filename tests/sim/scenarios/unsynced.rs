@@ -143,7 +143,7 @@ fn replica_stops_when_it_learns_it_lost_acknowledged_entries() {
     cluster.pass(SECOND);
     let core = &cluster.at(loses).core;
     let reason = core.failure().unwrap_or_default();
-    assert!(core.is_condemned() && reason.contains("was confirmed here"), "{reason}");
+    assert!(core.is_condemned() && reason.contains("was acknowledged by this replica"), "{reason}");
 }
 
 /// A removed directory must not regain membership by requesting its own replacement.

@@ -273,7 +273,7 @@ mod tests {
             (r#"{"if":[{"key":"a","revison":1}]}"#, "if[0]: unknown field `revison`, expected "),
             (r#"{"if":[{"absent":true}]}"#, "if[0]: missing field `key`"),
             (r#"{"if":[{"key":"a","absent":1}]}"#, "if[0].absent: expected true or false, found 1"),
-            (r#"{"then":[{"get":"?","key_encoding":"base64"}]}"#, "then[0].get: no base64: "),
+            (r#"{"then":[{"get":"?","key_encoding":"base64"}]}"#, "then[0].get: invalid base64: "),
             ("{\n  \"then\": [}", "expected value at line 2 column 12"),
             ("[]", "expected an object, found []"),
         ] {
