@@ -39,9 +39,6 @@ mod redis;
 mod report;
 mod servers;
 mod tcp;
-#[allow(dead_code, reason = "shared with `zmesh bench`, which tells more")]
-#[path = "../../src/cli/bench/usage.rs"]
-mod usage;
 mod zmesh_peer;
 
 use std::time::{Duration, Instant};

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::usage::Machine;
+use zmesh::report::usage::Machine;
+
 use super::{Options, Peer, Sample};
 
 /// One case with one peer: medians over the rounds.

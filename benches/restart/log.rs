@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use zmesh::report::chart::{self, Chart, Curve};
 use zmesh::wal::{Disk, Entry, EntryKind, Identity, Options, RealDisk, Wal};
 
 use super::MIB;
-use super::chart::{self, Chart, Curve};
 use super::usage::memory;
 
 /// Bytes of an entry.

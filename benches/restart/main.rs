@@ -25,8 +25,6 @@
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
 
-#[path = "../../src/cli/bench/chart.rs"]
-mod chart;
 mod log;
 mod member;
 mod snapshot;
@@ -36,6 +34,7 @@ mod usage;
 use std::path::PathBuf;
 
 use zmesh::config::Size;
+use zmesh::report::chart;
 
 const MIB: u64 = 1 << 20;
 

@@ -20,8 +20,6 @@
 #![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
 
 mod center;
-#[path = "../../src/cli/bench/chart.rs"]
-mod chart;
 mod peers;
 mod state;
 #[path = "../usage/mod.rs"]

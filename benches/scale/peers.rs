@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use zmesh::Node;
+use zmesh::report::chart::{self, Chart, Curve};
 use zmesh::route::Filter;
 
 use super::center::{Center, ECHO, describe};
-use super::chart::{self, Chart, Curve};
 use super::usage::{Usage, memory};
 use super::{Options, print};
 

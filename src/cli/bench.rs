@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 use zmesh::config::{Period, Preset, Size, Sync};
 use zmesh::replica::Acks;
+use zmesh::report::usage::{self, Machine};
 use zmesh::transport::Kind;
 use zmesh::transport::libzmq::check_descriptors;
 use zmesh::{Address, Node, NodeId};
@@ -21,16 +22,13 @@ use baseline::Baseline;
 use plot::Panel;
 use report::Report;
 use schedule::Schedule;
-use usage::Machine;
 use work::{Plan, Work};
 
 mod baseline;
-mod chart;
 mod plot;
 mod recorder;
 mod report;
 mod schedule;
-mod usage;
 mod work;
 
 const CLIENTS_MAX: u16 = 10_000;

@@ -8,8 +8,7 @@ use std::path::Path;
 
 use serde::Serialize;
 use zmesh::Clock;
-
-use super::usage;
+use zmesh::report::usage;
 
 /// Number of round trips from which the median is taken.
 const ROUND_TRIPS: usize = 400;

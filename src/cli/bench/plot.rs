@@ -4,7 +4,8 @@
 
 use std::fmt::Write as _;
 
-use super::chart::{BOTTOM, LEFT, RIGHT, Scale, TOP, frame, svg, text, unit};
+use zmesh::report::chart::{BOTTOM, LEFT, RIGHT, Scale, TOP, frame, svg, text, unit};
+
 use super::recorder::Row;
 
 /// The quantiles of the latency chart.
@@ -78,7 +79,8 @@ impl Panel {
 mod tests {
     use std::time::Duration;
 
-    use super::super::chart::{Chart, Curve, curves};
+    use zmesh::report::chart::{Chart, Curve, curves};
+
     use super::*;
 
     /// A single NaN makes an SVG viewer render nothing.

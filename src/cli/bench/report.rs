@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use zmesh::report::chart::{self, Chart, Curve};
+use zmesh::report::usage::Machine;
 use zmesh::transport::Kind;
 
 use super::super::Context;
 use super::super::failure::{Exit, Failure};
 use super::super::output::Record;
 use super::baseline::Baseline;
-use super::chart::{self, Chart, Curve};
 use super::plot::{self, Panel};
 use super::recorder::Figures;
-use super::usage::Machine;
 use super::{Args, Scenario, Sweep};
 
 /// One result.

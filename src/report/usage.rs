@@ -5,14 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
-use zmesh::Clock;
+
+use crate::Clock;
 
 /// The size and number of the writes used to measure the disk.
 const DISK_BYTES: usize = 4_096;
 const DISK_WRITES: usize = 40;
 
 /// Returns the CPU time of a process so far, or `None` if the system does not report it.
-pub(super) fn cpu(process: u32) -> Option<Duration> {
+pub fn cpu(process: u32) -> Option<Duration> {
     let mut nanos = 0_u64;
     for task in std::fs::read_dir(format!("/proc/{process}/task")).ok()? {
         // A thread may exit between the listing and the read.
@@ -23,7 +24,7 @@ pub(super) fn cpu(process: u32) -> Option<Duration> {
 }
 
 /// Resident memory of a process, in bytes.
-pub(super) fn resident(process: u32) -> Option<u64> {
+pub fn resident(process: u32) -> Option<u64> {
     let status = read_to_string(format!("/proc/{process}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u64 = line.trim().split(' ').next()?.parse().ok()?;
@@ -32,17 +33,17 @@ pub(super) fn resident(process: u32) -> Option<u64> {
 
 /// The machine that ran the benchmark.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Machine {
+pub struct Machine {
     cores: usize,
     kernel: String,
     /// The median time to write and sync 4 KiB in the cluster's data directory.
-    pub(super) disk_sync_us: Option<f64>,
+    pub disk_sync_us: Option<f64>,
     version: &'static str,
 }
 
 impl Machine {
     /// Describes this machine, and the disk of the cluster directory if there is one.
-    pub(super) fn describe(dir: Option<&Path>) -> Self {
+    pub fn describe(dir: Option<&Path>) -> Self {
         let kernel = read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         Self {
             cores: std::thread::available_parallelism().map_or(0, usize::from),
@@ -64,7 +65,7 @@ impl std::fmt::Display for Machine {
 }
 
 /// The median time to append to a file and sync it, in microseconds.
-pub(super) fn disk_sync_us(dir: &Path) -> Option<f64> {
+pub fn disk_sync_us(dir: &Path) -> Option<f64> {
     let clock = Clock::start();
     let mut file = tempfile::tempfile_in(dir).ok()?;
     let mut times = Vec::with_capacity(DISK_WRITES);

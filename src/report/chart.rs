@@ -6,41 +6,41 @@ use std::fmt::Write as _;
 
 const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 260.0;
-pub(super) const LEFT: (f64, f64) = (70.0, 440.0);
-pub(super) const RIGHT: (f64, f64) = (540.0, 930.0);
-pub(super) const TOP: f64 = 40.0;
-pub(super) const BOTTOM: f64 = 215.0;
+pub const LEFT: (f64, f64) = (70.0, 440.0);
+pub const RIGHT: (f64, f64) = (540.0, 930.0);
+pub const TOP: f64 = 40.0;
+pub const BOTTOM: f64 = 215.0;
 /// The CSS classes of a chart's lines, in order.
 const CLASSES: [&str; 4] = ["line", "second", "third", "fourth"];
 
 /// Two charts over the same parameter.
 #[derive(Debug)]
-pub(super) struct Curve {
-    pub(super) title: String,
+pub struct Curve {
+    pub title: String,
     /// The name of the swept parameter.
-    pub(super) name: String,
-    pub(super) left: Chart,
-    pub(super) right: Chart,
+    pub name: String,
+    pub left: Chart,
+    pub right: Chart,
 }
 
 /// Lines over one parameter, with logarithmic axes.
 #[derive(Debug)]
-pub(super) struct Chart {
+pub struct Chart {
     /// Describes the lines, which are blue, red, green and yellow in that order.
-    pub(super) legend: String,
+    pub legend: String,
     /// Formats the labels of the y axis.
-    pub(super) unit: fn(f64) -> String,
+    pub unit: fn(f64) -> String,
     /// The points of each line, as pairs of parameter and value.
-    pub(super) lines: Vec<Vec<(f64, f64)>>,
+    pub lines: Vec<Vec<(f64, f64)>>,
 }
 
 /// Renders curves as an SVG image.
-pub(super) fn curves(curves: &[Curve]) -> String {
+pub fn curves(curves: &[Curve]) -> String {
     svg(curves.iter().map(|curve| |out: &mut String| curve.draw(out)))
 }
 
 /// Renders vertically stacked rows as an SVG image.
-pub(super) fn svg(rows: impl ExactSizeIterator<Item = impl FnOnce(&mut String)>) -> String {
+pub fn svg(rows: impl ExactSizeIterator<Item = impl FnOnce(&mut String)>) -> String {
     let height = HEIGHT * rows.len() as f64 + 10.0;
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
@@ -92,13 +92,13 @@ impl Chart {
 
 /// A logarithmic scale between two powers of ten.
 #[derive(Debug)]
-pub(super) struct Scale {
+pub struct Scale {
     low: f64,
     high: f64,
 }
 
 impl Scale {
-    pub(super) fn of(values: impl Iterator<Item = f64>) -> Self {
+    pub fn of(values: impl Iterator<Item = f64>) -> Self {
         let logs = values.map(|value| value.max(1.0).log10());
         let (low, high) = logs.fold((f64::INFINITY, 0.0), |(low, high): (f64, f64), value| {
             (low.min(value), high.max(value))
@@ -108,12 +108,12 @@ impl Scale {
     }
 
     /// Returns the position of a value on the scale, from 0 to 1.
-    pub(super) fn share(&self, value: f64) -> f64 {
+    pub fn share(&self, value: f64) -> f64 {
         (value.max(1.0).log10() - self.low) / (self.high - self.low)
     }
 
     /// Draws the powers of ten as labels on the y axis.
-    pub(super) fn label(&self, out: &mut String, x: f64, format: impl Fn(f64) -> String) {
+    pub fn label(&self, out: &mut String, x: f64, format: impl Fn(f64) -> String) {
         let mut power = self.low;
         while power <= self.high {
             let value = 10_f64.powf(power);
@@ -125,19 +125,19 @@ impl Scale {
 }
 
 /// Draws the title and axes of a row.
-pub(super) fn frame(out: &mut String, title: &str) {
+pub fn frame(out: &mut String, title: &str) {
     text(out, (LEFT.0, 20.0), "title", &escape(title));
     for (from, to) in [LEFT, RIGHT] {
         let _infallible = writeln!(out, "<path class=\"axis\" d=\"M{from} {TOP}V{BOTTOM}H{to}\"/>");
     }
 }
 
-pub(super) fn text(out: &mut String, (x, y): (f64, f64), class: &str, text: &str) {
+pub fn text(out: &mut String, (x, y): (f64, f64), class: &str, text: &str) {
     let _infallible =
         writeln!(out, "<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\">{text}</text>");
 }
 
-pub(super) fn unit(us: f64) -> String {
+pub fn unit(us: f64) -> String {
     match us {
         us if us >= 1e6 => format!("{:.0} s", us / 1e6),
         us if us >= 1e3 => format!("{:.0} ms", us / 1e3),
@@ -145,6 +145,6 @@ pub(super) fn unit(us: f64) -> String {
     }
 }
 
-pub(super) fn escape(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
