@@ -1,6 +1,7 @@
 //! What the released build 3c3161b has stored is opened whole, and its members are replaced by those of this
 //! build one by one.
 //!
+//! The files are in `tests/data/released`.
 //! `3c3161b/data.tar.xz` was made by that build's own commands: the directories of three members that held keys,
 //! leases, topics, cursors and groups, after a stop in order (`stopped`) and after `kill -9` under load (`killed`);
 //! a dump of the same cluster; key files, an allow-list and a configuration. `3c3161b/content.jsonl` is what that
@@ -23,7 +24,7 @@ mod upgrade;
 use content::{Zmesh, assert_holds};
 use processes::Processes;
 
-const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/3c3161b");
+const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/3c3161b");
 
 /// The stored files, in a folder that vanishes.
 fn unpacked() -> TempDir {

@@ -1,6 +1,6 @@
 """Runs Valkey's own tests against the port, and prints how many pass.
 
-    ZMESH=target/release/zmesh python3 tests/redis/valkey_suite.py SOURCES [UNIT...]
+    ZMESH=target/release/zmesh python3 tests/python/redis/valkey_suite.py SOURCES [UNIT...]
 
 SOURCES is an unpacked release of Valkey. The runner needs tclsh, and valkey-server in VALKEY_BIN_DIR, although
 it starts none. What it prints for each unit is kept in SOURCES, as UNIT.log.
