@@ -8,9 +8,7 @@ use bytes::Bytes;
 use zmesh::kv::{Command, KvMachine};
 use zmesh::replica::{Core, Store, settle};
 use zmesh::{Time, wal};
-
-#[path = "../tests/replica/fresh.rs"]
-mod fresh;
+use zmesh_testkit::fresh;
 
 fn main() {
     divan::main();

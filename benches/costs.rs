@@ -39,14 +39,8 @@ use zmesh::log::{Log, Record, Topic};
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
 use zmesh::{Node, log};
-
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../tests/cluster/processes.rs"]
-mod processes;
-mod usage;
-
-use processes::{DEADLINE, HEARTBEAT, Processes};
-use usage::Usage;
+use zmesh_testkit::bench::usage::Usage;
+use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 
 const KEYS: u64 = 1_000;
 /// The subject under which every member sends back what it gets.

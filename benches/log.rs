@@ -29,10 +29,8 @@ use zmesh::log::{
 };
 use zmesh::replica::{Effects, Machine};
 use zmesh::testing::TestCluster;
-
-mod rounds;
-
-use rounds::{Sample, medians};
+use zmesh_testkit::bench::rounds;
+use zmesh_testkit::bench::rounds::{Sample, medians};
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 const DISK_BYTES: usize = 4_096;

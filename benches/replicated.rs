@@ -23,14 +23,9 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::Node;
 use zmesh::kv::Kv;
-
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../tests/cluster/processes.rs"]
-mod processes;
-mod rounds;
-
-use processes::{DEADLINE, Processes};
-use rounds::{Sample, medians};
+use zmesh_testkit::bench::rounds;
+use zmesh_testkit::bench::rounds::{Sample, medians};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 const KEYS: u64 = 10_000;
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);

@@ -18,16 +18,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::kv::Kv;
-
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../tests/cluster/processes.rs"]
-mod processes;
-#[allow(dead_code, reason = "shared with the tests of faults, which do more with it")]
-#[path = "../tests/chaos/shim.rs"]
-mod shim;
-
-use processes::{DEADLINE, Processes};
-use shim::Shim;
+use zmesh_testkit::processes::{DEADLINE, Processes};
+use zmesh_testkit::shim::Shim;
 
 const MEMBERS: usize = 3;
 const KEYS: u64 = 10_000;

@@ -20,12 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use zmesh::kv::Kv;
-
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../tests/cluster/processes.rs"]
-mod processes;
-
-use processes::{DEADLINE, Processes};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 const WATCHERS: u32 = 1_000;
 const KEYS: u32 = 10_000;

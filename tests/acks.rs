@@ -13,12 +13,7 @@ use zmesh::kv::{Command, Kv};
 use zmesh::replica::{self, AckLevel, Acknowledged, Acks, Client, InSync, Progress, Store};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode, consensus, wal};
-
-#[path = "replica/raw.rs"]
-#[allow(dead_code, reason = "other tests use the rest of it")]
-mod raw;
-
-use raw::Raw;
+use zmesh_testkit::raw::Raw;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Short, so that a replica that is down falls out of sync within a test.

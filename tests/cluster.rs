@@ -17,12 +17,7 @@ use zmesh::kv::Kv;
 use zmesh::link::greeting::Heartbeat;
 use zmesh::route::Filter;
 use zmesh::{Effect, Node};
-
-#[allow(dead_code, reason = "shared with tests that do more with it")]
-#[path = "cluster/processes.rs"]
-mod processes;
-
-use processes::{DEADLINE, HEARTBEAT, Processes};
+use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 

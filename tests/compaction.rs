@@ -11,12 +11,8 @@ use zmesh::log::{
 };
 use zmesh::replica;
 use zmesh::testing::TestCluster;
-
-mod files;
-mod waiting;
-
-use files::bytes_of;
-use waiting::{DEADLINE, until};
+use zmesh_testkit::files::bytes_of;
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 const MIB: u64 = 1 << 20;
 const KEYS: u64 = 100;

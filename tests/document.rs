@@ -6,15 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use zmesh::document::{CHANGES_KEPT, Change, Changes, DOCUMENTS_MAX, Document, Documents, Error};
+use zmesh::Effect;
+use zmesh::document::{CHANGES_KEPT, Change, Changes, DOCUMENTS_MAX, Documents, Error};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, Node};
-
-#[allow(dead_code, reason = "shared with tests that do more with it")]
-#[path = "cluster/processes.rs"]
-mod processes;
-
-use processes::{DEADLINE, Processes};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 async fn next(changes: &mut Changes) -> Result<Change, Error> {
     tokio::time::timeout(DEADLINE, changes.next()).await.expect("a change in time")

@@ -13,10 +13,7 @@ use zmesh::dump::{Export, ExportError, Import, ImportError, Reader};
 use zmesh::kv::{self, Failure, KeyRange, Operation, VALUE_BYTES_MAX};
 use zmesh::log::{Compaction, RECORD_BYTES_MAX, ReadLimits, Record, Topic, TopicOptions, Upkeep};
 use zmesh::testing::TestCluster;
-
-mod waiting;
-
-use waiting::{DEADLINE, until};
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// A few bytes, repeated up to a length: large values that a failure can show.
 #[derive(Clone)]

@@ -15,16 +15,8 @@ use zmesh::link::greeting::Heartbeat;
 use zmesh::log::{ReadLimits, Record, TopicOptions, group_of};
 use zmesh::replica::{Client, Options, ReplicaSettings};
 use zmesh::testing::TestCluster;
-
-mod waiting;
-
-use waiting::{DEADLINE, change, status, until};
-
-#[path = "replica/journal.rs"]
-#[allow(dead_code, reason = "other tests use the rest of it")]
-mod journal;
-
-use journal::Journal;
+use zmesh_testkit::journal::Journal;
+use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 
 const NAMES: [&str; 8] = [
     "journal0", "journal1", "journal2", "journal3", "journal4", "journal5", "journal6", "journal7",

@@ -15,12 +15,7 @@ use zmesh::kv::{
     Condition, Error, Event, Failure, KeyRange, Kv, Limits, Operation, StepResult, Watch,
 };
 use zmesh::testing::TestCluster;
-
-#[allow(dead_code, reason = "shared with tests that do more with it")]
-#[path = "cluster/processes.rs"]
-mod processes;
-
-use processes::Processes;
+use zmesh_testkit::processes::Processes;
 
 /// What never takes so long unless it is broken.
 const DEADLINE: Duration = Duration::from_secs(60);

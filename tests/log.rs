@@ -16,10 +16,7 @@ use zmesh::log::{
 use zmesh::replica::{self, AckLevel, Acks, Progress};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode, Headers, Node};
-
-mod files;
-
-use files::bytes_of;
+use zmesh_testkit::files::bytes_of;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 

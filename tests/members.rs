@@ -15,10 +15,7 @@ use zmesh::kv::Kv;
 use zmesh::replica::{ClientError, Options, Replica, Status};
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, NodeId};
-
-mod waiting;
-
-use waiting::{DEADLINE, change, status, until};
+use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 
 /// A cluster that takes a snapshot every few entries, and sends it in many parts.
 async fn cluster() -> TestCluster {

@@ -12,11 +12,7 @@ use zmesh::log::{ReadLimits, Record, Refusal, Stored, Topic};
 use zmesh::mirror::{self, Mirror, MirrorError, What};
 use zmesh::testing::TestCluster;
 use zmesh::{Address, Headers, Node, log};
-
-#[path = "waiting/mod.rs"]
-mod waiting;
-
-use waiting::{DEADLINE, until};
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// Two clusters, and a node of the first one that has its links over lines which can be cut.
 struct World {

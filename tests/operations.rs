@@ -11,12 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use zmesh::kv::Kv;
 use zmesh::replica::Admin;
-
-#[allow(dead_code, reason = "shared with tests that do more with it")]
-#[path = "cluster/processes.rs"]
-mod processes;
-
-use processes::{DEADLINE, Processes};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 /// Commands that one piece of advice may lead to, one after the other.
 const STEPS_MAX: usize = 5;

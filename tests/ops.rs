@@ -13,10 +13,7 @@ use zmesh::replica::{
 };
 use zmesh::testing::TestCluster;
 use zmesh::wal;
-
-mod waiting;
-
-use waiting::{DEADLINE, status, until};
+use zmesh_testkit::waiting::{DEADLINE, status, until};
 
 /// Counts commands; one that is astray miscounts once it has seen some.
 #[derive(Default)]

@@ -1,8 +1,6 @@
 //! Publish and subscribe between real nodes: over sockets, and over a network that loses messages.
 #![expect(clippy::unwrap_used, reason = "a test; the allowance does not reach functions beside it")]
 
-mod waiting;
-
 use std::time::Duration;
 
 use zmesh::link::greeting::Heartbeat;
@@ -13,8 +11,7 @@ use zmesh::testing::TestCluster;
 use zmesh::transport::memory::{Faults, Network, Station};
 use zmesh::transport::{Address, Options};
 use zmesh::{Builder, Node};
-
-use waiting::{DEADLINE, until};
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 fn listen(name: &str) -> Builder {
     Node::builder(name).bind("tcp://127.0.0.1:0")

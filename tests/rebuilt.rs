@@ -10,10 +10,7 @@ use zmesh::kv::{Error, KeyRange, Kv, Revision};
 use zmesh::replica::ClientError;
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode};
-
-mod waiting;
-
-use waiting::{DEADLINE, status, until};
+use zmesh_testkit::waiting::{DEADLINE, status, until};
 
 /// Long enough that no busy machine loses it by itself.
 const TTL: Duration = Duration::from_secs(120);

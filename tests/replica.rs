@@ -15,19 +15,13 @@ use zmesh::replica::{Progress, Replica, ReplicaError, ReplicaSettings, Status, S
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{Call, Effect, ErrorCode, HandlerError, Next, Node, NodeId, Outcome};
-
-mod waiting;
-
-use waiting::{DEADLINE, until};
+use zmesh_testkit::raw::Raw;
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 #[path = "replica/frozen.rs"]
 mod frozen;
-#[path = "replica/raw.rs"]
-mod raw;
 
 use frozen::FrozenDisk;
-
-use raw::Raw;
 
 /// What a busy machine may add to a caller's deadline.
 const SLACK: Duration = Duration::from_secs(8);

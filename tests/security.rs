@@ -22,20 +22,15 @@ use zmesh::status::{self, Status};
 use zmesh::transport::libzmq::ZmqTransport;
 use zmesh::transport::{Event, LinkId, Options, Route, RoutingId, Transport};
 use zmesh::{Address, Incarnation, Node, NodeId, RequestId};
+use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
+use zmesh_testkit::waiting::until;
 
 #[path = "security/flood.rs"]
 mod flood;
 #[path = "security/latency.rs"]
 mod latency;
-#[allow(dead_code, reason = "not every test needs all of it")]
-#[path = "cluster/processes.rs"]
-mod processes;
 #[path = "security/strangers.rs"]
 mod strangers;
-mod waiting;
-
-use processes::{DEADLINE, HEARTBEAT, Processes};
-use waiting::until;
 
 async fn writes(client: &Node, key: &str) {
     let kv = Kv::new(client).with_timeout(DEADLINE);

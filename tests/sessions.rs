@@ -19,12 +19,7 @@ use zmesh::replica::{
 };
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode};
-
-#[path = "replica/raw.rs"]
-#[allow(dead_code, reason = "other tests use the rest of it")]
-mod raw;
-
-use raw::Raw;
+use zmesh_testkit::raw::Raw;
 
 const NAME: &str = "counter";
 const DEADLINE: Duration = Duration::from_secs(60);

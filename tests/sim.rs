@@ -9,12 +9,8 @@
 
 #[path = "sim/figure_eight.rs"]
 mod figure_eight;
-#[path = "replica/fresh.rs"]
-mod fresh;
 #[path = "sim/history.rs"]
 mod history;
-#[path = "replica/journal.rs"]
-mod journal;
 #[path = "sim/ledger.rs"]
 mod ledger;
 #[path = "sim/lying_disk.rs"]

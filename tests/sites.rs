@@ -1,8 +1,6 @@
 //! Meshes that span sites, with real nodes: most of them listen nowhere, so that nobody can dial them.
 #![expect(clippy::unwrap_used, reason = "a test; the allowance does not reach functions beside it")]
 
-mod waiting;
-
 use std::time::Duration;
 
 use zmesh::keys::{KeyPair, Role};
@@ -11,8 +9,7 @@ use zmesh::site::Uplink;
 use zmesh::{
     Address, Builder, Effect, ErrorCode, HandlerError, Node, Peer, RequestError, TickError,
 };
-
-use waiting::{DEADLINE, until};
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 fn listen(name: &str) -> Builder {
     Node::builder(name).bind("tcp://127.0.0.1:0")

@@ -6,14 +6,9 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::NodeId;
 use zmesh::kv::{KeyRange, Kv, Operation};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 use super::{Scale, median};
-
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../../tests/cluster/processes.rs"]
-mod processes;
-
-use processes::{DEADLINE, Processes};
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 /// Writes of which the way to the watchers is measured.

@@ -24,17 +24,15 @@ mod raw;
 mod report;
 mod serve;
 mod soak;
-#[path = "../usage/mod.rs"]
-mod usage;
 
 use std::error::Error;
 use std::time::Duration;
 
 use clap::Parser;
 use zmesh::transport::Kind;
+use zmesh_testkit::bench::usage::Usage;
 
 use process::Server;
-use usage::Usage;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
 use zmesh::{Node, RequestError, TickError};
+use zmesh_testkit::bench::usage::Usage;
 
 use crate::process::Server;
 use crate::serve::{COUNT, ECHO, TICK};
-use crate::usage::Usage;
 use crate::{Case, Load, Outcome, Sample};
 
 /// The name of the case of a peer that is not there.

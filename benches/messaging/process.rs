@@ -3,7 +3,8 @@
 use std::io::{self, BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use crate::usage::Usage;
+use zmesh_testkit::bench::usage::Usage;
+
 use crate::{Options, Side};
 
 /// An echo server in a process of its own, which ends with this value.

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use zmesh_testkit::bench::usage::Usage;
+
 use crate::process::Server;
 use crate::serve::{RAW_COUNT, RAW_ECHO, RAW_TICK};
-use crate::usage::Usage;
 use crate::{Case, Load, Outcome, Sample};
 
 /// Messages between two looks at the clock.

@@ -6,14 +6,9 @@ use zmesh::kv::Kv;
 use zmesh::log::{Log, Record, Topic};
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
+use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 
 use super::{KEYS, Operation, VALUE};
-
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../../tests/cluster/processes.rs"]
-mod processes;
-
-use processes::{DEADLINE, HEARTBEAT, Processes};
 
 /// The subject of the handler of `zmesh serve` that sends back what it gets.
 const ECHO: &str = "zmesh.echo";

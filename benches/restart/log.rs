@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use zmesh::report::chart::{self, Chart, Curve};
 use zmesh::wal::{Disk, Entry, EntryKind, Identity, Options, RealDisk, Wal};
+use zmesh_testkit::bench::usage::memory;
 
 use super::MIB;
-use super::usage::memory;
 
 /// Bytes of an entry.
 const ENTRIES: [usize; 2] = [128, 64 << 10];

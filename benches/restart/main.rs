@@ -28,8 +28,6 @@
 mod log;
 mod member;
 mod snapshot;
-#[path = "../usage/mod.rs"]
-mod usage;
 
 use std::path::PathBuf;
 

@@ -8,15 +8,10 @@ use zmesh::consensus::Role;
 use zmesh::log::{Log, Record, Topic};
 use zmesh::status::{self, Status};
 use zmesh::{Node, NodeId};
+use zmesh_testkit::bench::usage::memory;
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 use super::MIB;
-use super::usage::memory;
-
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../../tests/cluster/processes.rs"]
-pub(super) mod processes;
-
-use processes::{DEADLINE, Processes};
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 1_024]);
 /// Records of a batch.

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::kv::{Kv, Operation};
 use zmesh::status;
-
-use super::member::processes::{DEADLINE, Processes};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 /// Operations of one transaction when the store is filled.

@@ -22,8 +22,6 @@
 mod center;
 mod peers;
 mod state;
-#[path = "../usage/mod.rs"]
-mod usage;
 
 use std::path::PathBuf;
 

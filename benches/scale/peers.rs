@@ -6,9 +6,9 @@ use hdrhistogram::Histogram;
 use zmesh::Node;
 use zmesh::report::chart::{self, Chart, Curve};
 use zmesh::route::Filter;
+use zmesh_testkit::bench::usage::{Usage, memory};
 
 use super::center::{Center, ECHO, describe};
-use super::usage::{Usage, memory};
 use super::{Options, print};
 
 /// What never takes so long unless it is broken.

@@ -6,15 +6,10 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use zmesh::kv::{Kv, Limits};
 use zmesh::log::{Log, Record};
+use zmesh_testkit::bench::usage::memory;
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
-use super::usage::memory;
 use super::{Options, print};
-
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../../tests/cluster/processes.rs"]
-mod processes;
-
-use processes::{DEADLINE, Processes};
 
 /// Bytes of keys are 16, of values and records 128.
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);

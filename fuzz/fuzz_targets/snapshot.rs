@@ -1,7 +1,3 @@
 #![no_main]
 
-#[path = "../../tests/fuzz/targets.rs"]
-#[allow(dead_code, reason = "each fuzzer has one target")]
-mod targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| targets::snapshot(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| zmesh_testkit::fuzz::snapshot(data));

@@ -7,12 +7,12 @@ use std::process::{Command, Stdio};
 use zmesh::kv::Kv;
 use zmesh::replica::FEATURE_LEVEL;
 use zmesh::{Effect, ErrorCode};
+use zmesh_testkit::plan::ms;
+use zmesh_testkit::processes::Processes;
+use zmesh_testkit::shim::Shim;
 
 use crate::lives::replace;
-use crate::plan::ms;
-use crate::processes::Processes;
 use crate::scene::{Needs, Scene, Tries, rounds};
-use crate::shim::Shim;
 
 /// What a slow disk may cost: the leader, and whoever asks it then.
 const ELECTIONS_MAX: u64 = 3;

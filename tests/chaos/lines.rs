@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::plan::ms;
+use zmesh_testkit::plan::ms;
+
 use crate::proxy::Weather;
 use crate::scene::{Needs, Scene, Tries, VACANCY_MAX, pairs, rounds};
 

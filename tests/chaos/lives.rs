@@ -10,10 +10,10 @@ use zmesh::link::greeting::LeaveReason;
 use zmesh::replica::Admin;
 use zmesh::route::Filter;
 use zmesh::{Event, Events, NodeId};
+use zmesh_testkit::ending::SERVICES;
+use zmesh_testkit::plan::ms;
+use zmesh_testkit::processes::{DEADLINE, HEARTBEAT};
 
-use crate::ending::SERVICES;
-use crate::plan::ms;
-use crate::processes::{DEADLINE, HEARTBEAT};
 use crate::scene::{Needs, Scene, Tries, VACANCY_MAX, is_long, judge_times, older_build, rounds};
 
 /// Ghost timeout and one check.

@@ -9,12 +9,11 @@ use tokio::task::JoinSet;
 use zmesh::kv::{Entry, KeyRange, Kv};
 use zmesh::replica::AckLevel;
 use zmesh::{Clock, Node};
-
-use crate::desk::{CLIENTS, Desk};
-use crate::ending::{Ending, SERVICES, agree, ending, report};
-use crate::oracle::{Counts, Oracle};
-use crate::processes::Processes;
-use crate::trace::Trace;
+use zmesh_testkit::ending::{Ending, SERVICES, agree, ending, report};
+use zmesh_testkit::oracle::{Counts, Oracle};
+use zmesh_testkit::processes::Processes;
+use zmesh_testkit::trace::Trace;
+use zmesh_testkit::workload::{CLIENTS, Desk};
 
 /// What never takes so long unless it is broken.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
+use zmesh_testkit::processes::Processes;
 
-use crate::processes::Processes;
 use crate::scene::{Needs, Scene, rounds};
 
 /// Kills before the cluster is lost.

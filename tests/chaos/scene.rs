@@ -7,15 +7,15 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use zmesh::replica::Admin;
+use zmesh_testkit::oracle::Counts;
+use zmesh_testkit::processes::{DEADLINE, Processes};
+use zmesh_testkit::shim::Shim;
 
 use crate::disks::SmallDisk;
 use crate::load::Load;
 use crate::namespaces::Namespaces;
-use crate::oracle::Counts;
-use crate::processes::{DEADLINE, Processes};
 use crate::proxy::Line;
 use crate::restores::restore;
-use crate::shim::Shim;
 
 /// One row at a time: another one on the same processors would only slow both down.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());

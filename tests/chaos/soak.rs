@@ -11,8 +11,8 @@ use zmesh::link::greeting::Heartbeat;
 use zmesh::node::{Counters, Peer};
 use zmesh::route::Filter;
 use zmesh::{Address, Node};
+use zmesh_testkit::plan::ms;
 
-use crate::plan::ms;
 use crate::proxy::{Line, Weather};
 use crate::scene::rounds;
 

@@ -12,8 +12,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use zmesh_testkit::fuzz as targets;
+
 mod seeds;
-mod targets;
 
 /// What a thread of the fuzzers has: recursion without a limit ends here.
 const STACK_BYTES: usize = if cfg!(debug_assertions) { 1 << 20 } else { 256 << 10 };

@@ -17,8 +17,7 @@ use zmesh::protocol::system::{
 };
 use zmesh::replica::{Effects, Machine, Sessions, image_bytes, settle};
 use zmesh::{Incarnation, RequestId, Time, log};
-
-use super::targets::replica;
+use zmesh_testkit::fuzz::replica;
 
 #[test]
 fn seeds_are_those_of_the_present_code() {

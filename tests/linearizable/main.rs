@@ -21,21 +21,12 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 use zmesh::kv::{Error, Kv};
 use zmesh::{Clock, Effect, Node};
-
-mod appender;
-mod checker;
-mod lists;
-#[allow(dead_code, reason = "shared with the tests of the cluster, which do more with it")]
-#[path = "../cluster/processes.rs"]
-mod processes;
-#[path = "../waiting/mod.rs"]
-mod waiting;
-
-use appender::Appender;
-use checker::{Action, Operation, Verdict, check};
-use lists::Transaction;
-use processes::Processes;
-use waiting::until;
+use zmesh_testkit::appender::Appender;
+use zmesh_testkit::checker::{Action, Operation, Verdict, check};
+use zmesh_testkit::lists;
+use zmesh_testkit::lists::Transaction;
+use zmesh_testkit::processes::Processes;
+use zmesh_testkit::waiting::until;
 
 /// Clients, each a node of its own that knows another member first.
 const CLIENTS: usize = 6;

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
-
-use crate::processes::Processes;
+use zmesh_testkit::processes::Processes;
 
 /// What was being written when the members were killed.
 const NOISE: &str = "noise";

@@ -14,15 +14,12 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 use zmesh::keys::read_key_pair;
+use zmesh_testkit::processes::Processes;
 
 mod content;
-#[allow(dead_code, reason = "shared with tests that do more with it")]
-#[path = "../cluster/processes.rs"]
-mod processes;
 mod upgrade;
 
 use content::{Zmesh, assert_holds};
-use processes::Processes;
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/3c3161b");
 

@@ -7,9 +7,9 @@ use tokio::process::Command;
 use zmesh::ErrorCode;
 use zmesh::kv::Kv;
 use zmesh::replica::{Client, FEATURE_LEVEL};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 use crate::content::Zmesh;
-use crate::processes::{DEADLINE, Processes};
 
 /// Writes of the released program between two changes.
 const BETWEEN: i64 = 50;

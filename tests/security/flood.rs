@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use zmesh::Node;
 use zmesh::route::Filter;
+use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 
 use super::latency;
-use super::processes::{DEADLINE, HEARTBEAT, Processes};
 use super::status_of;
 
 /// Requests that come at once, each millisecond: many times of what one by one would be. Twice as many

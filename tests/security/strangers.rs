@@ -17,9 +17,9 @@ use zmesh::transport::libzmq::check_descriptors;
 use zmesh::transport::native::NativeTransport;
 use zmesh::transport::{Event, LinkId, Options, RoutingId, Transport};
 use zmesh::{Address, Incarnation};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
 use super::latency;
-use super::processes::{DEADLINE, Processes};
 use super::{status_of, writes};
 
 /// What 300 half-open connections and the allocator keep, far from what attackers claim or send.

@@ -16,8 +16,7 @@ use zmesh::consensus::wire::{self, Envelope};
 use zmesh::consensus::{Log, Persist, Role};
 use zmesh::kv::{Command, KvMachine};
 use zmesh::replica::{Core, Store, settle};
-
-use crate::fresh;
+use zmesh_testkit::fresh;
 
 const STEP: Duration = Duration::from_millis(20);
 

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use zmesh::kv::{KvMachine, Limits};
 use zmesh::replica::session::{SessionLimits, Sessions};
 use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot, Machine, image_bytes};
-
-use crate::journal::{CLEAR, Journal};
+use zmesh_testkit::journal::{CLEAR, Journal};
 
 /// Asks whether the log has everything that the machine refers to.
 pub(crate) const READ_JOURNAL: &[u8] = b"journal";

@@ -8,9 +8,9 @@ use tokio::task::JoinHandle;
 use zmesh::replica::{AckLevel, SyncMode};
 use zmesh::transport::memory::Station;
 use zmesh::{Node, Time, Wall};
+use zmesh_testkit::workload::{CLIENTS, Desk};
 
 use crate::computer::{Clockwork, Site, wire};
-use crate::desk::{CLIENTS, Desk};
 
 /// What all clocks on the wall say in the beginning, counted from the start of 1970.
 pub(crate) const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);

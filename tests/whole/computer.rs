@@ -22,13 +22,13 @@ use zmesh::replica::{
 use zmesh::transport::memory::{Network, Station};
 use zmesh::wal::{Disk, Keep, MemoryDisk};
 use zmesh::{Address, Node, NodeId, Time, Wall, transport};
+use zmesh_testkit::oracle::Oracle;
+use zmesh_testkit::plan::Plan;
+use zmesh_testkit::trace::Trace;
+use zmesh_testkit::workload::{ECHO, NOTE};
 
 use crate::clients::START_OF_2020;
-use crate::desk::{ECHO, NOTE};
-use crate::oracle::Oracle;
-use crate::plan::Plan;
 use crate::slow_disk::{SlowDisk, Slowness};
-use crate::trace::Trace;
 use crate::wire::Wire;
 
 const DATA_DIR: &str = "/data";

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use zmesh::replica::{may_rejoin, prepare_rejoin};
 use zmesh::wal::{Disk, MemoryDisk, OpenMode};
+use zmesh_testkit::ending::SERVICES;
+use zmesh_testkit::plan::Mutant;
 
-use crate::ending::SERVICES;
 use crate::nemesis::restart;
-use crate::plan::Mutant;
 use crate::world::World;
 
 /// Copies the files of a computer; the next time they are replaced by the copy.

@@ -15,33 +15,19 @@
 mod clients;
 mod computer;
 mod copies;
-mod desk;
-mod ending;
 mod nemesis;
-#[allow(dead_code, reason = "shared with real processes, whose history is kept")]
-mod oracle;
-mod plan;
 mod rebuild;
-mod remade;
 mod slow_disk;
-mod trace;
 mod wire;
 mod world;
-
-#[path = "../linearizable/appender.rs"]
-mod appender;
-#[path = "../linearizable/checker.rs"]
-mod checker;
-#[path = "../linearizable/lists.rs"]
-mod lists;
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use parking_lot::Mutex;
+use zmesh_testkit::plan::{Mutant, Plan};
+use zmesh_testkit::trace::Trace;
 
-use plan::{Mutant, Plan};
-use trace::Trace;
 use world::{Report, World};
 
 /// Seeds of an ordinary run.

@@ -6,10 +6,10 @@ use zmesh::replica::{Admin, SyncMode};
 use zmesh::transport::memory::Faults;
 use zmesh::wal::{Disk, Fault, Keep, Operation};
 use zmesh::{NodeId, Time};
+use zmesh_testkit::ending::SERVICES;
+use zmesh_testkit::plan::{Kind, ms};
 
 use crate::copies;
-use crate::ending::SERVICES;
-use crate::plan::{Kind, ms};
 use crate::world::World;
 
 pub(crate) struct Nemesis {

@@ -12,9 +12,9 @@ use zmesh::kv::{self, Entry, KeyRange, Kv, KvMachine};
 use zmesh::log::LogMachine;
 use zmesh::replica::{Recovered, Sessions, recover, verify};
 use zmesh::wal::{Disk, MemoryDisk};
+use zmesh_testkit::ending::SERVICES;
+use zmesh_testkit::plan::{Rebuild, ms};
 
-use crate::ending::SERVICES;
-use crate::plan::{Rebuild, ms};
 use crate::world::World;
 
 const RECOVERED_DIR: &str = "/recovered";

@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use zmesh::wal::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
-
-use crate::plan::Mutant;
+use zmesh_testkit::plan::Mutant;
 
 /// How slow it is, and what the computer has to stand still for.
 #[derive(Debug, Default)]

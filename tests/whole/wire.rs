@@ -14,8 +14,7 @@ use zmesh::transport::memory::MemoryTransport;
 use zmesh::transport::{
     BindError, Counters, DialError, Event, LinkId, Report, Route, RoutingId, SendError, Transport,
 };
-
-use crate::trace::Trace;
+use zmesh_testkit::trace::Trace;
 
 /// The end of the subject of all messages of the consensus, and the beginning of any message.
 const CONSENSUS: &[u8] = b".raft";

@@ -13,15 +13,15 @@ use zmesh::replica::{Admin, Client, FEATURE_LEVEL, StopCause, Stopped, SyncMode}
 use zmesh::transport::memory::{Faults, Network, Station};
 use zmesh::wal::{Keep, MemoryDisk};
 use zmesh::{Node, NodeId, Time};
+use zmesh_testkit::ending::{Ending, SERVICES, agree, ending, report};
+use zmesh_testkit::oracle::{Counts, Oracle};
+use zmesh_testkit::plan::{Kind, Mutant, Plan, ms};
+use zmesh_testkit::trace::Trace;
 
 use crate::clients::Clients;
 use crate::computer::{Computer, End, Site};
-use crate::ending::{Ending, SERVICES, agree, ending, report};
 use crate::nemesis::{self, Nemesis};
-use crate::oracle::{Counts, Oracle};
-use crate::plan::{Kind, Mutant, Plan, ms};
 use crate::rebuild::rebuild;
-use crate::trace::Trace;
 
 /// How far time goes at once.
 const STEP: Duration = Duration::from_millis(1);

@@ -14,27 +14,28 @@ const PREFIX: &str = "list/";
 /// Whole lists, by key.
 type Reads = Vec<(usize, Vec<u64>)>;
 
+/// Builds transactions over the lists and decodes their results.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Appender {
+pub struct Appender {
     /// What each list was when it was seen last, and the revision of that.
     seen: [(u64, Vec<u64>); LISTS],
 }
 
 impl Appender {
     /// All lists, to be read as a range.
-    pub(crate) fn range() -> KeyRange {
+    pub fn range() -> KeyRange {
         KeyRange::prefix(PREFIX)
     }
 
     /// Appends an element to up to two lists.
-    pub(crate) fn draw(rng: &mut fastrand::Rng, element: u64) -> Vec<(usize, u64)> {
+    pub fn draw(rng: &mut fastrand::Rng, element: u64) -> Vec<(usize, u64)> {
         let first = rng.usize(..LISTS);
         let keys = [first, (first + rng.usize(1..LISTS)) % LISTS];
         keys[..rng.usize(..=2)].iter().map(|key| (*key, element)).collect()
     }
 
     /// Sees all lists, and appends to some if they are as they were seen last.
-    pub(crate) fn transaction(&self, kv: &Kv, appends: &[(usize, u64)]) -> Txn {
+    pub fn transaction(&self, kv: &Kv, appends: &[(usize, u64)]) -> Txn {
         let see = |txn: Txn, key| {
             txn.then(Operation::get(name(key))).otherwise(Operation::get(name(key)))
         };
@@ -48,7 +49,7 @@ impl Appender {
     }
 
     /// Adds to `transaction` what it has seen. Nothing was appended if a condition did not hold.
-    pub(crate) fn settled(&mut self, settled: &Settled, transaction: &mut Transaction) {
+    pub fn settled(&mut self, settled: &Settled, transaction: &mut Transaction) {
         let found = settled.results.iter().filter_map(|result| {
             let StepResult::Got(entry) = result else { return None };
             entry.as_ref()
@@ -64,7 +65,7 @@ impl Appender {
     }
 
     /// The lists as these entries have them; a list without one is empty.
-    pub(crate) fn read<'a>(&mut self, entries: impl Iterator<Item = &'a Entry>) -> Reads {
+    pub fn read<'a>(&mut self, entries: impl Iterator<Item = &'a Entry>) -> Reads {
         self.seen = Default::default();
         for entry in entries {
             let key = (0..LISTS).find(|key| name(*key) == entry.key).expect("the key of a list");
@@ -76,7 +77,7 @@ impl Appender {
     }
 
     /// The lists as they were seen last.
-    pub(crate) fn remembered(&self) -> Reads {
+    pub fn remembered(&self) -> Reads {
         self.seen.iter().map(|(_, list)| list.clone()).enumerate().collect()
     }
 }

@@ -17,7 +17,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const LINK: LinkId = LinkId(1);
 
 /// A hand-made peer with one link.
-pub(crate) struct Raw {
+pub struct Raw {
     transport: ZmqTransport,
     us: Incarnation,
     them: Incarnation,
@@ -26,12 +26,12 @@ pub(crate) struct Raw {
     /// Envelopes that came in one frame with those before them.
     received: VecDeque<Bytes>,
     /// Payloads of the ticks that arrived.
-    pub(crate) ticks: Vec<Bytes>,
+    pub ticks: Vec<Bytes>,
 }
 
 impl Raw {
     /// Joins the node at `address` under `name`.
-    pub(crate) async fn join(name: &str, address: &Address) -> Self {
+    pub async fn join(name: &str, address: &Address) -> Self {
         let us = Incarnation(u64::from(std::process::id()) << 20 | u64::from(peer_number()));
         let options = Options { queue_messages_max: 10_000, ..Options::default() };
         let mut transport = ZmqTransport::new(options);
@@ -61,7 +61,7 @@ impl Raw {
     }
 
     /// Asks and waits for the answer.
-    pub(crate) async fn request(
+    pub async fn request(
         &mut self,
         subject: &str,
         payload: &[u8],
@@ -87,13 +87,13 @@ impl Raw {
     }
 
     /// Sends a tick.
-    pub(crate) fn tick(&mut self, subject: &str, payload: &[u8]) {
+    pub fn tick(&mut self, subject: &str, payload: &[u8]) {
         self.stay();
         self.send(Kind::Tick, RequestId::NONE, subject, payload);
     }
 
     /// Waits until at least so many ticks have arrived.
-    pub(crate) async fn hear(&mut self, ticks: usize) {
+    pub async fn hear(&mut self, ticks: usize) {
         while self.ticks.len() < ticks {
             self.stay();
             let envelope = self.receive().await;

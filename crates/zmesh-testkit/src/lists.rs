@@ -13,14 +13,17 @@ use std::fmt;
 
 /// What one transaction did and saw, all at one moment between its start and its end.
 #[derive(Clone, Debug, Default, serde::Serialize)]
-pub(crate) struct Transaction {
-    pub(crate) client: usize,
+pub struct Transaction {
+    /// The index of the client.
+    pub client: usize,
     /// The whole list of a key, without what this transaction appended.
-    pub(crate) reads: Vec<(usize, Vec<u64>)>,
-    pub(crate) appends: Vec<(usize, u64)>,
-    pub(crate) start: u64,
+    pub reads: Vec<(usize, Vec<u64>)>,
+    /// The keys and the elements appended to them.
+    pub appends: Vec<(usize, u64)>,
+    /// When the client sent it.
+    pub start: u64,
     /// When it was answered; none if nobody knows whether, or when, it was done.
-    pub(crate) end: Option<u64>,
+    pub end: Option<u64>,
 }
 
 /// Why one transaction comes before another.
@@ -37,7 +40,7 @@ enum Why {
 }
 
 /// Checks that the transactions have an order, and says what contradicts it.
-pub(crate) fn check(history: &[Transaction]) -> Result<(), String> {
+pub fn check(history: &[Transaction]) -> Result<(), String> {
     let lists = Lists::of(history)?;
     let mut graph = Graph::new(history.len());
     for (key, list) in &lists.0 {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::File;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use zmesh::route::Filter;
 use zmesh::{Address, Node};
 
 /// What never takes so long unless it is broken.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+pub const DEADLINE: Duration = Duration::from_secs(30);
 /// Below the range from which systems hand out ports by themselves, so that a node finds its port
 /// free when it comes back.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 /// What presence is decided by, here and in the processes.
-pub(crate) const HEARTBEAT: Heartbeat = Heartbeat {
+pub const HEARTBEAT: Heartbeat = Heartbeat {
     ping_interval: Duration::from_millis(200),
     health_check_interval: Duration::from_millis(200),
     ghost_timeout: Duration::from_millis(1_500),
@@ -31,7 +31,7 @@ pub(crate) const HEARTBEAT: Heartbeat = Heartbeat {
 };
 
 /// The processes; they are killed when this is dropped, and end by themselves if the test dies.
-pub(crate) struct Processes {
+pub struct Processes {
     dir: TempDir,
     nodes: Vec<Process>,
     /// Flags that all get beside the usual ones.
@@ -50,7 +50,7 @@ pub(crate) struct Processes {
     namespaces: Vec<String>,
     /// The most files that each may have open, and then it has a GiB of addresses, too; none for
     /// what the system allows.
-    pub(crate) files_max: Option<u32>,
+    pub files_max: Option<u32>,
 }
 
 struct Process {
@@ -79,12 +79,12 @@ impl Drop for Processes {
 
 impl Processes {
     /// Starts `count` members, each of which knows the addresses of all.
-    pub(crate) async fn start(count: usize) -> Self {
+    pub async fn start(count: usize) -> Self {
         Self::start_with(count, &[]).await
     }
 
     /// Starts `count` members with further flags.
-    pub(crate) async fn start_with(count: usize, flags: &[&str]) -> Self {
+    pub async fn start_with(count: usize, flags: &[&str]) -> Self {
         let mut processes = Self::describe(count, flags);
         for number in 0..count {
             processes.spawn(number).await;
@@ -94,7 +94,7 @@ impl Processes {
 
     /// Starts `count` members with keys, whose links are encrypted. They know each other's keys
     /// from their addresses, and that of [`client`](Self::client) from their allow-lists.
-    pub(crate) async fn start_with_keys(count: usize) -> Self {
+    pub async fn start_with_keys(count: usize) -> Self {
         let mut processes = Self::describe(count, &[]);
         let client = KeyPair::generate().unwrap();
         for number in 0..count {
@@ -112,18 +112,18 @@ impl Processes {
     }
 
     /// Says what a key may do, in the allow-list of one member.
-    pub(crate) fn allow(&self, number: usize, name: &str, role: Role, key: PublicKey) {
+    pub fn allow(&self, number: usize, name: &str, role: Role, key: PublicKey) {
         let allowed = Allowed { node: name.parse().unwrap(), role, until: None };
         put_in_allow_list(&self.data_dir(number).join("node.allow"), &[(key, allowed)]).unwrap();
     }
 
     /// The file with the keys of a member.
-    pub(crate) fn key_file(&self, number: usize) -> PathBuf {
+    pub fn key_file(&self, number: usize) -> PathBuf {
         self.data_dir(number).join("node.key")
     }
 
     /// Gives a member other keys, from its next start on.
-    pub(crate) fn replace_keys(&mut self, number: usize, pair: &KeyPair) {
+    pub fn replace_keys(&mut self, number: usize, pair: &KeyPair) {
         std::fs::remove_file(self.key_file(number)).unwrap();
         write_key_pair(&self.key_file(number), pair).unwrap();
         let node = &mut self.nodes[number];
@@ -131,12 +131,12 @@ impl Processes {
     }
 
     /// Lets one dial another by this address.
-    pub(crate) fn lead(&mut self, from: usize, to: usize, by: Address) {
+    pub fn lead(&mut self, from: usize, to: usize, by: Address) {
         self.lines.insert((from, to), by);
     }
 
     /// Adds to the environment of a member, from its next start on.
-    pub(crate) fn set_environment(
+    pub fn set_environment(
         &mut self,
         number: usize,
         variables: impl IntoIterator<Item = (&'static str, OsString)>,
@@ -146,7 +146,7 @@ impl Processes {
 
     /// Puts each member into a network namespace of its own, where it has this address. The links
     /// are not encrypted, although they lead to what could be another machine.
-    pub(crate) fn move_to(&mut self, places: impl IntoIterator<Item = (String, String)>) {
+    pub fn move_to(&mut self, places: impl IntoIterator<Item = (String, String)>) {
         for (node, (namespace, host)) in self.nodes.iter_mut().zip(places) {
             node.address = Address::tcp(&host, 7_700);
             self.namespaces.push(namespace);
@@ -155,7 +155,7 @@ impl Processes {
     }
 
     /// Lets a member be another build from its next start on; none for this one.
-    pub(crate) fn set_build(&mut self, number: usize, zmesh: Option<PathBuf>) {
+    pub fn set_build(&mut self, number: usize, zmesh: Option<PathBuf>) {
         match zmesh {
             Some(zmesh) => self.builds.insert(number, zmesh),
             None => self.builds.remove(&number),
@@ -163,12 +163,12 @@ impl Processes {
     }
 
     /// Lets a member begin with an empty directory in a cluster that has begun.
-    pub(crate) fn set_join(&mut self, number: usize) {
+    pub fn set_join(&mut self, number: usize) {
         self.joining.insert(number);
     }
 
     /// Names and addresses of members that do not run yet.
-    pub(crate) fn describe(count: usize, flags: &[&str]) -> Self {
+    pub fn describe(count: usize, flags: &[&str]) -> Self {
         let mut rng = fastrand::Rng::with_seed(uuid::Uuid::new_v4().as_u64_pair().0);
         // Held until all are chosen, so that no port is chosen twice.
         let mut held = Vec::new();
@@ -200,24 +200,28 @@ impl Processes {
         }
     }
 
-    pub(crate) fn count(&self) -> usize {
+    /// The number of members.
+    pub fn count(&self) -> usize {
         self.nodes.len()
     }
 
-    pub(crate) fn id(&self, number: usize) -> &str {
+    /// The node id of a member.
+    pub fn id(&self, number: usize) -> &str {
         &self.nodes[number].id
     }
 
-    pub(crate) fn address(&self, number: usize) -> &Address {
+    /// The address that a member listens on.
+    pub fn address(&self, number: usize) -> &Address {
         &self.nodes[number].address
     }
 
-    pub(crate) fn data_dir(&self, number: usize) -> PathBuf {
+    /// The data directory of a member.
+    pub fn data_dir(&self, number: usize) -> PathBuf {
         self.dir.path().join(self.id(number))
     }
 
     /// Starts a process that does not run, and waits until it says that it is ready.
-    pub(crate) async fn spawn(&mut self, number: usize) {
+    pub async fn spawn(&mut self, number: usize) {
         if let Err((code, log)) = self.try_spawn(number).await {
             panic!("{} has ended with {code:?}: {log}", self.id(number));
         }
@@ -225,7 +229,7 @@ impl Processes {
 
     /// Starts a process that may end instead of being ready; then with which exit code, and what it
     /// logged.
-    pub(crate) async fn try_spawn(&mut self, number: usize) -> Result<(), (Option<i32>, String)> {
+    pub async fn try_spawn(&mut self, number: usize) -> Result<(), (Option<i32>, String)> {
         let mut child = self.command(number).spawn().unwrap();
         let stdout = child.stdout.take().unwrap();
         let mut line = String::new();
@@ -242,7 +246,7 @@ impl Processes {
     }
 
     /// Starts a process that is expected to end; returns its exit code and what it logged.
-    pub(crate) async fn spawn_in_vain(&mut self, number: usize) -> (Option<i32>, String) {
+    pub async fn spawn_in_vain(&mut self, number: usize) -> (Option<i32>, String) {
         let mut child = self.command(number).spawn().unwrap();
         let _held = child.stdin.take();
         let ended = tokio::time::timeout(DEADLINE, child.wait()).await;
@@ -251,7 +255,7 @@ impl Processes {
     }
 
     /// Where a member writes its log.
-    pub(crate) fn log(&self, number: usize) -> PathBuf {
+    pub fn log(&self, number: usize) -> PathBuf {
         self.dir.path().join(format!("{}.log", self.id(number)))
     }
 
@@ -292,8 +296,7 @@ impl Processes {
     }
 
     fn program(&self, number: usize) -> Command {
-        let zmesh = self.builds.get(&number).map(PathBuf::as_path);
-        let zmesh = zmesh.unwrap_or_else(|| Path::new(env!("CARGO_BIN_EXE_zmesh")));
+        let zmesh = self.builds.get(&number).cloned().unwrap_or_else(crate::binary);
         if let Some(namespace) = self.namespaces.get(number) {
             let mut ip = Command::new("ip");
             ip.args(["netns", "exec", namespace]).arg(zmesh);
@@ -308,13 +311,13 @@ impl Processes {
     }
 
     /// Kills a process at once: nothing it has not done is done, and no goodbye is said.
-    pub(crate) async fn kill(&mut self, number: usize) {
+    pub async fn kill(&mut self, number: usize) {
         let mut child = self.nodes[number].child.take().expect("the process runs");
         child.kill().await.unwrap();
     }
 
     /// Asks a process to stop in order, and waits until it has.
-    pub(crate) async fn stop(&mut self, number: usize) {
+    pub async fn stop(&mut self, number: usize) {
         self.signal(number, Signal::TERM);
         let mut child = self.nodes[number].child.take().expect("the process runs");
         let ended = tokio::time::timeout(DEADLINE, child.wait()).await;
@@ -322,19 +325,19 @@ impl Processes {
     }
 
     /// Sends a signal to a process.
-    pub(crate) fn signal(&self, number: usize, signal: Signal) {
+    pub fn signal(&self, number: usize, signal: Signal) {
         let pid = i32::try_from(self.pid(number)).unwrap();
         kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
     }
 
     /// The number that the system knows a process by.
-    pub(crate) fn pid(&self, number: usize) -> u32 {
+    pub fn pid(&self, number: usize) -> u32 {
         let child = self.nodes[number].child.as_ref().expect("the process runs");
         child.id().expect("it was not waited for")
     }
 
     /// A node in this process that knows one address and finds the rest by itself.
-    pub(crate) async fn client(&self, name: &str, seed: usize) -> Node {
+    pub async fn client(&self, name: &str, seed: usize) -> Node {
         let mut builder = Node::builder(name).heartbeat(HEARTBEAT).connect(self.address(seed));
         builder = builder.insecure(!self.namespaces.is_empty());
         if !self.lines.is_empty() {
@@ -352,7 +355,7 @@ impl Processes {
     }
 
     /// The process that leads, as `client` hears; waits for one that is not `except`.
-    pub(crate) async fn leader(&self, client: &Node, except: Option<usize>) -> usize {
+    pub async fn leader(&self, client: &Node, except: Option<usize>) -> usize {
         let mut events = client.events();
         let look = || {
             let leads = |id: &str| {

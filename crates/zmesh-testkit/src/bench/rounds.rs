@@ -11,15 +11,18 @@ use serde_json::{Value, json};
 
 /// One operation in one round.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sample {
-    pub(crate) p50_us: f64,
-    pub(crate) p99_us: f64,
-    pub(crate) per_second: f64,
+pub struct Sample {
+    /// The median latency in microseconds.
+    pub p50_us: f64,
+    /// The 99th percentile of the latency in microseconds.
+    pub p99_us: f64,
+    /// The throughput.
+    pub per_second: f64,
 }
 
 impl Sample {
     /// What was done `count` times since `began`.
-    pub(crate) fn new(latencies: &Histogram<u64>, count: u64, began: Instant) -> Self {
+    pub fn new(latencies: &Histogram<u64>, count: u64, began: Instant) -> Self {
         let elapsed = began.elapsed().as_secs_f64();
         let microseconds = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
         Self {
@@ -30,12 +33,8 @@ impl Sample {
     }
 
     /// The median of each figure by itself.
-    pub(crate) fn median(samples: &[Self]) -> Self {
-        let of = |figure: fn(&Self) -> f64| {
-            let mut figures: Vec<f64> = samples.iter().map(figure).collect();
-            figures.sort_by(f64::total_cmp);
-            figures[figures.len() / 2]
-        };
+    pub fn median(samples: &[Self]) -> Self {
+        let of = |figure: fn(&Self) -> f64| super::median(samples.iter().map(figure).collect());
         Self {
             p50_us: of(|sample| sample.p50_us),
             p99_us: of(|sample| sample.p99_us),
@@ -44,12 +43,13 @@ impl Sample {
     }
 }
 
-pub(crate) fn medians<K: Ord>(samples: BTreeMap<K, Vec<Sample>>) -> BTreeMap<K, Sample> {
+/// The median sample of each key.
+pub fn medians<K: Ord>(samples: BTreeMap<K, Vec<Sample>>) -> BTreeMap<K, Sample> {
     samples.into_iter().map(|(key, all)| (key, Sample::median(&all))).collect()
 }
 
 /// A table of operations and how many clients did them at once.
-pub(crate) fn print_table(medians: &BTreeMap<(impl Debug, usize), Sample>) {
+pub fn print_table(medians: &BTreeMap<(impl Debug, usize), Sample>) {
     println!("{:<8}{:>8}{:>12}{:>12}{:>12}", "", "clients", "p50 us", "p99 us", "per second");
     for ((operation, clients), sample) in medians {
         let Sample { p50_us, p99_us, per_second } = sample;
@@ -59,7 +59,7 @@ pub(crate) fn print_table(medians: &BTreeMap<(impl Debug, usize), Sample>) {
 }
 
 /// The same as JSON.
-pub(crate) fn to_json(medians: &BTreeMap<(impl Debug, usize), Sample>) -> Vec<Value> {
+pub fn to_json(medians: &BTreeMap<(impl Debug, usize), Sample>) -> Vec<Value> {
     let figures = medians.iter().map(|((operation, clients), sample)| {
         json!({
             "operation": format!("{operation:?}").to_lowercase(),

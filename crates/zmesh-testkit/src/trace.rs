@@ -13,7 +13,7 @@ const LINES_MAX: usize = 200_000;
 
 /// Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Trace(Arc<Mutex<Inner>>);
+pub struct Trace(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
@@ -25,12 +25,13 @@ struct Inner {
 }
 
 impl Trace {
-    pub(crate) fn set_now(&self, now: Time) {
+    /// Sets the timestamp of the following lines.
+    pub fn set_now(&self, now: Time) {
         self.0.lock().now = now;
     }
 
     /// Something that happened.
-    pub(crate) fn line(&self, text: impl Display) {
+    pub fn line(&self, text: impl Display) {
         let mut inner = self.0.lock();
         let line = format!("{} {text}", inner.now);
         inner.add(line.as_bytes());
@@ -42,7 +43,7 @@ impl Trace {
     }
 
     /// A message that was sent; it is not a line, but has to be the same when the run is repeated.
-    pub(crate) fn message(&self, from: &str, bytes: &[u8]) {
+    pub fn message(&self, from: &str, bytes: &[u8]) {
         if std::env::var_os("ZMESH_MESSAGES").is_some() {
             self.line(format_args!("{from} sends {}", bytes.escape_ascii()));
         }
@@ -52,19 +53,19 @@ impl Trace {
     }
 
     /// A number larger than all before it: when something began or ended.
-    pub(crate) fn stamp(&self) -> u64 {
+    pub fn stamp(&self) -> u64 {
         let mut inner = self.0.lock();
         inner.stamp += 1;
         inner.stamp
     }
 
     /// Everything so far in one number.
-    pub(crate) fn sum(&self) -> u64 {
+    pub fn sum(&self) -> u64 {
         self.0.lock().sum
     }
 
     /// All lines that are kept.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let inner = self.0.lock();
         let forgotten = format!("({} lines before)\n", inner.forgotten);
         let lines = inner.lines.iter().map(|line| format!("{line}\n"));

@@ -17,15 +17,16 @@ use zmesh::{NodeId, kv};
 
 use crate::appender::Appender;
 use crate::checker::{Action, Operation, Verdict, check};
-use crate::desk::{COUNTER, FENCED, LAST, READER, WATCHES, number, register_of};
 use crate::ending::Ending;
 use crate::lists::{self, Transaction};
 use crate::trace::Trace;
+use crate::workload::{COUNTER, FENCED, LAST, READER, WATCHES, number, register_of};
 
 /// Clones share it.
 #[derive(Clone)]
-pub(crate) struct Oracle {
-    pub(crate) trace: Trace,
+pub struct Oracle {
+    /// The trace of the run.
+    pub trace: Trace,
     /// By how much an operation may take longer than its client said: what a busy machine needs.
     slack: Duration,
     state: Arc<Mutex<State>>,
@@ -81,63 +82,78 @@ struct Account {
 
 /// How much of what a run has seen.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// Operations that were answered, those of which the outcome is unknown, and those that
     /// certainly had no effect.
-    pub(crate) answered: u64,
+    pub answered: u64,
     /// Answers of the store, and of the log to those who append: the two may have two leaders.
-    pub(crate) stored: u64,
-    pub(crate) appended: u64,
-    pub(crate) unknown: u64,
-    pub(crate) refused: u64,
-    pub(crate) echoes: u64,
-    pub(crate) heard: u64,
-    pub(crate) events: u64,
-    pub(crate) records: u64,
-    pub(crate) deliveries: u64,
-    pub(crate) locks: u64,
-    pub(crate) transactions: u64,
+    pub stored: u64,
+    /// Answered appends.
+    pub appended: u64,
+    /// Operations with an unknown outcome.
+    pub unknown: u64,
+    /// Operations that had no effect.
+    pub refused: u64,
+    /// Answered echo requests.
+    pub echoes: u64,
+    /// Requests and ticks that were received.
+    pub heard: u64,
+    /// Changes that watches delivered.
+    pub events: u64,
+    /// Records read from the topic.
+    pub records: u64,
+    /// Records delivered to the consumer group.
+    pub deliveries: u64,
+    /// Acquired locks.
+    pub locks: u64,
+    /// Transactions over several lists.
+    pub transactions: u64,
     /// Records that were found in a topic that is deleted and made again.
-    pub(crate) found: u64,
+    pub found: u64,
     /// The most by which an operation took longer than its client said.
-    pub(crate) overtime: Duration,
+    pub overtime: Duration,
 }
 
 /// What became of an operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Told {
+pub enum Told {
+    /// It took effect.
     Done,
+    /// It had no effect.
     Nothing,
+    /// It may have taken effect.
     Unknown,
 }
 
 impl Told {
-    pub(crate) fn is_done(self) -> bool {
+    /// Whether the operation is known to have taken effect.
+    pub fn is_done(self) -> bool {
         self == Self::Done
     }
 }
 
 impl Oracle {
-    pub(crate) fn new(trace: Trace, slack: Duration) -> Self {
+    /// Creates an oracle that lets operations exceed their timeout by `slack`.
+    pub fn new(trace: Trace, slack: Duration) -> Self {
         let state = State { clusters: vec![Account::default()], ..State::default() };
         Self { trace, slack, state: Arc::new(Mutex::new(state)), cluster: 0 }
     }
 
     /// All clusters before are gone; what begins from here on is done by another.
-    pub(crate) fn begin_cluster(&self) {
+    pub fn begin_cluster(&self) {
         let account = Account { began: self.trace.stamp(), ..Account::default() };
         self.state.lock().clusters.push(account);
     }
 
     /// The present cluster had this when clients came to it.
-    pub(crate) fn begins_with(&self, entries: &[kv::Entry]) {
+    pub fn begins_with(&self, entries: &[kv::Entry]) {
         let mut state = self.state.lock();
         let account = state.clusters.last_mut().expect("there is one from the beginning");
         account.begin_with(entries);
     }
 
     /// The present cluster has the log of the one before, with what is done with.
-    pub(crate) fn keeps_deliveries(&self) {
+    pub fn keeps_deliveries(&self) {
         let mut state = self.state.lock();
         if let [.., before, present] = &mut state.clusters[..] {
             present.delivered.clone_from(&before.delivered);
@@ -145,12 +161,12 @@ impl Oracle {
     }
 
     /// For what begins at this moment.
-    pub(crate) fn at_present(&self) -> Self {
+    pub fn at_present(&self) -> Self {
         Self { cluster: self.state.lock().clusters.len() - 1, ..self.clone() }
     }
 
     /// Whether the cluster of this handle is gone.
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.state.lock().is_over(self.cluster)
     }
 
@@ -168,33 +184,35 @@ impl Oracle {
     }
 
     /// A leader syncs every write, although it was told not to.
-    pub(crate) fn leader_syncs(&self, leader: &NodeId) {
+    pub fn leader_syncs(&self, leader: &NodeId) {
         if !std::mem::replace(&mut self.state.lock().has_synced_leader, true) {
             self.trace.line(format_args!("{leader} leads, and syncs every write"));
         }
     }
 
-    pub(crate) fn has_synced_leader(&self) -> bool {
+    /// Whether [`leader_syncs`](Self::leader_syncs) has recorded a leader.
+    pub fn has_synced_leader(&self) -> bool {
         self.state.lock().has_synced_leader
     }
 
     /// Something that must not be.
-    pub(crate) fn fail(&self, what: String) {
+    pub fn fail(&self, what: String) {
         self.trace.line(format_args!("WRONG: {what}"));
         self.state.lock().failure.get_or_insert(what);
     }
 
     /// What was found first.
-    pub(crate) fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         self.state.lock().failure.clone()
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    /// The counters so far.
+    pub fn counts(&self) -> Counts {
         self.state.lock().counts
     }
 
     /// Counts an outcome.
-    pub(crate) fn told(&self, told: Told) {
+    pub fn told(&self, told: Told) {
         let counts = &mut self.state.lock().counts;
         match told {
             Told::Done => counts.answered += 1,
@@ -204,7 +222,7 @@ impl Oracle {
     }
 
     /// Nobody waits for longer than he said, whatever the answer is.
-    pub(crate) fn took(&self, time: Duration, timeout: Duration) {
+    pub fn took(&self, time: Duration, timeout: Duration) {
         let over = time.saturating_sub(timeout);
         self.count(|counts| counts.overtime = counts.overtime.max(over));
         if over > self.slack {
@@ -212,12 +230,13 @@ impl Oracle {
         }
     }
 
-    pub(crate) fn count(&self, add: impl FnOnce(&mut Counts)) {
+    /// Updates the counters.
+    pub fn count(&self, add: impl FnOnce(&mut Counts)) {
         add(&mut self.state.lock().counts);
     }
 
     /// An operation on a register, for the search of an order.
-    pub(crate) fn register(&self, operation: Operation) {
+    pub fn register(&self, operation: Operation) {
         let mut state = self.state.lock();
         if !state.is_over(self.cluster) {
             return state.clusters[self.cluster].registers.push(operation);
@@ -229,7 +248,7 @@ impl Oracle {
     }
 
     /// A transaction over several lists, for the search of an order.
-    pub(crate) fn transaction(&self, transaction: Transaction) {
+    pub fn transaction(&self, transaction: Transaction) {
         let mut state = self.state.lock();
         state.counts.transactions += 1;
         if !state.is_over(self.cluster) {
@@ -242,12 +261,12 @@ impl Oracle {
     }
 
     /// Somebody says that a key had this value at this revision.
-    pub(crate) fn fact(&self, key: &Bytes, revision: u64, value: Option<&Bytes>) {
+    pub fn fact(&self, key: &Bytes, revision: u64, value: Option<&Bytes>) {
         self.note(|account| account.fact(key, revision, value));
     }
 
     /// A write was acknowledged.
-    pub(crate) fn written(&self, key: &Bytes, revision: u64, value: Option<&Bytes>) {
+    pub fn written(&self, key: &Bytes, revision: u64, value: Option<&Bytes>) {
         self.note(|account| {
             account.written.insert((key.clone(), revision));
             account.fact(key, revision, value)
@@ -255,13 +274,13 @@ impl Oracle {
     }
 
     /// A watch has seen a change.
-    pub(crate) fn event(&self, watch: usize, event: &kv::Event) {
+    pub fn event(&self, watch: usize, event: &kv::Event) {
         self.count(|counts| counts.events += 1);
         self.note(|account| account.event(watch, event));
     }
 
     /// An addition of one was answered with the sum, or is lost.
-    pub(crate) fn sum(&self, sum: Option<i64>) {
+    pub fn sum(&self, sum: Option<i64>) {
         let mut state = self.state.lock();
         let sum = sum.filter(|_| !state.is_over(self.cluster));
         let Some(sum) = sum else {
@@ -274,7 +293,7 @@ impl Oracle {
     }
 
     /// A record was acknowledged.
-    pub(crate) fn appended(&self, offset: u64, value: &Bytes) {
+    pub fn appended(&self, offset: u64, value: &Bytes) {
         self.note(|account| {
             account.appended.insert(offset);
             account.record(offset, value)
@@ -282,7 +301,7 @@ impl Oracle {
     }
 
     /// It is certain that a record was not appended.
-    pub(crate) fn not_appended(&self, value: &Bytes) {
+    pub fn not_appended(&self, value: &Bytes) {
         self.note(|account| {
             account.refused.insert(value.clone());
             match account.offsets.get(value) {
@@ -293,7 +312,7 @@ impl Oracle {
     }
 
     /// A reader has read the record at this offset.
-    pub(crate) fn read(&self, reader: usize, offset: u64, value: &Bytes) {
+    pub fn read(&self, reader: usize, offset: u64, value: &Bytes) {
         self.count(|counts| counts.records += 1);
         self.note(|account| {
             account.record(offset, value)?;
@@ -305,7 +324,7 @@ impl Oracle {
     }
 
     /// A member of the group got a record.
-    pub(crate) fn delivered(&self, offset: u64, value: &Bytes) {
+    pub fn delivered(&self, offset: u64, value: &Bytes) {
         self.count(|counts| counts.deliveries += 1);
         self.note(|account| {
             account.record(offset, value)?;
@@ -318,7 +337,7 @@ impl Oracle {
     }
 
     /// The group has acknowledged that a record is done with.
-    pub(crate) fn settled(&self, offset: u64) {
+    pub fn settled(&self, offset: u64) {
         self.note(|account| {
             account.settled.insert(offset);
             Ok(())
@@ -326,7 +345,7 @@ impl Oracle {
     }
 
     /// A record was acknowledged that has to be found, unless its topic is deleted.
-    pub(crate) fn kept(&self, value: Bytes) {
+    pub fn kept(&self, value: Bytes) {
         self.note(|account| {
             account.kept.insert(value);
             Ok(())
@@ -334,7 +353,7 @@ impl Oracle {
     }
 
     /// The topic is about to be deleted.
-    pub(crate) fn forget_kept(&self) {
+    pub fn forget_kept(&self) {
         self.note(|account| {
             account.kept.clear();
             Ok(())
@@ -342,7 +361,7 @@ impl Oracle {
     }
 
     /// The reader of that topic has found a record.
-    pub(crate) fn found(&self, value: Bytes) {
+    pub fn found(&self, value: Bytes) {
         self.count(|counts| counts.found += 1);
         self.note(|account| {
             account.found.insert(value);
@@ -351,7 +370,7 @@ impl Oracle {
     }
 
     /// One node has heard what another has said, which counts what it says.
-    pub(crate) fn heard(&self, what: &'static str, from: &NodeId, by: &NodeId, number: u64) {
+    pub fn heard(&self, what: &'static str, from: &NodeId, by: &NodeId, number: u64) {
         let mut state = self.state.lock();
         state.counts.heard += 1;
         let before = state.heard.insert((what, from.clone(), by.clone()), number).unwrap_or(0);
@@ -362,19 +381,19 @@ impl Oracle {
     }
 
     /// What was done to the registers, an operation a line, for other checkers.
-    pub(crate) fn history(&self) -> String {
+    pub fn history(&self) -> String {
         let state = self.state.lock();
         let line = |it: &Operation| serde_json::to_string(it).expect("json") + "\n";
         state.clusters.iter().flat_map(|cluster| &cluster.registers).map(line).collect()
     }
 
     /// Who has not come to the end yet; none if everybody has seen everything.
-    pub(crate) fn is_behind(&self, ended: Ending) -> Option<String> {
+    pub fn is_behind(&self, ended: Ending) -> Option<String> {
         self.state.lock().present().is_behind(ended)
     }
 
     /// What can only be asked when nothing is under way any more.
-    pub(crate) fn judge(&self, ended: Ending) -> Result<(), String> {
+    pub fn judge(&self, ended: Ending) -> Result<(), String> {
         let state = self.state.lock();
         for account in &state.clusters {
             account.judge_registers()?;
@@ -546,21 +565,25 @@ impl Account {
 }
 
 /// A read or a write of a register, from its beginning to its end.
-pub(crate) struct Span {
-    pub(crate) client: usize,
-    pub(crate) key: usize,
-    pub(crate) start: u64,
+pub struct Span {
+    /// The index of the client.
+    pub client: usize,
+    /// The index of the register.
+    pub key: usize,
+    /// The trace stamp at which the operation started.
+    pub start: u64,
 }
 
 impl Span {
-    pub(crate) fn read(self, oracle: &Oracle, value: Option<u64>) {
+    /// Completes a read that returned `value`.
+    pub fn read(self, oracle: &Oracle, value: Option<u64>) {
         let end = Some(oracle.trace.stamp());
         let Self { client, key, start } = self;
         oracle.register(Operation { client, key, action: Action::Read(value), start, end });
     }
 
     /// A write that was not done has left nothing to explain.
-    pub(crate) fn write(self, oracle: &Oracle, value: Option<u64>, told: Told) {
+    pub fn write(self, oracle: &Oracle, value: Option<u64>, told: Told) {
         let end = match told {
             Told::Done => Some(oracle.trace.stamp()),
             Told::Nothing => return,

@@ -9,7 +9,7 @@ use zmesh::wal::{self, MemoryDisk};
 use zmesh::{Incarnation, Time};
 
 /// The first members of a cluster, `n1` and so on, whose raft ids are their numbers.
-pub(crate) fn members(count: u64) -> Bootstrap {
+pub fn members(count: u64) -> Bootstrap {
     let member = |raft_id: u64| Member {
         raft_id,
         node: format!("n{raft_id}").parse().expect("a name"),
@@ -19,7 +19,7 @@ pub(crate) fn members(count: u64) -> Bootstrap {
 }
 
 /// One of them, and where it keeps what it must.
-pub(crate) fn replica<M: Machine, T>(
+pub fn replica<M: Machine, T>(
     raft_id: u64,
     bootstrap: &Bootstrap,
     machine: M,
@@ -47,6 +47,5 @@ pub(crate) fn replica<M: Machine, T>(
 }
 
 /// Small files, of which tests make many.
-#[allow(dead_code, reason = "a benchmark has files of the usual size")]
-pub(crate) const SMALL: wal::Options =
+pub const SMALL: wal::Options =
     wal::Options { segment_bytes: 1 << 16, reserve_bytes: 0, window_bytes_max: 1 << 12 };

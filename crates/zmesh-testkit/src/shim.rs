@@ -12,45 +12,45 @@ use std::time::Duration;
 const SYNC: u8 = b'S';
 
 /// What is between one process and its disk and clock.
-pub(crate) struct Shim {
+pub struct Shim {
     folder: PathBuf,
 }
 
 impl Shim {
     /// Does nothing yet.
-    pub(crate) fn new(folder: PathBuf) -> Self {
+    pub fn new(folder: PathBuf) -> Self {
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("control"), [0; 48]).unwrap();
         Self { folder }
     }
 
     /// What the process needs in its environment.
-    pub(crate) fn environment(&self) -> [(&'static str, OsString); 2] {
+    pub fn environment(&self) -> [(&'static str, OsString); 2] {
         [("LD_PRELOAD", library().into()), ("ZMESH_SHIM", self.folder.clone().into())]
     }
 
     /// From here on a sync takes so long.
-    pub(crate) fn slow_syncs(&self, time: Duration) {
+    pub fn slow_syncs(&self, time: Duration) {
         self.control(0, i64::try_from(time.as_millis()).unwrap());
     }
 
     /// From here on the clock on the wall is wrong by so many seconds.
-    pub(crate) fn step_clock(&self, seconds: i64) {
+    pub fn step_clock(&self, seconds: i64) {
         self.control(8, seconds);
     }
 
     /// From here on everything is written down that a power cut could take back.
-    pub(crate) fn begin_journal(&self) {
+    pub fn begin_journal(&self) {
         self.control(16, 1);
     }
 
     /// From here on, or no more, each thread in turn gets a signal that interrupts what it waits for.
-    pub(crate) fn storm(&self, blows: bool) {
+    pub fn storm(&self, blows: bool) {
         self.control(24, i64::from(blows));
     }
 
     /// Signals that were handled so far, and calls that were interrupted.
-    pub(crate) fn interruptions(&self) -> (u64, u64) {
+    pub fn interruptions(&self) -> (u64, u64) {
         let control = fs::read(self.folder.join("control")).unwrap();
         let number = |at: usize| u64::from_le_bytes(control[at..at + 8].try_into().unwrap());
         (number(32), number(40))
@@ -63,7 +63,7 @@ impl Shim {
 
     /// Takes back every write since the last sync of its file, of a process that has ended. Returns
     /// how many there were.
-    pub(crate) fn lose_unsynced(&self) -> usize {
+    pub fn lose_unsynced(&self) -> usize {
         let journal = self.folder.join("journal");
         let bytes = fs::read(&journal).unwrap();
         let mut records = records(&bytes);
@@ -132,9 +132,8 @@ fn records(mut bytes: &[u8]) -> Vec<Record<'_>> {
 fn library() -> PathBuf {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     let compile = || {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/chaos/shim.cc");
-        let library =
-            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("shim-{}.so", std::process::id()));
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/shim.cc");
+        let library = crate::target::scratch_dir().join(format!("shim-{}.so", std::process::id()));
         let mut compiler = Command::new("c++");
         compiler.args(["-std=c++17", "-O1", "-shared", "-fPIC", "-o"]).arg(&library).arg(&source);
         let compiled = compiler.arg("-ldl").output().expect("a C++ compiler");

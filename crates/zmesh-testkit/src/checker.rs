@@ -16,7 +16,7 @@ const WORDS_MAX: usize = 64 << 20;
 /// What was done to one register. Values are unique, so that a read tells which write it saw.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Action {
+pub enum Action {
     /// It saw this, or nothing.
     Read(Option<u64>),
     /// A SET, or a CLEAR.
@@ -25,13 +25,17 @@ pub(crate) enum Action {
 
 /// One operation of a history. Times are nanoseconds on one clock.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Operation {
-    pub(crate) client: usize,
-    pub(crate) key: usize,
-    pub(crate) action: Action,
-    pub(crate) start: u64,
+pub struct Operation {
+    /// The index of the client.
+    pub client: usize,
+    /// The index of the register.
+    pub key: usize,
+    /// What the client did.
+    pub action: Action,
+    /// When the client sent it.
+    pub start: u64,
     /// When it was answered; none if nobody knows whether, or when, it was done.
-    pub(crate) end: Option<u64>,
+    pub end: Option<u64>,
 }
 
 impl Operation {
@@ -50,16 +54,19 @@ impl Operation {
     }
 }
 
+/// The result of [`check`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
+    /// Some order explains the history.
     Linearizable,
+    /// No order explains the history.
     NotLinearizable,
     /// Too many orders are possible. A test must not take this for a yes.
     Unknown,
 }
 
 /// Searches for an order of the operations of one key.
-pub(crate) fn check(operations: &[Operation]) -> Verdict {
+pub fn check(operations: &[Operation]) -> Verdict {
     let seen: HashSet<Option<u64>> = operations.iter().filter_map(Operation::seen).collect();
     // What was never answered may come last. Unless somebody saw it, it only makes the search longer.
     let counts =

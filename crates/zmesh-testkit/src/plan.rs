@@ -9,7 +9,7 @@ use zmesh::wal;
 
 /// What may go wrong. Each seed has only some of them, so that each is also seen without the others.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// A process is killed.
     Kill,
     /// A process is stopped in order: it hands on what it leads.
@@ -61,7 +61,7 @@ const ALL: [Kind; 12] = [
 
 /// How a cluster comes to its end, and another one takes its place.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Rebuild {
+pub enum Rebuild {
     /// All directories are emptied.
     Anew,
     /// One of the directories becomes that of another cluster, by force, and the members that were
@@ -73,7 +73,7 @@ pub(crate) enum Rebuild {
 
 /// A mistake, to see that it is caught.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Mutant {
+pub enum Mutant {
     /// Disks say that they have synced, and have not.
     LyingDisk,
     /// A client that does not know what became of a command gives it another number.
@@ -101,7 +101,8 @@ pub(crate) enum Mutant {
 }
 
 impl Mutant {
-    pub(crate) const ALL: [Self; 12] = [
+    /// Every mistake.
+    pub const ALL: [Self; 12] = [
         Self::LyingDisk,
         Self::RetryAnew,
         Self::StaleReads,
@@ -117,7 +118,7 @@ impl Mutant {
     ];
 
     /// A plan in which this mistake matters, where chance seldom draws one.
-    pub(crate) fn aim(self, plan: Plan) -> Plan {
+    pub fn aim(self, plan: Plan) -> Plan {
         if self != Self::CopyVotes {
             return plan;
         }
@@ -137,37 +138,46 @@ impl Mutant {
 
 /// What a seed draws before anything begins.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// How many computers the cluster begins with, and one more that may join.
-    pub(crate) computers: usize,
-    pub(crate) kinds: Vec<Kind>,
+    pub computers: usize,
+    /// The kinds of faults to inject.
+    pub kinds: Vec<Kind>,
     /// The one computer whose files may be spoilt, and that may lose what was not synced.
-    pub(crate) victim: usize,
+    pub victim: usize,
     /// How many of them begin with a build that understands only the first feature level. They are
     /// upgraded with a later start.
-    pub(crate) older: usize,
-    pub(crate) sync: SyncMode,
-    pub(crate) mutant: Option<Mutant>,
+    pub older: usize,
+    /// When writes are synced.
+    pub sync: SyncMode,
+    /// The planted mistake, if any.
+    pub mutant: Option<Mutant>,
     /// The longest pause between two faults.
-    pub(crate) calm: Duration,
+    pub calm: Duration,
     /// How long things go wrong.
-    pub(crate) faults_for: Duration,
+    pub faults_for: Duration,
     /// Whether the cluster is lost, and when.
-    pub(crate) rebuild: Option<(Rebuild, Duration)>,
-    pub(crate) options: replica::Options,
-    pub(crate) wal: wal::Options,
-    pub(crate) heartbeat: Heartbeat,
+    pub rebuild: Option<(Rebuild, Duration)>,
+    /// The options of every replica.
+    pub options: replica::Options,
+    /// The options of every WAL.
+    pub wal: wal::Options,
+    /// The heartbeat settings of every node.
+    pub heartbeat: Heartbeat,
     /// What the network is like when nothing goes wrong.
-    pub(crate) fair: Faults,
-    pub(crate) doubled: f64,
-    pub(crate) overtaken: f64,
+    pub fair: Faults,
+    /// The probability that a consensus message is duplicated.
+    pub doubled: f64,
+    /// The probability that a consensus message is reordered.
+    pub overtaken: f64,
     /// By how much clocks may go fast or slow, each for itself. What real ones do is a tenth of it.
     /// With much more, messages seem to be late when they are not, and are refused.
-    pub(crate) drift: f64,
+    pub drift: f64,
 }
 
 impl Plan {
-    pub(crate) fn draw(rng: &mut fastrand::Rng) -> Self {
+    /// Draws a random plan.
+    pub fn draw(rng: &mut fastrand::Rng) -> Self {
         let mut kinds: Vec<Kind> = ALL.into_iter().filter(|_| rng.bool()).collect();
         let sync =
             [SyncMode::Always, SyncMode::Always, SyncMode::Interval(ms(40)), SyncMode::Never];
@@ -251,6 +261,7 @@ fn heartbeat(rng: &mut fastrand::Rng) -> Heartbeat {
     }
 }
 
-pub(crate) fn ms(millis: u64) -> Duration {
+/// A duration in milliseconds.
+pub fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use zmesh::replica::{AppliedLog, AppliedLogError, Effects, Image, InvalidSnapshot, Machine};
 
 /// A command that lets all messages go. Everything else is a message.
-pub(crate) const CLEAR: &[u8] = b"clear";
+pub const CLEAR: &[u8] = b"clear";
 
 /// See the module.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Journal {
+pub struct Journal {
     /// Messages that are retained; more make the oldest go. All replicas must have the same.
     retained_max: usize,
     /// Index and checksum of each.
@@ -20,11 +20,13 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    pub(crate) fn new(retained_max: usize) -> Self {
+    /// Creates an empty journal that retains up to `retained_max` messages.
+    pub fn new(retained_max: usize) -> Self {
         Self { retained_max, retained: VecDeque::new() }
     }
 
-    pub(crate) fn record(&mut self, index: u64, command: &[u8]) {
+    /// Applies the command at `index`.
+    pub fn record(&mut self, index: u64, command: &[u8]) {
         if command == CLEAR {
             return self.retained.clear();
         }
@@ -34,12 +36,13 @@ impl Journal {
         }
     }
 
-    pub(crate) fn floor(&self) -> Option<u64> {
+    /// The index of the oldest retained message.
+    pub fn floor(&self) -> Option<u64> {
         self.retained.front().map(|(index, _)| *index)
     }
 
     /// Reads everything that is retained out of the log, a little at a time; says how much it was.
-    pub(crate) fn read(&self, past: &dyn AppliedLog) -> Result<usize, String> {
+    pub fn read(&self, past: &dyn AppliedLog) -> Result<usize, String> {
         let mut wanted = self.retained.iter().peekable();
         let mut next = self.floor().unwrap_or(u64::MAX);
         while wanted.peek().is_some() {
@@ -66,7 +69,8 @@ impl Journal {
         Ok(self.retained.len())
     }
 
-    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    /// Writes the state for a snapshot.
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&(self.retained.len() as u64).to_le_bytes())?;
         for (index, checksum) in &self.retained {
             out.write_all(&index.to_le_bytes())?;
@@ -76,7 +80,7 @@ impl Journal {
     }
 
     /// Replaces what is retained.
-    pub(crate) fn read_from(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+    pub fn read_from(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
         let mut retained = VecDeque::new();
         let (mut number, mut checksum) = ([0; 8], [0; 4]);
         snapshot.read_exact(&mut number)?;

@@ -1,28 +1,26 @@
 //! What a process used, as `/proc` tells.
 
-#![allow(dead_code, reason = "no benchmark uses all of it")]
-
 use std::io;
 use std::ops::Sub;
 use std::time::Duration;
 
 /// What all threads of a process used together.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Usage {
+pub struct Usage {
     /// Time on a processor.
-    pub(crate) cpu: Duration,
+    pub cpu: Duration,
     /// Times that a thread went to sleep.
-    pub(crate) switches: u64,
+    pub switches: u64,
 }
 
 impl Usage {
     /// Of this process.
-    pub(crate) fn own() -> io::Result<Self> {
+    pub fn own() -> io::Result<Self> {
         Self::of(std::process::id())
     }
 
     /// Of any process.
-    pub(crate) fn of(process: u32) -> io::Result<Self> {
+    pub fn of(process: u32) -> io::Result<Self> {
         let mut usage = Self::default();
         for task in std::fs::read_dir(format!("/proc/{process}/task"))? {
             let task = task?.path();
@@ -54,7 +52,7 @@ impl Sub for Usage {
 }
 
 /// A figure of `/proc/PID/status`, in MiB: `VmHWM` is the most memory so far, `VmRSS` the present.
-pub(crate) fn memory(process: u32, figure: &str) -> io::Result<f64> {
+pub fn memory(process: u32, figure: &str) -> io::Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find(|line| line.starts_with(figure));
     let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<f64>().ok());

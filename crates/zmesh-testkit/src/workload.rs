@@ -19,52 +19,65 @@ use crate::lists::Transaction;
 use crate::oracle::{Oracle, Span, Told};
 use crate::plan::{Mutant, ms};
 
-pub(crate) const CLIENTS: usize = 4;
+mod recreated_topic;
+
+/// The number of clients.
+pub const CLIENTS: usize = 4;
 /// So many of them watch all keys.
-pub(crate) const WATCHES: usize = 2;
+pub const WATCHES: usize = 2;
 /// The one who reads the topic from its beginning.
-pub(crate) const READER: usize = 1;
+pub const READER: usize = 1;
 /// Every client asks this, and every computer answers; and every client says this.
-pub(crate) const ECHO: &str = "echo";
-pub(crate) const NOTE: &str = "note";
+pub const ECHO: &str = "echo";
+/// The subject of the ticks that clients send.
+pub const NOTE: &str = "note";
 const REGISTERS: usize = 4;
 const REGISTER: &str = "register-";
-pub(crate) const TOPIC: &str = "events";
-pub(crate) const GROUP: &str = "workers";
-pub(crate) const COUNTER: &str = "counter";
+/// The topic that clients append to.
+pub const TOPIC: &str = "events";
+/// The consumer group of [`TOPIC`].
+pub const GROUP: &str = "workers";
+/// The key that clients increment.
+pub const COUNTER: &str = "counter";
 /// Written when nothing else is: whoever has seen it has seen everything.
-pub(crate) const LAST: &str = "last";
+pub const LAST: &str = "last";
 /// Written by whoever has the lock.
-pub(crate) const FENCED: &str = "fenced";
+pub const FENCED: &str = "fenced";
 /// Two accounts, between which money moves and never gets more or less.
 const ACCOUNTS: [&str; 2] = ["bank/a", "bank/b"];
 const MONEY: i64 = 1_000;
 
 /// Something that a client does.
-pub(crate) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What one task of a client has.
 #[derive(Clone)]
-pub(crate) struct Desk {
-    pub(crate) client: usize,
-    pub(crate) node: Node,
-    pub(crate) oracle: Oracle,
-    pub(crate) rng: fastrand::Rng,
-    pub(crate) stop: Arc<AtomicBool>,
-    pub(crate) mutant: Option<Mutant>,
+pub struct Desk {
+    /// The index of the client.
+    pub client: usize,
+    /// The client's node.
+    pub node: Node,
+    /// Records and checks every result.
+    pub oracle: Oracle,
+    /// The source of all random choices.
+    pub rng: fastrand::Rng,
+    /// Set when writers should stop.
+    pub stop: Arc<AtomicBool>,
+    /// The planted mistake, if any.
+    pub mutant: Option<Mutant>,
     /// What a quorum has when it acknowledges, as writes are synced here.
-    pub(crate) level: AckLevel,
+    pub level: AckLevel,
     /// The nodes that answer an echo.
-    pub(crate) echoing: Vec<String>,
+    pub echoing: Vec<String>,
     /// Makes values unique.
-    pub(crate) values: Arc<AtomicU64>,
+    pub values: Arc<AtomicU64>,
     /// The longest that an operation may take; each task draws its own.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
 }
 
 impl Desk {
     /// All that the client does: what ends when it is told to, and what goes on to the end.
-    pub(crate) fn tasks(&self, rng: &mut fastrand::Rng) -> (Vec<Task>, Vec<Task>) {
+    pub fn tasks(&self, rng: &mut fastrand::Rng) -> (Vec<Task>, Vec<Task>) {
         let mut new = || Self { rng: rng.fork(), ..self.clone() };
         let mut writers: Vec<Task> = vec![
             Box::pin(new().use_registers()),

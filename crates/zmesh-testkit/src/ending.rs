@@ -6,26 +6,26 @@ use zmesh::log::{Log, Topic};
 use zmesh::replica::Admin;
 use zmesh::{ErrorCode, Node, NodeId};
 
-use crate::desk::{COUNTER, GROUP, LAST, TOPIC};
 use crate::plan::ms;
 use crate::trace::Trace;
+use crate::workload::{COUNTER, GROUP, LAST, TOPIC};
 
 /// The replicated services that are looked at.
-pub(crate) const SERVICES: [&str; 2] = ["kv", "log0"];
+pub const SERVICES: [&str; 2] = ["kv", "log0"];
 
 /// What everybody has to have seen in the end.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ending {
+pub struct Ending {
     /// What all additions came to.
-    pub(crate) sum: i64,
+    pub sum: i64,
     /// The revision of the last write.
-    pub(crate) last: u64,
+    pub last: u64,
     /// The end of the topic.
-    pub(crate) end: u64,
+    pub end: u64,
 }
 
 /// Waits until the store serves, and the group is done with the topic.
-pub(crate) async fn ending(node: Node, trace: Trace) -> Ending {
+pub async fn ending(node: Node, trace: Trace) -> Ending {
     let kv = Kv::new(&node).with_timeout(ms(500));
     trace.line("waits for the last write");
     let last = loop {
@@ -65,7 +65,7 @@ fn number(value: &[u8]) -> i64 {
 }
 
 /// Whether all members have the same state at the same entry; waits until they can be compared.
-pub(crate) async fn agree(node: Node, service: &'static str) -> Result<(), String> {
+pub async fn agree(node: Node, service: &'static str) -> Result<(), String> {
     let states = states(&Admin::new(&node, service)).await;
     let mut hashes = states.iter().map(|(_, hash)| hash);
     let first = hashes.next().ok_or("there are no members")?;
@@ -100,7 +100,7 @@ async fn states(admin: &Admin) -> Vec<(NodeId, String)> {
 }
 
 /// Says how the members are, for whoever wonders why something does not happen.
-pub(crate) async fn report(node: Node, trace: Trace) {
+pub async fn report(node: Node, trace: Trace) {
     for service in SERVICES {
         let admin = Admin::new(&node, service);
         let roster = admin.members(ms(2_000)).await;

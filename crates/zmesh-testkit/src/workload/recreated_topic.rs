@@ -6,7 +6,7 @@
 use zmesh::log::groups::Start;
 use zmesh::log::{Error, Record, Topic};
 
-use crate::desk::Desk;
+use super::Desk;
 use crate::plan::Mutant;
 
 const TOPIC: &str = "remade";
@@ -14,7 +14,7 @@ const CURSOR: &str = "reader";
 
 impl Desk {
     /// Appends records, and deletes the topic now and then.
-    pub(crate) async fn remake(mut self) {
+    pub(super) async fn remake(mut self) {
         let topic = self.log().topic(TOPIC);
         while self.is_open() {
             self.rest(300).await;
@@ -40,7 +40,7 @@ impl Desk {
     }
 
     /// Reads the topic, from where the cursor is in it.
-    pub(crate) async fn read_remade(mut self) {
+    pub(super) async fn read_remade(mut self) {
         let log = self.log();
         let mut offset = 0;
         loop {

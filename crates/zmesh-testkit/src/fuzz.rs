@@ -1,7 +1,7 @@
 //! What may be thrown at zmesh by peers, clients, disks and files: one function for each entry point, which
 //! must come back from any input without a panic, and check what it can of what came of it.
 //!
-//! The fuzzers of `fuzz/` and the test beside this file call the same functions.
+//! The fuzzers of `fuzz/` and the tests in `tests/api/fuzz.rs` call the same functions.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,14 +24,13 @@ use zmesh::tcp::{self, Decode, Decoded};
 use zmesh::wal::{self, Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
 use zmesh::{Address, NodeId, Time};
 
-#[path = "../replica/fresh.rs"]
-mod fresh;
+use crate::fresh;
 
 /// Takes one input.
-pub(crate) type Target = fn(&[u8]);
+pub type Target = fn(&[u8]);
 
 /// Every target by its name.
-pub(crate) const TARGETS: &[(&str, Target)] = &[
+pub const TARGETS: &[(&str, Target)] = &[
     ("client", client),
     ("config", config),
     ("envelope", envelope),
@@ -46,7 +45,7 @@ pub(crate) const TARGETS: &[(&str, Target)] = &[
 ];
 
 /// A frame of one or more envelopes, as a socket hands it up.
-pub(crate) fn envelope(data: &[u8]) {
+pub fn envelope(data: &[u8]) {
     let limits = Limits { payload_bytes_max: 1 << 16 };
     for frame in Envelopes::new(Bytes::copy_from_slice(data)) {
         let decoded = Envelope::decode_with_headers(frame.clone(), &limits);
@@ -59,7 +58,7 @@ pub(crate) fn envelope(data: &[u8]) {
 }
 
 /// A system message: the first byte says of which kind.
-pub(crate) fn system(data: &[u8]) {
+pub fn system(data: &[u8]) {
     const KINDS: [Kind; 9] = [
         Kind::Goodbye,
         Kind::Hello,
@@ -80,7 +79,7 @@ pub(crate) fn system(data: &[u8]) {
 }
 
 /// The payload of a request, a reply or a tick, for handlers of several types.
-pub(crate) fn payloads(data: &[u8]) {
+pub fn payloads(data: &[u8]) {
     #[derive(serde::Deserialize)]
     #[expect(dead_code, reason = "only decoded")]
     enum Tree {
@@ -98,14 +97,14 @@ pub(crate) fn payloads(data: &[u8]) {
 }
 
 /// One of three replicas that have just begun.
-pub(crate) fn replica(raft_id: u64, now: Time) -> (Core<Sessions<KvMachine>, ()>, Store) {
+pub fn replica(raft_id: u64, now: Time) -> (Core<Sessions<KvMachine>, ()>, Store) {
     let machine = Sessions::new(KvMachine::new());
     fresh::replica(raft_id, &fresh::members(3), machine, fresh::SMALL, now)
 }
 
 /// What another replica sends: frames of consensus and of snapshots, with the right envelope, to one
 /// that runs.
-pub(crate) fn frames(data: &[u8]) {
+pub fn frames(data: &[u8]) {
     let now = Time::from_start(Duration::ZERO);
     let (mut core, mut store) = replica(1, now);
     let mut unwritten = None;
@@ -134,7 +133,7 @@ pub(crate) fn frames(data: &[u8]) {
 }
 
 /// What a client sends to the services, and what they answer.
-pub(crate) fn client(data: &[u8]) {
+pub fn client(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else { return };
     let bytes = Bytes::copy_from_slice(body);
     let mut effects = Effects::default();
@@ -187,7 +186,7 @@ pub(crate) fn client(data: &[u8]) {
 }
 
 /// A snapshot of a machine. What is taken must be what is written again.
-pub(crate) fn snapshot(data: &[u8]) {
+pub fn snapshot(data: &[u8]) {
     fn restore<M: Machine>(mut machine: M, again: M, mut bytes: &[u8]) {
         let before = image_bytes(machine.snapshot());
         if machine.restore(&mut bytes).is_err() {
@@ -236,7 +235,7 @@ fn written(disk: &MemoryDisk, dir: &Path) -> (Identity, Vec<Entry>) {
 
 /// A segment of the log of which anything may have become. What was committed is there, or the log
 /// does not open.
-pub(crate) fn segment(data: &[u8]) {
+pub fn segment(data: &[u8]) {
     let Some((header, patch)) = data.split_at_checked(3) else { return };
     let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
     let (identity, entries) = written(&disk, dir);
@@ -269,7 +268,7 @@ fn segment_name(disk: &MemoryDisk, dir: &Path) -> String {
 }
 
 /// The metadata of a log, of which anything may have become.
-pub(crate) fn metadata(data: &[u8]) {
+pub fn metadata(data: &[u8]) {
     let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
     let (identity, entries) = written(&disk, dir);
     let file = dir.join("meta");
@@ -292,7 +291,7 @@ pub(crate) fn metadata(data: &[u8]) {
 }
 
 /// A configuration file, and what may stand in flags.
-pub(crate) fn config(data: &[u8]) {
+pub fn config(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(written) = Written::parse(Path::new("zmesh.toml"), text)
         && let Ok(config) = written.resolve()
@@ -322,7 +321,7 @@ pub(crate) fn config(data: &[u8]) {
 }
 
 /// The bytes of a client over plain TCP, after how many of them come at once.
-pub(crate) fn tcp(data: &[u8]) {
+pub fn tcp(data: &[u8]) {
     let Some((piece, data)) = data.split_first() else { return };
     let piece = usize::from(*piece).max(1);
     assert_eq!(requests::<tcp::kv::Decoder>(data, piece), requests::<tcp::kv::Decoder>(data, 1));
@@ -349,7 +348,7 @@ fn requests<D: Decode>(data: &[u8], piece: usize) -> Vec<D::Request> {
 }
 
 /// A sequence of changes, reads and snapshots of the store, beside a plain map.
-pub(crate) fn model(data: &[u8]) {
+pub fn model(data: &[u8]) {
     let mut machine = KvMachine::new();
     let mut plain: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     for (index, step) in (1..).zip(data.chunks(3)) {

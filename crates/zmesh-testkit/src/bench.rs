@@ -1,0 +1,39 @@
+//! The set-up that benches share.
+
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Runtime};
+
+pub mod rounds;
+pub mod usage;
+
+/// Whether the command line contains `flag`.
+pub fn has_flag(flag: &str) -> bool {
+    std::env::args().any(|argument| argument == flag)
+}
+
+/// The argument that follows `flag` on the command line.
+pub fn flag_value(flag: &str) -> Option<String> {
+    std::env::args().skip_while(|argument| argument != flag).nth(1)
+}
+
+/// Whether `--test` asks for a short run that only checks that the bench works.
+pub fn is_test() -> bool {
+    has_flag("--test")
+}
+
+/// The number of rounds, and how long each operation is measured in a round.
+pub fn rounds_and_period() -> (usize, Duration) {
+    if is_test() { (1, Duration::from_millis(100)) } else { (5, Duration::from_secs(1)) }
+}
+
+/// A single-threaded runtime with I/O and timers.
+pub fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// The median; of an even number of figures, the upper one.
+pub fn median(mut figures: Vec<f64>) -> f64 {
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2]
+}

@@ -1,0 +1,35 @@
+//! Code shared by the tests, benches and fuzzers of zmesh. This crate is not published.
+//!
+//! - Running tests: [`scale`], [`default_ports`], [`rerun_in_own_process`], [`waiting`].
+//! - Real processes: [`processes`], and [`shim`] for disk and clock faults.
+//! - The workload of simulations and chaos tests: [`workload`], checked by [`oracle`].
+//! - History checkers: [`checker`] for single keys, [`lists`] for transactions.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the calling test")]
+#![expect(clippy::missing_panics_doc, reason = "a panic fails the calling test")]
+#![expect(clippy::missing_errors_doc, reason = "errors only describe why a test failed")]
+
+pub mod appender;
+pub mod bench;
+pub mod checker;
+pub mod ending;
+pub mod files;
+pub mod fresh;
+pub mod fuzz;
+mod isolation;
+pub mod journal;
+pub mod lists;
+pub mod oracle;
+pub mod plan;
+pub mod processes;
+pub mod raw;
+pub mod shim;
+mod target;
+mod tier;
+pub mod trace;
+pub mod waiting;
+pub mod workload;
+
+pub use isolation::{DefaultPorts, default_ports, rerun_in_own_process};
+pub use target::binary;
+pub use tier::{is_full, scale};
