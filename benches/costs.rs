@@ -39,6 +39,7 @@ use zmesh::log::{Log, Record, Topic};
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
 use zmesh::{Node, log};
+use zmesh_testkit::bench;
 use zmesh_testkit::bench::usage::Usage;
 use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 
@@ -103,17 +104,14 @@ struct Bench {
 }
 
 fn main() {
-    let arguments: Vec<String> = std::env::args().collect();
-    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
-    let native = !arguments.windows(2).any(|pair| pair == ["--transport", "libzmq"]);
-    let payload = arguments.windows(2).find(|pair| pair[0] == "--payload");
-    let payload = payload.map_or(128, |pair| pair[1].parse().unwrap());
+    let native = bench::flag_value("--transport").is_none_or(|name| name != "libzmq");
+    let payload = bench::flag_value("--payload").map_or(128, |bytes| bytes.parse().unwrap());
     // Of large payloads as many bytes as of a payload of 1 KiB.
-    let share = if has("--test") { 100 } else { (payload >> 10).clamp(1, 64) };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let share = if bench::is_test() { 100 } else { (payload >> 10).clamp(1, 64) };
+    let runtime = bench::runtime();
     runtime.block_on(async {
         let bench = Bench::start(native, payload).await;
-        if !has("--json") {
+        if !bench::has_flag("--json") {
             let transport = if native { "native" } else { "libzmq" };
             println!("one operation of {payload} bytes costs, over {transport}");
             println!(
@@ -131,7 +129,7 @@ fn main() {
         for (operation, at_once, count) in CASES {
             let count = (count / share).max(1).next_multiple_of(at_once);
             let costs = bench.costs(operation, at_once, count).await;
-            print(has("--json"), operation, at_once, &costs);
+            print(bench::has_flag("--json"), operation, at_once, &costs);
         }
     });
 }

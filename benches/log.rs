@@ -28,7 +28,9 @@ use zmesh::log::{
     Upkeep, keep,
 };
 use zmesh::replica::{Effects, Machine};
+use zmesh::report::usage::resident;
 use zmesh::testing::TestCluster;
+use zmesh_testkit::bench;
 use zmesh_testkit::bench::rounds;
 use zmesh_testkit::bench::rounds::{Sample, medians};
 
@@ -71,38 +73,28 @@ const TOPICS: u64 = 100_000;
 /// Bytes of memory that a topic with one record costs a replica, its index included; none where the
 /// system does not tell. What the allocator keeps for itself is in it.
 fn bytes_per_topic() -> Option<u64> {
-    let before = resident_bytes()?;
+    let before = resident(std::process::id())?;
     let mut machine = LogMachine::new();
     for number in 0..TOPICS {
         let append = Append::new(format!("topic-{number}"), 0, &[Record::new(VALUE)]).unwrap();
         let command = Command::Append(append).encode().unwrap();
         machine.apply(number + 1, &command, &mut Effects::default());
     }
-    let after = resident_bytes()?;
+    let after = resident(std::process::id())?;
     assert_eq!(machine.len() as u64, TOPICS);
     Some(after.saturating_sub(before) / TOPICS)
 }
 
-/// Memory of this process.
-fn resident_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-    line.split_whitespace().nth(1)?.parse::<u64>().ok().map(|kib| kib * 1024)
-}
-
 fn main() {
-    let has = |flag: &str| std::env::args().any(|argument| argument == flag);
-    let (rounds, period) = match has("--test") {
-        true => (1, Duration::from_millis(100)),
-        false => (5, Duration::from_secs(1)),
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    if has("--compaction") {
-        return runtime.block_on(compaction(rounds, if has("--test") { 2_000 } else { 200_000 }));
+    let (rounds, period) = bench::rounds_and_period();
+    let runtime = bench::runtime();
+    if bench::has_flag("--compaction") {
+        return runtime
+            .block_on(compaction(rounds, if bench::is_test() { 2_000 } else { 200_000 }));
     }
     let bytes_per_topic = bytes_per_topic();
     let medians = medians(runtime.block_on(measure(rounds, period)));
-    match has("--json") {
+    match bench::has_flag("--json") {
         true => print_json(&medians, bytes_per_topic),
         false => {
             print_table(&medians, rounds, period);

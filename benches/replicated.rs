@@ -23,6 +23,7 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::Node;
 use zmesh::kv::Kv;
+use zmesh_testkit::bench;
 use zmesh_testkit::bench::rounds;
 use zmesh_testkit::bench::rounds::{Sample, medians};
 use zmesh_testkit::processes::{DEADLINE, Processes};
@@ -63,17 +64,13 @@ struct Bench {
 }
 
 fn main() {
-    let has = |flag: &str| std::env::args().any(|argument| argument == flag);
-    let (rounds, period) = match has("--test") {
-        true => (1, Duration::from_millis(100)),
-        false => (5, Duration::from_secs(1)),
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    if has("--sync") {
+    let (rounds, period) = bench::rounds_and_period();
+    let runtime = bench::runtime();
+    if bench::has_flag("--sync") {
         return runtime.block_on(compare_modes(rounds, period));
     }
     let medians = medians(runtime.block_on(measure(rounds, period)));
-    match has("--json") {
+    match bench::has_flag("--json") {
         true => print_json(&medians),
         false => print_table(&medians, rounds, period),
     }

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::kv::Kv;
+use zmesh_testkit::bench;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 use zmesh_testkit::shim::Shim;
 
@@ -39,12 +40,12 @@ enum Slow {
 }
 
 fn main() {
-    let is_test = std::env::args().any(|argument| argument == "--test");
+    let is_test = bench::is_test();
     let (rounds, period) = match is_test {
         true => (1, Duration::from_millis(300)),
         false => (7, Duration::from_secs(2)),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = bench::runtime();
     let samples = runtime.block_on(measure(rounds, period));
     println!("SET with one slow disk of three; medians of {rounds} rounds of {period:?}");
     println!("{:<10}{:>8}{:>12}{:>12}{:>12}", "slow", "clients", "p50 us", "p99 us", "p99 times");
@@ -117,7 +118,5 @@ async fn run(kv: &Kv, clients: usize, period: Duration) -> [f64; 2] {
 }
 
 fn median(samples: &[[f64; 2]], at: usize) -> f64 {
-    let mut figures: Vec<f64> = samples.iter().map(|sample| sample[at]).collect();
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
+    bench::median(samples.iter().map(|sample| sample[at]).collect())
 }

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use zmesh::wal::{Disk, Entry, EntryKind, Identity, OpenMode, Options, RealDisk, Wal};
+use zmesh_testkit::bench;
 
 const ENTRY_BYTES: usize = 128;
 /// What a record takes besides its data.
@@ -24,10 +25,8 @@ const RECORD_BYTES: usize = 32;
 const BATCHES: [u64; 4] = [1, 16, 64, 256];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let arguments: Vec<String> = std::env::args().collect();
-    let rounds = if arguments.iter().any(|argument| argument == "--test") { 3 } else { 1_000 };
-    let chosen = arguments.iter().position(|argument| argument == "--dir");
-    let parent = chosen.and_then(|at| arguments.get(at + 1)).map(PathBuf::from);
+    let rounds = if bench::is_test() { 3 } else { 1_000 };
+    let parent = bench::flag_value("--dir").map(PathBuf::from);
     let dir = tempfile::tempdir_in(parent.unwrap_or_else(std::env::temp_dir))?;
     println!("{rounds} rounds of {ENTRY_BYTES}-byte entries; medians in microseconds");
     println!("{:>7} {:>12} {:>12} {:>12} {:>7}", "entries", "log", "log p99", "plain", "ratio");

@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use zmesh::kv::Kv;
+use zmesh_testkit::bench;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
 const WATCHERS: u32 = 1_000;
@@ -29,7 +30,7 @@ const VALUE: &[u8] = &[b'v'; 128];
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     zmesh::transport::libzmq::check_descriptors();
-    let rounds = if std::env::args().any(|argument| argument == "--test") { 1 } else { 31 };
+    let rounds = if bench::is_test() { 1 } else { 31 };
     let (mut processes, mut gateways) = (Processes::describe(3, &[]), Vec::new());
     for number in 0..3 {
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

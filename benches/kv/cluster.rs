@@ -6,9 +6,10 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::NodeId;
 use zmesh::kv::{KeyRange, Kv, Operation};
+use zmesh_testkit::bench::median;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
-use super::{Scale, median};
+use super::Scale;
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 /// Writes of which the way to the watchers is measured.

@@ -12,8 +12,9 @@ use zmesh::kv::{
     Transaction,
 };
 use zmesh::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine};
+use zmesh_testkit::bench::median;
 
-use super::{Scale, median};
+use super::Scale;
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 /// Operations of one kind in one round.

@@ -14,6 +14,8 @@
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
 
+use zmesh_testkit::bench;
+
 mod cluster;
 mod machine;
 
@@ -29,7 +31,7 @@ struct Scale {
 }
 
 fn main() {
-    let is_test = std::env::args().any(|argument| argument == "--test");
+    let is_test = bench::is_test();
     let scale = match is_test {
         true => Scale {
             keys: [100, 10_000],
@@ -45,12 +47,6 @@ fn main() {
         },
     };
     machine::run(scale);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = bench::runtime();
     runtime.block_on(cluster::run(scale));
-}
-
-/// The median; figures of this machine jump.
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
 }

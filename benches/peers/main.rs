@@ -46,6 +46,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use hdrhistogram::Histogram;
 use zmesh::transport::Kind;
+use zmesh_testkit::bench;
 
 use report::Row;
 use servers::Servers;
@@ -211,7 +212,7 @@ fn main() {
     if options.test {
         (options.rounds, options.round) = (1, Duration::from_millis(50));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = bench::runtime();
     runtime.block_on(run(&options));
 }
 

@@ -2,6 +2,7 @@
 
 use tokio::io::{AsyncBufRead, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use zmesh_testkit::bench;
 
 use super::pipe::{Heard, Pipe, Protocol, block, line};
 use super::{Operation, VALUE};
@@ -116,7 +117,7 @@ fn has(reply: &[u8], text: &str) -> bool {
 /// Answers requests, on a thread of its own, which ends with the process.
 pub(crate) fn respond(port: u16) {
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = bench::runtime();
         runtime.block_on(async {
             let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
             stream.set_nodelay(true).unwrap();

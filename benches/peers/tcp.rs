@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use zmesh_testkit::bench;
 
 use super::VALUE;
 
@@ -13,7 +14,7 @@ pub(crate) struct Slot(TcpStream);
 pub(crate) fn serve() -> SocketAddr {
     let (sender, address) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = bench::runtime();
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
             sender.send(listener.local_addr().unwrap()).unwrap();

@@ -18,6 +18,8 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use zmesh_testkit::bench;
+
 const SUBJECT: &str = "orders.new";
 const PAYLOAD: &[u8] = &[0xA5; 64];
 const THREADS: usize = 2;
@@ -62,7 +64,7 @@ impl Subscribers {
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = bench::runtime();
     runtime.block_on(async { tokio::time::timeout(DEADLINE, future).await.unwrap() })
 }
 
@@ -74,7 +76,7 @@ fn spread(figures: impl Iterator<Item = f64>) -> [f64; 3] {
 }
 
 fn main() {
-    let is_test = std::env::args().any(|argument| argument == "--test");
+    let is_test = bench::is_test();
     let (rounds, part) = if is_test { (1, 100) } else { (7, 1) };
     let server = nats::Server::start();
     let nats = |work| server.as_ref().unwrap().run(work);

@@ -33,32 +33,28 @@ use std::path::PathBuf;
 
 use zmesh::config::Size;
 use zmesh::report::chart;
+use zmesh_testkit::bench;
 
 const MIB: u64 = 1 << 20;
 
 fn main() {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let after = |flag: &str| {
-        let at = arguments.iter().position(|argument| argument == flag);
-        at.and_then(|at| arguments.get(at + 1))
-    };
-    if let Some(dir) = after("--open") {
+    if let Some(dir) = bench::flag_value("--open") {
         return log::open_here(&PathBuf::from(dir));
     }
-    let is_test = arguments.iter().any(|argument| argument == "--test");
-    let sizes: Vec<u64> = match after("--sizes") {
+    let is_test = bench::is_test();
+    let sizes: Vec<u64> = match bench::flag_value("--sizes") {
         Some(sizes) => sizes.split(',').map(|size| size.parse::<Size>().unwrap().0).collect(),
         None if is_test => vec![MIB],
         None => vec![MIB, 16 * MIB, 256 * MIB, 1_024 * MIB],
     };
     let parts = ["log", "member", "snapshot"];
-    let is_named = |part: &&str| arguments.iter().any(|argument| argument == part);
+    let is_named = |part: &&str| bench::has_flag(part);
     let one = parts.iter().copied().find(is_named);
     let runs = |part: &str| one.is_none_or(|one| one == part);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = bench::runtime();
     if runs("log") {
         let lines = log::run(&sizes, if is_test { 1 } else { 3 });
-        if let Some(file) = after("--plot") {
+        if let Some(file) = bench::flag_value("--plot") {
             std::fs::write(file, chart::curves(&[log::curve(lines)])).unwrap();
         }
     }

@@ -27,6 +27,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use zmesh::transport::Kind;
+use zmesh_testkit::bench;
 
 #[derive(Clone, Debug, Parser)]
 struct Options {
@@ -59,7 +60,7 @@ enum Part {
 
 fn main() {
     let options = Options::parse();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = bench::runtime();
     if let Some(dialed) = options.center {
         return runtime.block_on(center::be(options.transport, dialed));
     }
