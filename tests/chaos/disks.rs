@@ -11,7 +11,7 @@ use zmesh_testkit::plan::ms;
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::shim::Shim;
 
-use crate::lives::replace;
+use crate::lifecycle::replace;
 use crate::scene::{Needs, Scene, Tries, rounds};
 
 /// What a slow disk may cost: the leader, and whoever asks it then.

@@ -17,7 +17,7 @@ mod proxy;
 mod scene;
 
 mod disks;
-mod lines;
-mod lives;
+mod lifecycle;
+mod network;
 mod restores;
 mod soak;

@@ -1,0 +1,325 @@
+//! Every backup comes back: whatever a cluster stores, a dump of it restores into an empty one, also
+//! when the restore was interrupted and is run again.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufReader, Read};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use proptest::test_runner::TestRunner;
+use zmesh::dump::{Export, ExportError, Import, ImportError, Reader};
+use zmesh::kv::{self, Failure, KeyRange, Operation, VALUE_BYTES_MAX};
+use zmesh::log::{Compaction, RECORD_BYTES_MAX, ReadLimits, Record, Topic, TopicOptions, Upkeep};
+use zmesh::testing::TestCluster;
+use zmesh_testkit::waiting::{DEADLINE, until};
+
+/// A few bytes, repeated up to a length: large values that a failure can show.
+#[derive(Clone)]
+struct Pattern {
+    bytes: Vec<u8>,
+    len: usize,
+}
+
+/// What a cluster is filled with.
+#[derive(Clone, Debug)]
+struct Plan {
+    keys: Vec<(Pattern, Pattern)>,
+    topics: Vec<PlannedTopic>,
+    /// Where the restore is interrupted, in thousandths of the dump.
+    interruptions: Vec<usize>,
+}
+
+#[derive(Clone, Debug)]
+struct PlannedTopic {
+    records: Vec<(Option<Pattern>, Pattern)>,
+    /// What the topic is configured with after its records were written.
+    options: TopicOptions,
+}
+
+/// What a cluster stores, as its clients see it.
+#[derive(Debug, PartialEq)]
+struct Content {
+    keys: Vec<(Bytes, Bytes)>,
+    topics: BTreeMap<String, (TopicOptions, Vec<Record>)>,
+}
+
+impl Pattern {
+    fn bytes(&self) -> Bytes {
+        self.bytes.iter().copied().cycle().take(self.len).collect()
+    }
+}
+
+impl std::fmt::Debug for Pattern {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?} up to {} bytes", self.bytes, self.len)
+    }
+}
+
+fn pattern(len: impl Strategy<Value = usize>) -> impl Strategy<Value = Pattern> {
+    let byte = prop_oneof![any::<u8>(), 0_u8..32, b' '..127];
+    (prop::collection::vec(byte, 1..6), len).prop_map(|(bytes, len)| Pattern { bytes, len })
+}
+
+/// Mostly small, and now and then as large as it may be.
+fn len(max: usize) -> impl Strategy<Value = usize> {
+    prop_oneof![
+        30 => 0..200_usize,
+        4 => 1_000..300_000_usize,
+        1 => 1_000_000..max,
+        1 => Just(max),
+    ]
+}
+
+fn topic() -> impl Strategy<Value = PlannedTopic> {
+    let key = || prop::option::of(pattern(1..40_usize));
+    // With its key, a record is no larger than it may be.
+    let record = (key(), pattern(len(RECORD_BYTES_MAX - 40)));
+    let options = (1_u32..1_000, prop::option::of(1_u64..8), any::<bool>()).prop_map(
+        |(record_bytes_max, records, is_compacted)| {
+            let compaction = is_compacted.then(Compaction::default);
+            TopicOptions { record_bytes_max, records, compaction, ..TopicOptions::default() }
+        },
+    );
+    (prop::collection::vec(record, 0..12), options)
+        .prop_map(|(records, options)| PlannedTopic { records, options })
+}
+
+fn plan() -> impl Strategy<Value = Plan> {
+    let keys =
+        prop::collection::vec((pattern(1..=4_096_usize), pattern(len(VALUE_BYTES_MAX))), 0..20);
+    let topics = prop::collection::vec(topic(), 0..3);
+    let interruptions = prop::collection::vec(0..1_000_usize, 0..3);
+    (keys, topics, interruptions).prop_map(|(keys, topics, interruptions)| Plan {
+        keys,
+        topics,
+        interruptions,
+    })
+}
+
+async fn cluster() -> TestCluster {
+    let builder = TestCluster::builder(1).memory_disks();
+    builder.log_groups(2).start().await.unwrap()
+}
+
+/// Removes everything, which is quicker than to start another cluster.
+async fn empty(cluster: &TestCluster) {
+    let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
+    kv.txn().then(Operation::ClearRange { range: KeyRange::all() }).await.unwrap();
+    for (name, _) in log.topics("", "", 1_000).await.unwrap() {
+        log.topic(name).delete().await.unwrap();
+    }
+}
+
+/// Small things together, and large ones alone.
+fn batches<T>(items: Vec<T>, bytes: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let mut batches: Vec<Vec<T>> = Vec::new();
+    let mut is_small = false;
+    for item in items {
+        let was_small = std::mem::replace(&mut is_small, bytes(&item) < 100_000);
+        match batches.last_mut() {
+            Some(batch) if was_small && is_small => batch.push(item),
+            _ => batches.push(vec![item]),
+        }
+    }
+    batches
+}
+
+async fn fill(cluster: &TestCluster, plan: &Plan) {
+    let kv = cluster.kv().with_timeout(DEADLINE);
+    let sets = plan.keys.iter().map(|(key, value)| (key.bytes(), value.bytes()));
+    for keys in batches(sets.collect(), |(_, value)| value.len()) {
+        let sets = keys.into_iter().map(|(key, value)| Operation::set(key, value));
+        sets.fold(kv.txn(), kv::Txn::then).await.unwrap();
+    }
+    for (number, planned) in plan.topics.iter().enumerate() {
+        let topic = cluster.log().with_timeout(DEADLINE).topic(format!("topic-{number}"));
+        let record_bytes_max = u32::try_from(RECORD_BYTES_MAX).unwrap();
+        topic.create(TopicOptions { record_bytes_max, ..TopicOptions::default() }).await.unwrap();
+        let record = |(key, value): &(Option<Pattern>, Pattern)| Record {
+            key: key.as_ref().map(Pattern::bytes),
+            value: value.bytes(),
+        };
+        for records in batches(planned.records.iter().map(record).collect(), Record::bytes) {
+            topic.append_batch(records).await.unwrap();
+        }
+        topic.configure(planned.options).await.unwrap();
+    }
+}
+
+async fn read_all(topic: &Topic) -> Vec<Record> {
+    let view = topic.view().await.unwrap();
+    let (mut all, mut from) = (Vec::new(), view.first);
+    while from < view.next {
+        let page = topic.read(from, ReadLimits::default()).await.unwrap();
+        from = page.records.last().map_or(view.next, |last| last.offset + 1);
+        all.extend(page.records.into_iter().map(|stored| stored.record));
+    }
+    all
+}
+
+async fn content(cluster: &TestCluster) -> Content {
+    let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
+    let (mut keys, mut pages) = (Vec::new(), kv.list(KeyRange::all()).pages());
+    while let Some(page) = pages.next().await.unwrap() {
+        keys.extend(page.entries.into_iter().map(|entry| (entry.key, entry.value)));
+    }
+    let mut topics = BTreeMap::new();
+    for (name, view) in log.topics("", "", 1_000).await.unwrap() {
+        let records = read_all(&log.topic(name.clone())).await;
+        topics.insert(name, (view.options, records));
+    }
+    Content { keys, topics }
+}
+
+async fn dumped(cluster: &TestCluster) -> Vec<u8> {
+    let mut dump = Vec::new();
+    Export::new(cluster.client(), "zmesh").write(&mut dump, &mut |_, _, _| {}).await.unwrap();
+    dump
+}
+
+/// Restores the first bytes of a dump, and then the input fails; all of them, and it does not.
+async fn restore(cluster: &TestCluster, dump: &[u8], bytes: usize) -> Result<(), ImportError> {
+    let counts = Reader::new(dump)?.check(&mut |_| {})?;
+    let input = dump[..bytes].chain(Broken { is_due: bytes < dump.len() });
+    let mut import = Import::new(cluster.client()).merge();
+    import.run(Reader::new(BufReader::new(input))?, counts, &mut |_, _, _| {}).await
+}
+
+/// An input that cannot be read.
+struct Broken {
+    is_due: bool,
+}
+
+impl Read for Broken {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        if self.is_due { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(0) }
+    }
+}
+
+async fn comes_back(
+    plan: &Plan,
+    from: &TestCluster,
+    to: &TestCluster,
+) -> Result<(), TestCaseError> {
+    fill(from, plan).await;
+    let dump = dumped(from).await;
+    for part in &plan.interruptions {
+        let interrupted = restore(to, &dump, dump.len() * part / 1_000).await;
+        prop_assert!(
+            matches!(interrupted, Err(ImportError::Dump(_))),
+            "interrupted: {interrupted:?}"
+        );
+    }
+    let restored = restore(to, &dump, dump.len()).await;
+    prop_assert!(restored.is_ok(), "restored: {}", restored.unwrap_err());
+    let (before, after) = (content(from).await, content(to).await);
+    prop_assert!(before == after, "something else came back");
+    let again = restore(to, &dump, dump.len()).await;
+    prop_assert!(again.is_ok(), "restored again: {}", again.unwrap_err());
+    Ok(())
+}
+
+fn config() -> ProptestConfig {
+    let cases = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
+    ProptestConfig {
+        failure_persistence: None,
+        max_shrink_iters: 100,
+        ..ProptestConfig::with_cases(cases.unwrap_or(16))
+    }
+}
+
+/// The promise to whoever has nothing left but the dump.
+#[test]
+fn whatever_is_stored_comes_back() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (from, to) = runtime.block_on(async { (cluster().await, cluster().await) });
+    let found = TestRunner::new(config()).run(&plan(), |plan| {
+        runtime.block_on(async {
+            empty(&from).await;
+            empty(&to).await;
+            comes_back(&plan, &from, &to).await
+        })
+    });
+    found.unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+/// A topic of a few keys that are written again and again, and forgotten as soon as may be.
+async fn compacted(cluster: &TestCluster, records: std::ops::Range<u64>) -> Topic {
+    let topic = cluster.log().with_timeout(DEADLINE).topic("state");
+    let compaction = Some(Compaction { dirty_percent: 1, ..Compaction::default() });
+    topic.create(TopicOptions { compaction, ..TopicOptions::default() }).await.unwrap();
+    for number in records {
+        let value = format!("{number:010000}");
+        topic.append(Record::with_key(format!("key-{}", number % 3), value)).await.unwrap();
+    }
+    topic
+}
+
+/// Waits until compaction has taken something.
+async fn compact(cluster: &TestCluster, topic: &Topic) {
+    let upkeep = Upkeep { every: Duration::from_millis(20), slack_bytes: 1 << 20 };
+    cluster.log_replicas(0).iter().for_each(|replica| zmesh::log::keep(replica, upkeep));
+    let before = topic.view().await.unwrap().next;
+    let is_less = async || ((read_all(topic).await.len() as u64) < before).then_some(());
+    until("compacted", is_less).await;
+}
+
+/// What compaction has taken meanwhile is no difference, whether the restore was done or half done;
+/// another record is one.
+#[tokio::test]
+async fn restore_runs_again_over_a_compacted_topic() {
+    const RECORDS: u64 = 60;
+    let (from, done, half) = (cluster().await, cluster().await, cluster().await);
+    let last = read_all(&compacted(&from, 0..RECORDS).await).await.split_off(57);
+    let dump = dumped(&from).await;
+    restore(&done, &dump, dump.len()).await.unwrap();
+    let topic = done.log().with_timeout(DEADLINE).topic("state");
+    compact(&done, &topic).await;
+    restore(&done, &dump, dump.len()).await.unwrap();
+    assert!(read_all(&topic).await.ends_with(&last));
+
+    let topic = compacted(&half, 0..RECORDS / 2).await;
+    compact(&half, &topic).await;
+    restore(&half, &dump, dump.len()).await.unwrap();
+    assert!(read_all(&topic).await.ends_with(&last));
+    assert_eq!(topic.view().await.unwrap().next, RECORDS);
+
+    let other = cluster().await;
+    compacted(&other, 1..3).await;
+    let refused = restore(&other, &dump, dump.len()).await;
+    assert!(matches!(refused, Err(ImportError::TopicDiffers { offset: 0, .. })), "{refused:?}");
+}
+
+/// Somebody clears too much: what it was is still in the history, and nothing else is touched.
+#[tokio::test]
+async fn cleared_keys_come_back_from_the_revision_before() {
+    let cluster = cluster().await;
+    let kv = cluster.kv().with_timeout(DEADLINE);
+    for key in ["app/1", "app/2", "other"] {
+        kv.set(key, "before").await.unwrap();
+    }
+    let before = content(&cluster).await;
+    let revision = kv.state().await.unwrap().revision;
+    kv.txn().then(Operation::ClearRange { range: KeyRange::prefix("app/") }).await.unwrap();
+    kv.set("other", "after").await.unwrap();
+
+    let export = Export::new(cluster.client(), "zmesh").range(KeyRange::prefix("app/"));
+    let mut dump = Vec::new();
+    export.clone().at(revision).write(&mut dump, &mut |_, _, _| {}).await.unwrap();
+    restore(&cluster, &dump, dump.len()).await.unwrap();
+    let after = content(&cluster).await;
+    assert_eq!(after.keys[..2], before.keys[..2]);
+    assert_eq!(after.keys[2].1, "after");
+
+    // Whoever remembers a number of before must not meet it again.
+    assert!(kv.state().await.unwrap().revision > revision + (1 << 40));
+
+    let first = kv.compact(kv.state().await.unwrap().revision).await.unwrap().revision;
+    let forgotten = export.at(revision).write(io::sink(), &mut |_, _, _| {}).await;
+    let Err(ExportError::Kv(kv::Error::Failed(Failure::Compacted { first: told }))) = forgotten
+    else {
+        panic!("{forgotten:?}")
+    };
+    assert_eq!(told, first);
+}

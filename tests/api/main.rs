@@ -1,0 +1,35 @@
+//! Tests of the library: nodes and clusters in this process, wire formats, storage, fuzz targets and
+//! project rules.
+//!
+//! These tests share one process. A test that measures or changes process-wide state must call
+//! [`zmesh_testkit::rerun_in_own_process`].
+
+#![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
+
+mod acks;
+mod compaction;
+mod consumers;
+mod damaged_replicas;
+mod document;
+mod dump;
+mod fuzz;
+mod hostile_mesh;
+mod hostile_wire;
+mod http;
+mod kv;
+mod log;
+mod members;
+mod mesh;
+mod mirror;
+mod publish;
+mod raft_groups;
+mod rebuilt;
+mod replica;
+mod sessions;
+mod sites;
+mod storage;
+mod sync_modes;
+mod tcp;
+mod tidy;
+mod transports;
+mod wire;

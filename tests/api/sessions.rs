@@ -1,0 +1,320 @@
+//! Retry-safe writes on real nodes: a counter that several clients increment while leaders are
+//! killed and answers are lost ends exact.
+//!
+//! `ZMESH_KILLS=1000 cargo test --test api sessions::counter` kills that many leaders instead of the usual few.
+#![expect(clippy::disallowed_methods, reason = "waits for what it wants to see, with a deadline")]
+
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use zmesh::consensus::Role;
+use zmesh::replica::session::{IdempotencyKey, Inquiry, Submission};
+use zmesh::replica::{
+    AppliedLog, Client, ClientError, CommandId, Effects, FEATURE_LEVEL, Image, InvalidSnapshot,
+    Machine, Progress,
+};
+use zmesh::testing::TestCluster;
+use zmesh::{Effect, ErrorCode};
+use zmesh_testkit::raw::Raw;
+
+const NAME: &str = "counter";
+const DEADLINE: Duration = Duration::from_secs(60);
+const CLIENTS: usize = 4;
+const KILLS: usize = 20;
+
+/// Counts its commands: whatever is applied twice is seen.
+#[derive(Default)]
+struct Counter(u64);
+
+impl Machine for Counter {
+    fn apply(&mut self, _: u64, _: &Bytes, _: &mut Effects) -> Bytes {
+        self.0 += 1;
+        Bytes::copy_from_slice(&self.0.to_le_bytes())
+    }
+
+    fn query(&self, _: &Bytes, _: &dyn AppliedLog) -> Bytes {
+        Bytes::copy_from_slice(&self.0.to_le_bytes())
+    }
+
+    /// Waits until the count is what the query says.
+    fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
+        (self.0 >= number(query)).then(|| self.query(query, past))
+    }
+
+    fn snapshot(&self) -> Image {
+        let count = self.0;
+        Box::new(move |out| out.write_all(&count.to_le_bytes()))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
+        let mut bytes = [0; 8];
+        snapshot.read_exact(&mut bytes)?;
+        self.0 = u64::from_le_bytes(bytes);
+        Ok(())
+    }
+}
+
+async fn cluster() -> TestCluster {
+    TestCluster::builder(3).service(NAME, Counter::default).start().await.unwrap()
+}
+
+fn number(bytes: &Bytes) -> u64 {
+    u64::from_le_bytes(bytes[..].try_into().unwrap())
+}
+
+async fn count(client: &Client) -> u64 {
+    number(&client.query(Bytes::new()).await.unwrap().1.response)
+}
+
+fn increment() -> Bytes {
+    Bytes::from_static(b"increment")
+}
+
+/// The node that leads the counter.
+async fn leader(cluster: &TestCluster) -> usize {
+    let end = Instant::now() + DEADLINE;
+    loop {
+        for node in (0..cluster.nodes()).filter(|node| cluster.is_running(*node)) {
+            let progress = cluster.service(node, NAME).status().await;
+            if matches!(progress, Progress::Running(status) if status.role == Role::Leader) {
+                return node;
+            }
+        }
+        assert!(Instant::now() < end, "nobody leads the counter");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Increments until it is told to stop, and returns how often. Every result must be new: a result
+/// that was given before would be that of another increment.
+async fn increment_until(client: Client, stop: Arc<AtomicBool>, done: Arc<AtomicU64>) -> u64 {
+    let (mut increments, mut last) = (0, 0);
+    while !stop.load(Ordering::SeqCst) {
+        let (_, applied) = client.command(increment()).await.unwrap();
+        let result = number(&applied.response);
+        assert!(result > last, "{result} after {last}");
+        last = result;
+        increments += 1;
+        done.fetch_add(1, Ordering::SeqCst);
+    }
+    increments
+}
+
+/// A query that waits is answered when what it waits for has happened, by whatever replica it was
+/// asked, or with what there is when its time is up.
+#[tokio::test]
+async fn waiting_query_is_answered_when_it_happens_or_at_its_deadline() {
+    let cluster = cluster().await;
+    leader(&cluster).await;
+    let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
+    let two = Bytes::copy_from_slice(&2_u64.to_le_bytes());
+    let waiting: Vec<_> = (0..cluster.nodes())
+        .map(|node| {
+            let (replica, two) = (cluster.service(node, NAME).clone(), two.clone());
+            tokio::spawn(async move { replica.wait(two, DEADLINE).await })
+        })
+        .collect();
+    client.command(increment()).await.unwrap();
+    let short = client.clone().timeout(Duration::from_millis(500));
+    let (_, early) = short.wait(two.clone()).await.unwrap();
+    assert_eq!(number(&early.response), 1, "its time was up");
+    assert!(waiting.iter().all(|waiting| !waiting.is_finished()));
+    client.command(increment()).await.unwrap();
+    for waiting in waiting {
+        let answer = tokio::time::timeout(DEADLINE, waiting).await.unwrap().unwrap().unwrap();
+        assert_eq!(number(&answer.response), 2);
+    }
+    assert_eq!(number(&client.wait(two).await.unwrap().1.response), 2, "it has happened already");
+}
+
+/// The promise to users: no increment is lost and none is done twice, however many leaders are
+/// killed with answers in their hands.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn counter_is_exact_after_many_leaders_were_killed() {
+    let kills = std::env::var("ZMESH_KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
+    let mut cluster = cluster().await;
+    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let clients = (0..CLIENTS).map(|at| {
+        // Sessions with one user and sessions with two.
+        let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
+        let again = (client.clone(), Arc::clone(&stop), Arc::clone(&done));
+        let first = tokio::spawn(increment_until(client, Arc::clone(&stop), Arc::clone(&done)));
+        let second =
+            (at % 2 == 0).then(|| tokio::spawn(increment_until(again.0, again.1, again.2)));
+        [Some(first), second]
+    });
+    let clients: Vec<_> = clients.flatten().flatten().collect();
+    for _ in 0..kills {
+        // Each leader is killed with increments under way, and after some were done.
+        let before = done.load(Ordering::SeqCst);
+        let end = Instant::now() + DEADLINE;
+        while done.load(Ordering::SeqCst) < before + 10 {
+            assert!(Instant::now() < end, "no increments");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let leader = leader(&cluster).await;
+        cluster.kill(leader);
+        cluster.restart(leader).await.unwrap();
+    }
+    stop.store(true, Ordering::SeqCst);
+    let mut increments = 0;
+    for client in clients {
+        increments += client.await.unwrap();
+    }
+    let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
+    assert_eq!(count(&client).await, increments);
+}
+
+/// Time is up with the outcome unknown: the error has the id, and whoever asks with it is told.
+#[tokio::test]
+async fn unknown_outcome_can_be_inquired_into() {
+    let mut cluster = cluster().await;
+    let client = Client::new(cluster.client(), NAME);
+    client.clone().timeout(DEADLINE).command(increment()).await.unwrap();
+    let leader = leader(&cluster).await;
+    let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
+    for node in &others {
+        cluster.kill(*node);
+    }
+    // The leader takes it and cannot commit it.
+    let error = client.clone().timeout(Duration::from_secs(1)).command(increment()).await;
+    let error = error.unwrap_err();
+    let ClientError::Unknown { command: Some(id), .. } = error else { panic!("{error}") };
+    assert_eq!(error.effect(), Effect::Unknown);
+    for node in &others {
+        cluster.restart(*node).await.unwrap();
+    }
+    let patient = client.clone().timeout(DEADLINE);
+    // Whatever it came to, it came to it before this one, or it never will.
+    let (_, later) = patient.command(increment()).await.unwrap();
+    match patient.inquire(id).await.unwrap() {
+        Inquiry::Done { index, response } => {
+            assert!(index < later.index);
+            assert_eq!((number(&response), number(&later.response)), (2, 3));
+        }
+        Inquiry::NotSeen => assert_eq!(number(&later.response), 2),
+        other @ (Inquiry::Expired | Inquiry::Forgotten | Inquiry::InProgress) => {
+            panic!("{other:?}")
+        }
+    }
+}
+
+/// Until the members have agreed on what this build understands.
+async fn agreed(client: &Client) {
+    let end = Instant::now() + DEADLINE;
+    while client.agreed_level() < FEATURE_LEVEL {
+        assert!(Instant::now() < end, "still level {}", client.agreed_level());
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Somebody who comes, writes and goes leaves one entry in the log, and whoever goes on writing one more.
+#[tokio::test]
+async fn write_is_one_entry_of_the_log() {
+    let cluster = cluster().await;
+    let client = || Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
+    agreed(&client()).await;
+    let end = async || client().query(Bytes::new()).await.unwrap().1.index;
+    let before = end().await;
+    for number in 1..=3 {
+        let client = client();
+        let (_, applied) = client.command(increment()).await.unwrap();
+        client.end().await.unwrap();
+        assert_eq!((applied.index, end().await), (before + number, before + number));
+    }
+    let (client, before) = (client(), before + 3);
+    let mut indexes = Vec::new();
+    for _ in 0..10 {
+        indexes.push(client.command(increment()).await.unwrap().1.index - before);
+    }
+    assert_eq!(indexes, [1, 2, 3, 4, 5, 6, 7, 8, 10, 11], "the ninth write opens a session");
+}
+
+/// The answer to a write is lost, and its client asks others, who know what was done; also the next leaders.
+#[tokio::test]
+async fn named_command_is_done_once_whoever_is_asked_and_whoever_leads() {
+    let mut cluster = cluster().await;
+    let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
+    agreed(&client).await;
+    let half = |number: u64| 1 << 63 | number;
+    let id = CommandId { session: half(7), serial: half(9) };
+    let submission = Submission::Numbered { id, lowest: 0, command: increment() }.encode();
+    let mut outcomes = Vec::new();
+    for round in 0..3 {
+        for node in 0..cluster.nodes() {
+            let address = cluster.node(node).address().unwrap().clone();
+            let mut stranger = Raw::join(&format!("stranger-{round}-{node}"), &address).await;
+            let answer = stranger.request("_counter.command", &submission).await.unwrap();
+            // Behind the index and the term of the answer is the outcome.
+            outcomes.push(answer.slice(17..));
+        }
+        let leader = leader(&cluster).await;
+        cluster.kill(leader);
+        cluster.restart(leader).await.unwrap();
+    }
+    assert!(outcomes.iter().all(|outcome| *outcome == outcomes[0]), "{outcomes:?}");
+    assert_eq!(count(&client).await, 1);
+}
+
+/// Programs that know of the same write do it once together.
+#[tokio::test]
+async fn write_with_a_key_is_done_once_by_several_programs() {
+    let cluster = cluster().await;
+    let client = || Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
+    let key = IdempotencyKey::new(7, 1);
+    let writes = (0..8).map(|_| {
+        let client = client().once(key);
+        tokio::spawn(async move { client.command(increment()).await.unwrap().1 })
+    });
+    let mut applied = Vec::new();
+    for write in writes.collect::<Vec<_>>() {
+        applied.push(write.await.unwrap());
+    }
+    assert!(applied.iter().all(|it| it.index == applied[0].index && number(&it.response) == 1));
+    let other = client().once(IdempotencyKey::new(7, 2)).command(increment()).await.unwrap_err();
+    assert_eq!((other.code(), other.effect()), (ErrorCode::SerialMismatch, Effect::None));
+    client().once(key.step(1)).command(increment()).await.unwrap();
+    assert_eq!(count(&client()).await, 2);
+}
+
+/// A session that is over is replaced for a command that was not applied in it, without a word.
+#[tokio::test]
+async fn command_after_the_end_of_its_session_is_done_in_another() {
+    let cluster = cluster().await;
+    let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
+    agreed(&client).await;
+    for _ in 0..8 {
+        client.command(increment()).await.unwrap();
+    }
+    let (_, ninth) = client.command(increment()).await.unwrap();
+    // The session was opened by the entry before; somebody else ends it.
+    let end = Submission::End { session: ninth.index - 1 }.encode();
+    let address = cluster.node(leader(&cluster).await).address().unwrap().clone();
+    let mut stranger = Raw::join("stranger", &address).await;
+    stranger.request("_counter.command", &end).await.unwrap();
+    let (_, tenth) = client.command(increment()).await.unwrap();
+    assert_eq!((number(&tenth.response), tenth.index), (10, ninth.index + 4));
+    client.end().await.unwrap();
+    client.end().await.unwrap();
+    let (_, last) = client.command(increment()).await.unwrap();
+    assert_eq!(number(&last.response), 11);
+}
+
+/// The replicas keep the responses behind a command whose outcome is still wanted, up to a number of bytes.
+#[tokio::test]
+async fn lost_write_does_not_stop_writes_with_large_responses() {
+    let cluster = cluster().await;
+    let kv = cluster.kv().with_timeout(DEADLINE);
+    // The ninth write opens the session.
+    for _ in 0..10 {
+        kv.set("large", vec![0_u8; 100_000]).await.unwrap();
+    }
+    let given_up = futures_util::FutureExt::now_or_never(kv.set("lost", "").into_future());
+    assert!(given_up.is_none());
+    for _ in 0..10 {
+        kv.txn().then(zmesh::kv::Operation::get("large")).await.unwrap();
+    }
+}

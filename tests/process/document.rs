@@ -1,0 +1,76 @@
+//! Shared documents between real processes whose leader is killed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::json;
+use zmesh::document::{Change, Changes, Document, Documents, Error};
+use zmesh::{Effect, Node};
+use zmesh_testkit::processes::{DEADLINE, Processes};
+
+async fn next(changes: &mut Changes) -> Result<Change, Error> {
+    tokio::time::timeout(DEADLINE, changes.next()).await.expect("a change in time")
+}
+
+/// Changes a document until it is told to stop; returns what was acknowledged, and what may have been done.
+async fn edit(document: Document, who: &'static str, stop: Arc<AtomicBool>) -> [Vec<String>; 2] {
+    let (mut acknowledged, mut unknown) = (Vec::new(), Vec::new());
+    for number in 0.. {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        let item = format!("{who}-{number}");
+        let append = json!([{ "op": "add", "path": "/items/-", "value": item }]);
+        match document.patch(append).await {
+            Ok(_) => acknowledged.push(item),
+            Err(error) if error.effect() == Effect::Unknown => unknown.push(item),
+            Err(error) => assert!(error.is_retryable(), "{error}"),
+        }
+    }
+    [acknowledged, unknown]
+}
+
+async fn open(node: &Node) -> Document {
+    Documents::new(node).with_timeout(DEADLINE).open("plan").await.unwrap()
+}
+
+/// The host dies while two edit. Everything that was acknowledged is there once, for both, in the same order.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn death_of_the_host_loses_no_acknowledged_change() {
+    // On a busy machine nobody else is to take the office of the host.
+    let flags = ["--log-groups", "0", "--election-timeout", "1s"];
+    let mut processes = Processes::start_with(3, &flags).await;
+    let client = processes.client("editors", 0).await;
+    let (ada, bob) = (open(&client).await, open(&client).await);
+    ada.set(&json!({ "items": [] })).await.unwrap();
+    bob.refresh().await.unwrap();
+    let stop = Arc::<AtomicBool>::default();
+    let editors = [(ada.clone(), "ada"), (bob.clone(), "bob")];
+    let editors = editors.map(|(it, who)| tokio::spawn(edit(it, who, Arc::clone(&stop))));
+    for _ in 0..3 {
+        let leader = processes.leader(&client, None).await;
+        let version = ada.view().unwrap().version;
+        processes.kill(leader).await;
+        let mut changes = ada.changes().with_own();
+        while next(&mut changes).await.unwrap().version < version + 50 {}
+        processes.spawn(leader).await;
+    }
+    stop.store(true, Ordering::Relaxed);
+    let view = ada.refresh().await.unwrap();
+    let items: Vec<String> = serde_json::from_value(view.value["items"].clone()).unwrap();
+    let mut written = 0;
+    for (editor, who) in editors.into_iter().zip(["ada", "bob"]) {
+        let [acknowledged, unknown] =
+            tokio::time::timeout(DEADLINE, editor).await.unwrap().unwrap();
+        let of_it = ada.refresh().await.unwrap();
+        let of_it: Vec<String> = serde_json::from_value(of_it.value["items"].clone()).unwrap();
+        let of_it = of_it.into_iter().filter(|item| item.starts_with(who));
+        let certain: Vec<_> = of_it.filter(|item| !unknown.contains(item)).collect();
+        assert_eq!(certain, acknowledged);
+        written += acknowledged.len();
+    }
+    assert!(written >= 150 && !items.is_empty());
+    assert_eq!(ada.refresh().await, bob.refresh().await);
+    tokio::time::timeout(Duration::from_secs(5), client.stop()).await.unwrap();
+}

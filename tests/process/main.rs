@@ -1,0 +1,16 @@
+//! Tests that start the `zmesh` binary.
+//!
+//! A test that uses fixed ports must hold [`zmesh_testkit::default_ports`].
+
+#![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
+
+mod cli;
+mod cluster;
+mod demo;
+mod document;
+mod kv;
+mod linearizable;
+mod operations;
+mod otlp;
+mod released;
+mod security;

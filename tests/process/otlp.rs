@@ -1,0 +1,154 @@
+//! Traces, as a collector of OpenTelemetry gets them.
+#![cfg(all(feature = "cli", feature = "http", feature = "otlp"))]
+#![expect(clippy::disallowed_methods, reason = "waits for what it wants to see, with a deadline")]
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use protobuf::Message;
+use protobuf::well_known_types::Empty;
+use serde_json::Value;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// As far as it says where it belongs.
+#[derive(Debug)]
+struct Span {
+    name: String,
+    trace: Vec<u8>,
+    id: Vec<u8>,
+    parent: Vec<u8>,
+}
+
+/// A collector that hands on what it gets.
+fn collector() -> (SocketAddr, Receiver<Span>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, (out, spans)) = (listener.local_addr().unwrap(), mpsc::channel());
+    thread::spawn(move || {
+        for stream in listener.incoming() {
+            let out = out.clone();
+            thread::spawn(move || collect(BufReader::new(stream.unwrap()), &out));
+        }
+    });
+    (address, spans)
+}
+
+fn collect(mut stream: BufReader<TcpStream>, out: &Sender<Span>) {
+    loop {
+        let mut length = 0;
+        loop {
+            let mut line = String::new();
+            if stream.read_line(&mut line).unwrap_or(0) == 0 {
+                return;
+            }
+            let line = line.trim_end().to_lowercase();
+            if let Some(bytes) = line.strip_prefix("content-length:") {
+                length = bytes.trim().parse().unwrap();
+            }
+            if line.is_empty() {
+                break;
+            }
+        }
+        let mut request = vec![0; length];
+        stream.read_exact(&mut request).unwrap();
+        // The numbers are those of ExportTraceServiceRequest, ResourceSpans, ScopeSpans and Span.
+        let resources = fields(&request, 1).into_iter();
+        let scopes = resources.flat_map(|resource| fields(&resource, 2));
+        for span in scopes.flat_map(|scope| fields(&scope, 2)) {
+            let field = |number| fields(&span, number).into_iter().next().unwrap_or_default();
+            let name = String::from_utf8(field(5)).unwrap();
+            // The test may have seen enough.
+            let _gone = out.send(Span { name, trace: field(1), id: field(2), parent: field(4) });
+        }
+        let answer =
+            b"HTTP/1.1 200 OK\r\nContent-Type: application/x-protobuf\r\nContent-Length: 0\r\n\r\n";
+        stream.get_mut().write_all(answer).unwrap();
+    }
+}
+
+/// The bytes of a field, as often as it comes.
+fn fields(message: &[u8], number: u32) -> Vec<Vec<u8>> {
+    let message = Empty::parse_from_bytes(message).unwrap();
+    let field = message.get_unknown_fields().iter().find(|field| field.0 == number);
+    field.map(|field| field.1.length_delimited.clone()).unwrap_or_default()
+}
+
+/// A node that is killed at the end.
+struct Node {
+    process: Child,
+    ready: Value,
+}
+
+impl Node {
+    fn start(collector: SocketAddr, args: &[&str]) -> Self {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_zmesh"));
+        command.args(["--json", "serve", "--otlp", &collector.to_string()]).args(args);
+        command.env("OTEL_BSP_SCHEDULE_DELAY", "100").stdout(Stdio::piped());
+        let mut process = command.spawn().unwrap();
+        let mut line = String::new();
+        BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        Self { process, ready: serde_json::from_str(&line).unwrap() }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ended = self.process.kill();
+        let _ended = self.process.wait();
+    }
+}
+
+/// One trace shows the whole way of a write: from whoever asks over HTTP, through a node without a store, to the commit
+/// on another.
+#[test]
+fn trace_of_a_write_leads_from_http_to_the_commit() {
+    let (collector, spans) = collector();
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data").display().to_string();
+    let member = ["--id", "member", "--bind", "tcp://127.0.0.1:0", "--data-dir", &data_dir];
+    let member = Node::start(collector, &member);
+    let address = member.ready["address"].as_str().unwrap();
+    let gateway = ["--id", "gateway", "--bind", "tcp://127.0.0.1:0", "--peer", address];
+    let gateway = Node::start(collector, &[&gateway[..], &["--http", "127.0.0.1:0"]].concat());
+
+    let (trace, caller) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
+    let mut put = TcpStream::connect(gateway.ready["http"].as_str().unwrap()).unwrap();
+    let head =
+        format!("traceparent: 00-{trace}-{caller}-01\r\nConnection: close\r\nContent-Length: 1");
+    write!(put, "PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\n{head}\r\n\r\nx").unwrap();
+    let mut answer = String::new();
+    put.read_to_string(&mut answer).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+
+    let (mut found, began) = (Vec::new(), Instant::now());
+    while way(&found).first().is_none_or(|first| first.parent != bytes(caller)) {
+        let left = DEADLINE.saturating_sub(began.elapsed());
+        found.push(spans.recv_timeout(left).unwrap_or_else(|_| panic!("only {found:#?}")));
+    }
+    let way = way(&found);
+    assert!(way.iter().all(|span| span.trace == bytes(trace)), "{way:#?}");
+    let names: Vec<_> = way.iter().map(|span| span.name.as_str()).collect();
+    assert_eq!(
+        names,
+        ["PUT /v1/keys/{key}", "request _kv.command", "handle _kv.command", "commit"]
+    );
+}
+
+/// What led to the commit, the first cause first.
+fn way(found: &[Span]) -> Vec<&Span> {
+    let mut way: Vec<_> = found.iter().find(|span| span.name == "commit").into_iter().collect();
+    let cause = |effect: &Span| found.iter().find(|cause| cause.id == effect.parent);
+    while let Some(cause) = way.last().and_then(|effect| cause(effect)) {
+        way.push(cause);
+    }
+    way.reverse();
+    way
+}
+
+fn bytes(hex: &str) -> Vec<u8> {
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+}

@@ -1,0 +1,113 @@
+//! All clients of a simulated world, each a node of its own, on one runtime.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use zmesh::replica::{AckLevel, SyncMode};
+use zmesh::transport::memory::Station;
+use zmesh::{Node, Time, Wall};
+use zmesh_testkit::workload::{CLIENTS, Desk};
+
+use crate::cluster::server::{Clockwork, Site, wire};
+
+/// What all clocks on the wall say in the beginning, counted from the start of 1970.
+pub(crate) const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
+
+/// All clients, on one runtime.
+pub(crate) struct Clients {
+    clockwork: Clockwork,
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) stations: Vec<Station>,
+    /// By which each of them says when it has appended something.
+    pub(crate) walls: Vec<Wall>,
+    /// Those that end when they are told to, and those that go on to the end.
+    writers: Vec<JoinHandle<()>>,
+    readers: Vec<JoinHandle<()>>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Clients {
+    pub(crate) fn new(now: Time, site: &Site, rng: &mut fastrand::Rng) -> Self {
+        let clockwork = Clockwork::new(now, 1.0);
+        let wires: Vec<_> =
+            (0..CLIENTS).map(|number| wire(site, &format!("c{number}"), rng)).collect();
+        let stations = wires.iter().map(|wire| wire.inner.station()).collect();
+        let (walls, nodes) = clockwork.enter(|| {
+            let walls: Vec<Wall> = wires.iter().map(|_| Wall::set_by_hand(START_OF_2020)).collect();
+            let nodes = wires.into_iter().zip(&walls);
+            let nodes = nodes.map(|(wire, wall)| node(site, wire, wall.clone(), rng.u64(..)));
+            let nodes: Vec<Node> = nodes.collect();
+            (walls, nodes)
+        });
+        let (stop, values) = (Arc::<AtomicBool>::default(), Arc::new(AtomicU64::new(1)));
+        let mut clients =
+            Self { clockwork, nodes, stations, walls, writers: vec![], readers: vec![], stop };
+        for client in 0..CLIENTS {
+            let desk = Desk {
+                client,
+                node: clients.nodes[client].clone(),
+                oracle: site.oracle.clone(),
+                rng: rng.fork(),
+                stop: Arc::clone(&clients.stop),
+                mutant: site.plan.mutant,
+                level: match site.plan.sync {
+                    SyncMode::Always => AckLevel::Quorum,
+                    SyncMode::Interval(_) | SyncMode::Never => AckLevel::QuorumUnsynced,
+                },
+                echoing: site.members.iter().map(ToString::to_string).collect(),
+                values: Arc::clone(&values),
+                timeout: Duration::ZERO,
+            };
+            let (writers, readers) = desk.tasks(rng);
+            clients.writers.extend(writers.into_iter().map(|task| clients.clockwork.spawn(task)));
+            clients.readers.extend(readers.into_iter().map(|task| clients.clockwork.spawn(task)));
+        }
+        clients
+    }
+
+    pub(crate) fn run(&self, now: Time) {
+        self.clockwork.run(now);
+    }
+
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.clockwork.spawn(future)
+    }
+
+    /// Nothing new is begun from here on.
+    pub(crate) fn stop(&self) {
+        self.stop.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn are_done(&self) -> bool {
+        self.writers.is_empty()
+    }
+
+    /// Whether a task has panicked, or a reader given up.
+    pub(crate) fn is_broken(&mut self) -> bool {
+        let mut panicked = false;
+        self.writers.retain_mut(|task| {
+            panicked |= task.is_finished() && has_panicked(task);
+            !task.is_finished()
+        });
+        panicked || self.readers.iter().any(JoinHandle::is_finished)
+    }
+}
+
+fn has_panicked(task: &mut JoinHandle<()>) -> bool {
+    let waker = std::task::Waker::noop();
+    let ended = std::pin::Pin::new(task).poll(&mut std::task::Context::from_waker(waker));
+    matches!(ended, std::task::Poll::Ready(Err(_)))
+}
+
+fn node(site: &Site, wire: crate::cluster::wire::Wire, wall: Wall, seed: u64) -> Node {
+    let mut builder = Node::builder(wire.name.clone()).heartbeat(site.plan.heartbeat);
+    for address in &site.addresses {
+        builder = builder.connect(address.clone());
+    }
+    builder.seed(seed).wall(wall).transport(wire).start().expect("a client")
+}

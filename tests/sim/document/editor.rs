@@ -1,0 +1,100 @@
+//! Somebody who changes the document in every way there is, and somebody who only applies patches.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+use zmesh::document::{Document, Documents, Error};
+
+use crate::document::journal::Journal;
+
+pub(crate) const DOCUMENT: &str = "plan";
+
+pub(crate) struct Editor {
+    pub(crate) name: String,
+    pub(crate) documents: Documents,
+    pub(crate) journal: Journal,
+    pub(crate) rng: fastrand::Rng,
+    pub(crate) stop: Arc<AtomicBool>,
+}
+
+impl Editor {
+    fn goes_on(&self) -> bool {
+        !self.stop.load(Ordering::Relaxed)
+    }
+
+    async fn pause(&mut self, millis_max: u64) {
+        sleep(Duration::from_millis(self.rng.u64(1..=millis_max))).await;
+    }
+
+    /// Opens the document again and again, as programs do that are restarted.
+    pub(crate) async fn edit(mut self) {
+        for life in 0.. {
+            if !self.goes_on() {
+                return;
+            }
+            let Ok(document) = self.documents.open(DOCUMENT).await else { continue };
+            let own = format!("{}.{life}.", self.name);
+            let mut others = document.changes();
+            for number in 0..self.rng.usize(1..40) {
+                if !self.goes_on() {
+                    break;
+                }
+                let item = format!("{own}{number}");
+                let made = self.change(&document, &item).await;
+                self.journal.tried(&item, &made, Error::effect);
+                self.pause(30).await;
+            }
+            // Whatever has come by now is of others.
+            while let Ok(change) = timeout(Duration::ZERO, others.next()).await {
+                let is_echo =
+                    |patch: &Value| patch[0]["path"] != "" && patch.to_string().contains(&own);
+                if change.as_ref().is_ok_and(|change| is_echo(&change.patch)) {
+                    self.journal.fail(format!("a change came back to {own}: {change:?}"));
+                }
+            }
+        }
+    }
+
+    async fn change(&mut self, document: &Document, item: &str) -> Result<u64, Error> {
+        let append = json!({ "op": "add", "path": "/items/-", "value": item });
+        match self.rng.u8(..4) {
+            0 => document.patch(json!([append])).await,
+            1 => {
+                let insert = |plan: &mut Value| {
+                    let items = plan["items"].as_array_mut().expect("a list");
+                    items.insert(items.len() / 2, json!(item));
+                };
+                document.change(insert).await
+            }
+            // Two that think about the same title for some time: the second is refused.
+            _ => {
+                let seen = document.view()?.version;
+                self.pause(60).await;
+                let title = json!({ "op": "add", "path": "/title", "value": item });
+                document.patch(json!([title, append])).on(seen).await
+            }
+        }
+    }
+}
+
+/// Applies every patch to a copy of its own, until that is at the last version.
+pub(crate) async fn mirror(document: Document, stop: Arc<AtomicBool>) -> Result<Value, String> {
+    let mut changes = document.changes().from_start().with_own();
+    let (mut copy, mut version) = (Value::Null, 0);
+    loop {
+        if stop.load(Ordering::Relaxed) {
+            match document.refresh().await {
+                Ok(last) if last.version == version => return Ok(copy),
+                _ => {}
+            }
+        }
+        let Ok(change) = timeout(Duration::from_millis(50), changes.next()).await else { continue };
+        let change = change.map_err(|error| error.to_string())?;
+        let patch: json_patch::Patch = serde_json::from_value(change.patch).unwrap();
+        json_patch::patch(&mut copy, &patch).map_err(|error| error.to_string())?;
+        version = change.version;
+    }
+}

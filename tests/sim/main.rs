@@ -1,0 +1,8 @@
+//! Deterministic simulations in virtual time: of replicas, of complete clusters with their clients,
+//! and of shared documents.
+
+#![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
+
+mod cluster;
+mod document;
+mod replicas;
