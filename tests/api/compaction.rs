@@ -87,6 +87,7 @@ fn check(found: &[Stored], written: u64) {
 /// a reader who follows sees the last value of every key, and so does whoever comes later, on
 /// whichever replica, though leaders are killed meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: replicates 80,000 records"]
 async fn last_record_of_each_key_stays_though_leaders_are_killed() {
     const ROUNDS: u64 = 4;
     const WRITTEN: u64 = 20_000;

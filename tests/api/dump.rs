@@ -12,6 +12,7 @@ use zmesh::dump::{Export, ExportError, Import, ImportError, Reader};
 use zmesh::kv::{self, Failure, KeyRange, Operation, VALUE_BYTES_MAX};
 use zmesh::log::{Compaction, RECORD_BYTES_MAX, ReadLimits, Record, Topic, TopicOptions, Upkeep};
 use zmesh::testing::TestCluster;
+use zmesh_testkit::scale;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// A few bytes, repeated up to a length: large values that a failure can show.
@@ -225,7 +226,7 @@ fn config() -> ProptestConfig {
     ProptestConfig {
         failure_persistence: None,
         max_shrink_iters: 100,
-        ..ProptestConfig::with_cases(cases.unwrap_or(16))
+        ..ProptestConfig::with_cases(cases.unwrap_or_else(|| scale(2, 16)))
     }
 }
 

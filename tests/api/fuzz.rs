@@ -1,6 +1,6 @@
 //! Every entry point of [`targets`], with the inputs that are kept in `fuzz/corpus` and with mutations of
 //! them, each repeatable from its number. `ZMESH_FUZZ_INPUTS` says how many mutations per target
-//! [default: 2,000], `ZMESH_FUZZ_SEED` from which number on [default: 0].
+//! [default: 100, or 2,000 in the full tier], `ZMESH_FUZZ_SEED` from which number on [default: 0].
 //!
 //! The fuzzers of `fuzz/` look where coverage leads them, within 512 MiB and a second for each input:
 //! `cargo +nightly fuzz run TARGET -- -rss_limit_mb=512 -timeout=1`. Any toolchain can check that they
@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use zmesh_testkit::fuzz as targets;
+use zmesh_testkit::scale;
 
 mod seeds;
 
@@ -85,7 +86,7 @@ fn run(name: &str, target: targets::Target) {
         assert!(bears(target, input), "{name} fails with {}", file.display());
     }
     let first = setting("ZMESH_FUZZ_SEED", 0);
-    for seed in first..first + setting("ZMESH_FUZZ_INPUTS", 2_000) {
+    for seed in first..first + setting("ZMESH_FUZZ_INPUTS", scale(100, 2_000)) {
         let input = mutated(&mut fastrand::Rng::with_seed(seed), &corpus);
         assert!(bears(target, &input), "{name} fails with ZMESH_FUZZ_SEED={seed}: {input:02x?}");
     }

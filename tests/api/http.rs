@@ -578,6 +578,7 @@ async fn openapi_describes_what_there_is() {
 
 /// Runs every example of docs/reference/http.md, and compares what comes; `…` there stands for anything.
 #[tokio::test]
+#[ignore = "full tier: needs curl and jq"]
 async fn examples_in_the_documentation_hold() {
     if ["curl", "jq"].iter().any(|tool| Command::new(tool).arg("--version").output().is_err()) {
         eprintln!("the examples need curl and jq");

@@ -16,6 +16,7 @@ use zmesh::replica::{self, AckLevel, Acks, Progress};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode, Headers, Node};
 use zmesh_testkit::files::bytes_of;
+use zmesh_testkit::scale;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -107,7 +108,6 @@ async fn headers_stay_with_their_record() {
 /// reader who follows while leaders are killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_are_there_once_and_in_order_though_leaders_are_killed() {
-    const KILLS: usize = 4;
     let mut cluster = cluster(1).await;
     let topic = log(&cluster).topic("orders");
     let appended = Arc::new(AtomicU64::new(0));
@@ -147,7 +147,7 @@ async fn records_are_there_once_and_in_order_though_leaders_are_killed() {
             next
         }
     });
-    for _ in 0..KILLS {
+    for _ in 0..scale(2, 4) {
         let before = appended.load(Ordering::SeqCst);
         let end = Instant::now() + DEADLINE;
         while appended.load(Ordering::SeqCst) < before + 16 {
@@ -443,6 +443,7 @@ async fn records_go_by_count_and_by_age() {
 /// A topic that nobody appends to any more does not keep the disks full of what others have let go
 /// of: its records move, and are read as before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: replicates 40 MiB"]
 async fn idle_topic_does_not_fill_the_disk() {
     const MIB: usize = 1024 * 1024;
     let options = replica::Options { snapshot_bytes: 2 << 20, ..Default::default() };
@@ -500,6 +501,7 @@ async fn cursors_and_records_survive_a_restart_of_all() {
 /// Topics are cheap: thousands of them lie in a few groups, each is found where its name says, and
 /// all are listed in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: creates 10,000 topics"]
 async fn ten_thousand_topics_in_four_groups() {
     const TOPICS: usize = 10_000;
     let cluster = cluster(4).await;

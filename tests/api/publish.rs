@@ -10,6 +10,7 @@ use zmesh::testing::TestCluster;
 use zmesh::transport::memory::{Faults, Network, Station};
 use zmesh::transport::{Address, Options};
 use zmesh::{Builder, Node};
+use zmesh_testkit::scale;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 fn listen(name: &str) -> Builder {
@@ -426,7 +427,7 @@ impl Heard {
 #[tokio::test(start_paused = true)]
 async fn every_message_is_delivered_or_told_over_a_bad_network() {
     let seeds = std::env::var("ZMESH_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seeds = seeds.map_or(0..20, |seed: u64| seed..seed + 1);
+    let seeds = seeds.map_or_else(|| 0..scale(3, 20), |seed: u64| seed..seed + 1);
     for seed in seeds {
         lose_and_reconnect(seed).await;
     }

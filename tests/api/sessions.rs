@@ -19,11 +19,11 @@ use zmesh::replica::{
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode};
 use zmesh_testkit::raw::Raw;
+use zmesh_testkit::scale;
 
 const NAME: &str = "counter";
 const DEADLINE: Duration = Duration::from_secs(60);
 const CLIENTS: usize = 4;
-const KILLS: usize = 20;
 
 /// Counts its commands: whatever is applied twice is seen.
 #[derive(Default)]
@@ -134,7 +134,8 @@ async fn waiting_query_is_answered_when_it_happens_or_at_its_deadline() {
 /// killed with answers in their hands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counter_is_exact_after_many_leaders_were_killed() {
-    let kills = std::env::var("ZMESH_KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
+    let kills =
+        std::env::var("ZMESH_KILLS").map_or_else(|_| scale(3, 20), |kills| kills.parse().unwrap());
     let mut cluster = cluster().await;
     let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let clients = (0..CLIENTS).map(|at| {

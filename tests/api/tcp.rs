@@ -94,6 +94,7 @@ fn record(value: &str) -> Vec<u8> {
 
 /// The clients that the document shows are programs, and print what it says.
 #[tokio::test]
+#[ignore = "full tier: needs python3"]
 async fn clients_of_the_document_work() {
     let cluster = cluster(1).await;
     let document = include_str!("../../docs/reference/tcp.md");

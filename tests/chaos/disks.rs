@@ -26,6 +26,7 @@ async fn scene(name: &'static str) -> Scene {
 /// there is no series of elections, few are left without an answer, and the rest of the process
 /// goes on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn slow_disk_slows_down() {
     let scene = scene("slow-disk").await;
     let mut tries = Tries::new("elections or unknown outcomes without end");
@@ -50,6 +51,7 @@ async fn slow_disk_slows_down() {
 
 /// All computers lose power at once, and with it every write that was not synced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn nothing_acknowledged_is_lost_when_all_lose_what_is_not_synced() {
     let mut scene = scene("unsynced").await;
     for shim in &scene.shims {
@@ -101,6 +103,7 @@ async fn acknowledged_writes_are_lost_without_syncs() {
 /// Each file of a follower has one wrong bit, or an end that is too early: it refuses, repairs, or
 /// has not needed it, and the others lose nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn damaged_files_of_one_member_cost_nothing() {
     let mut scene = scene("damaged").await;
     for round in 0..rounds(2) {
@@ -155,12 +158,14 @@ fn damage_all(dir: &Path, rng: &mut fastrand::Rng, cuts: bool) -> usize {
 
 /// Hours and days, there and back: nothing is decided by the clock on the wall.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn steps_of_the_clock_change_nothing() {
     step_clocks("clocks", false).await;
 }
 
 /// The same with libzmq, which has timers of its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn steps_of_the_clock_change_nothing_with_libzmq() {
     step_clocks("clocks-libzmq", true).await;
 }
@@ -223,6 +228,7 @@ const WRITES_MAX: usize = 2_000;
 /// All disks are full: writes are refused and say why, reads are served, and when there is room
 /// again everything goes on without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: needs root and mount"]
 async fn full_disks_refuse_writes_until_there_is_room() {
     let needs = Needs { disk: Some("256m"), ..Needs::default() };
     let scene = Scene::start("full-disk", needs).await;

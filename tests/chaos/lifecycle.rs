@@ -31,6 +31,7 @@ async fn killed_processes_lose_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn killed_processes_lose_nothing_with_libzmq() {
     kill_everybody("killed-libzmq", Needs { libzmq: true, ..Needs::default() }).await;
 }
@@ -82,6 +83,7 @@ async fn kill_leader(scene: &mut Scene) -> Duration {
 
 /// A leader that stands still is replaced, and wakes up with everything that it was sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn halted_leader_is_replaced_and_does_no_harm_when_it_wakes() {
     let mut scene = Scene::start("halted", Needs::default()).await;
     let (mut ghosts, mut tries) = (Vec::new(), Tries::new("nobody sees the ghost in time"));
@@ -128,11 +130,13 @@ async fn until_ghost(events: &mut Events, id: &str) {
 /// Every process stops and goes on hundreds of times, and gets a thousand signals a second: calls that
 /// are interrupted are no errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn storm_of_signals_is_no_error() {
     storm("storm", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn storm_of_signals_is_no_error_with_libzmq() {
     storm("storm-libzmq", true).await;
 }
@@ -163,6 +167,7 @@ async fn storm(name: &'static str, libzmq: bool) {
 
 /// One after the other is stopped in order and started again: nobody loses an operation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn rolling_restart_costs_no_operation() {
     let mut scene = Scene::start("rolling", Needs::default()).await;
     // What may be sent only once, and meets somebody who leaves, has an unknown outcome.
@@ -221,6 +226,7 @@ async fn roll(scene: &mut Scene, members: Range<usize>, build: Option<&PathBuf>)
 
 /// With few descriptors and little memory a cluster of three still serves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn few_descriptors_and_little_memory_are_enough_for_a_small_cluster() {
     let needs = Needs { files_max: Some(64), ..Needs::default() };
     let mut scene = Scene::start("descriptors", needs).await;
@@ -248,6 +254,7 @@ fn port(scene: &Scene, number: usize) -> u16 {
 /// A member whose disk was lost is refused under its old name as long as it is a member, and is let
 /// in again when it was removed: under load, and nothing is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn wiped_member_is_replaced_under_load() {
     let mut scene = Scene::start("wiped", Needs::default()).await;
     for _ in 0..rounds(1) {

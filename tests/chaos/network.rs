@@ -20,6 +20,7 @@ async fn scene(name: &'static str) -> Scene {
 /// Whoever is cut off, in one direction or in both, the others go on, and nobody waits for longer
 /// than he said.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn cut_lines_leave_the_majority_at_work() {
     let scene = scene("cuts").await;
     let mut tries = Tries::new("no answer for too long");
@@ -82,6 +83,7 @@ async fn cut(scene: &Scene, shape: Shape) -> Duration {
 
 /// A leader that comes and goes every second may cost elections, and no promise.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn flapping_line_costs_no_promise() {
     let mut scene = scene("flapping").await;
     for _ in 0..rounds(1) * 4 {
@@ -100,6 +102,7 @@ async fn flapping_line_costs_no_promise() {
 
 /// A quarter of the election timeout is no reason for an election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn slow_lines_cost_no_leader() {
     let scene = scene("slow").await;
     let weather =
@@ -122,6 +125,7 @@ async fn slow_lines_cost_no_leader() {
 
 /// Long, narrow and broken lines: everything comes late, some of it not at all, and comes again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn bad_lines_cost_no_promise() {
     let mut scene = scene("bad").await;
     for round in 0..rounds(1) {
@@ -152,6 +156,7 @@ async fn bad_lines_cost_no_promise() {
 
 /// The same with packets that the system drops: nobody is told of a reset, and connections hang.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: needs root and ip"]
 async fn dropped_packets_leave_the_majority_at_work() {
     let scene = Scene::start("packets", Needs { namespaces: true, ..Needs::default() }).await;
     let Some(namespaces) = &scene.namespaces else {

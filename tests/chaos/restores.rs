@@ -13,6 +13,7 @@ const KILLS: u64 = 25;
 
 /// Whatever was acknowledged is there after each kill, and what a dump has is in the next cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: needs root and mount"]
 async fn kills_with_full_disks_and_restores_lose_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (mut left, mut dump) = (rounds(4), None);

@@ -113,6 +113,7 @@ impl Pair {
 /// Through a wide line and a narrow one, to handlers that are quick and slow: sent = delivered +
 /// counted drops + errors, to the last message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn every_message_is_delivered_or_refused_or_counted() {
     let mut rng = fastrand::Rng::with_seed(1);
     let mut pair = Pair::start().await;
@@ -130,6 +131,7 @@ async fn every_message_is_delivered_or_refused_or_counted() {
 
 /// When connections break, what was under way is lost, and the next ping tells how much it was.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: a long scenario at full load"]
 async fn what_breaks_with_connections_is_counted() {
     let mut rng = fastrand::Rng::with_seed(2);
     let mut pair = Pair::start().await;

@@ -110,6 +110,7 @@ async fn killed_leader_and_killed_follower_lose_no_acknowledged_write() {
 
 /// The same with libzmq in the processes, which are native otherwise, as the client is here, too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: repeats a long test with libzmq"]
 async fn processes_with_libzmq_lose_no_acknowledged_write_either() {
     survive_deaths(&["--transport", "libzmq"]).await;
 }

@@ -8,6 +8,7 @@ use serde_json::json;
 use zmesh::document::{Change, Changes, Document, Documents, Error};
 use zmesh::{Effect, Node};
 use zmesh_testkit::processes::{DEADLINE, Processes};
+use zmesh_testkit::scale;
 
 async fn next(changes: &mut Changes) -> Result<Change, Error> {
     tokio::time::timeout(DEADLINE, changes.next()).await.expect("a change in time")
@@ -48,7 +49,8 @@ async fn death_of_the_host_loses_no_acknowledged_change() {
     let stop = Arc::<AtomicBool>::default();
     let editors = [(ada.clone(), "ada"), (bob.clone(), "bob")];
     let editors = editors.map(|(it, who)| tokio::spawn(edit(it, who, Arc::clone(&stop))));
-    for _ in 0..3 {
+    let kills = scale(1, 3);
+    for _ in 0..kills {
         let leader = processes.leader(&client, None).await;
         let version = ada.view().unwrap().version;
         processes.kill(leader).await;
@@ -70,7 +72,7 @@ async fn death_of_the_host_loses_no_acknowledged_change() {
         assert_eq!(certain, acknowledged);
         written += acknowledged.len();
     }
-    assert!(written >= 150 && !items.is_empty());
+    assert!(written >= 50 * kills && !items.is_empty());
     assert_eq!(ada.refresh().await, bob.refresh().await);
     tokio::time::timeout(Duration::from_secs(5), client.stop()).await.unwrap();
 }

@@ -13,6 +13,7 @@ const SHORT: Duration = Duration::from_secs(3);
 
 /// Writes go on a second after the leader has begun to hang, and so does a lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: nine seconds at full load"]
 async fn leader_that_hangs_costs_no_lock() {
     let cluster = Processes::start(3).await;
     let client = cluster.client("client", 0).await;

@@ -3,7 +3,7 @@
 //! none: key by key, and for transactions over several keys at once.
 //!
 //! ```text
-//! cargo test --test process linearizable                              about ten seconds of faults
+//! cargo test --test process linearizable                              two faults; six in the full tier
 //! ZMESH_TEST_FAULTS=100 ZMESH_TEST_SEED=7 cargo test --test process linearizable   longer
 //! ```
 //!
@@ -25,6 +25,7 @@ use zmesh_testkit::checker::{Action, Operation, Verdict, check};
 use zmesh_testkit::lists;
 use zmesh_testkit::lists::Transaction;
 use zmesh_testkit::processes::Processes;
+use zmesh_testkit::scale;
 use zmesh_testkit::waiting::until;
 
 /// Clients, each a node of its own that knows another member first.
@@ -33,8 +34,6 @@ const CLIENTS: usize = 6;
 const KEYS: usize = 5;
 /// Shorter than a fail-over may take, so that some outcomes stay unknown.
 const TIMEOUT: Duration = Duration::from_millis(700);
-/// Faults, one after the other, each in another place.
-const FAULTS: u64 = 6;
 /// Operations that are answered between two faults, by all clients together.
 const BETWEEN: u64 = 400;
 
@@ -59,7 +58,7 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_clients_see_while_processes_die_has_an_order() {
-    let (seed, faults) = (setting("ZMESH_TEST_SEED", 1), setting("ZMESH_TEST_FAULTS", FAULTS));
+    let (seed, faults) = (setting("ZMESH_TEST_SEED", 1), setting("ZMESH_TEST_FAULTS", scale(2, 6)));
     let mut cluster = Processes::start(3).await;
     let run = Arc::new(Run {
         clock: Clock::start(),

@@ -37,11 +37,13 @@ fn writer() -> Option<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: needs tar and xz"]
 async fn members_that_were_stopped_are_opened_whole() {
     open("stopped").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: needs tar and xz"]
 async fn members_that_were_killed_are_opened_whole() {
     open("killed").await;
 }
@@ -71,6 +73,7 @@ async fn open(how: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: needs tar and xz"]
 async fn dump_is_restored_whole() {
     let data = unpacked();
     let dump = data.path().join("dump.jsonl");
@@ -88,6 +91,7 @@ async fn dump_is_restored_whole() {
 
 /// Whoever may come in, and with which key and which settings, is the same.
 #[test]
+#[ignore = "full tier: needs tar and xz"]
 fn keys_and_settings_are_read_as_they_were_meant() {
     let data = unpacked();
     let dir = data.path().join("config");

@@ -5,7 +5,7 @@
 //! Every run follows from its seed, to the last byte that is sent.
 //!
 //! ```text
-//! cargo test --test sim cluster::                               300 seeds, in some minutes
+//! cargo test --test sim cluster::                               2 seeds; 300 in the full tier
 //! ZMESH_SEEDS=10000 cargo test --release --test sim cluster::seeds     more of them
 //! ZMESH_SEED=17 cargo test --test sim cluster::seeds             one of them, and what happened in it
 //! ZMESH_LOG=debug ZMESH_MESSAGES=1 ...                    with all logs and all messages
@@ -25,11 +25,12 @@ use std::process::Command;
 
 use parking_lot::Mutex;
 use zmesh_testkit::plan::{Mutant, Plan};
+use zmesh_testkit::scale;
 use zmesh_testkit::trace::Trace;
 
 use world::{Report, World};
 
-/// Seeds of an ordinary run.
+/// Seeds of the full tier.
 const SEEDS: u64 = 300;
 /// A long run goes on after a failure, but not for ever.
 const FAILURES_MAX: usize = 10;
@@ -69,7 +70,7 @@ fn attempt(seed: u64) -> Result<Report, String> {
 fn seeds_keep_every_promise() {
     let seeds = match number("ZMESH_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("ZMESH_SEEDS").unwrap_or(SEEDS),
+        None => 0..number("ZMESH_SEEDS").unwrap_or_else(|| scale(2, SEEDS)),
     };
     let number = seeds.end - seeds.start;
     let (seeds, failures) = (Mutex::new(seeds), Mutex::new(Vec::new()));
@@ -136,6 +137,7 @@ const FOUND: [(u64, &str); 8] = [
 ];
 
 #[test]
+#[ignore = "full tier: simulates eight clusters"]
 fn worlds_in_which_something_was_wrong_once() {
     for (seed, what) in FOUND {
         println!("seed {seed}, where {what}: {:?}", run(seed));
@@ -144,6 +146,7 @@ fn worlds_in_which_something_was_wrong_once() {
 
 /// A failure that cannot be repeated cannot be understood.
 #[test]
+#[ignore = "full tier: simulates 24 clusters"]
 fn same_seed_sends_the_same_bytes() {
     for seed in 0..10 {
         assert_eq!(run(seed), run(seed));
@@ -160,6 +163,7 @@ fn same_seed_sends_the_same_bytes() {
 
 /// The simulation must see the mistakes it is there for.
 #[test]
+#[ignore = "full tier: searches up to 60 seeds for each mistake"]
 fn planted_mistakes_are_caught() {
     for mutant in Mutant::ALL {
         let plant = |plan| Plan { mutant: Some(mutant), ..mutant.aim(plan) };
@@ -174,6 +178,7 @@ fn planted_mistakes_are_caught() {
 
 /// Here a topic is made again while a cursor is on its way to members of the first feature level.
 #[test]
+#[ignore = "full tier: simulates one more cluster"]
 fn cursor_of_a_former_topic_is_undone() {
     run(5703);
 }

@@ -3,10 +3,12 @@
 //! change that was acknowledged, once.
 //!
 //! ```text
-//! cargo test --test sim document::                                 20 seeds
+//! cargo test --test sim document::                                 1 seed; 20 in the full tier
 //! ZMESH_SEEDS=1000 cargo test --release --test sim document::      more of them
 //! ZMESH_SEED=17 cargo test --test sim document::all_hold -- --nocapture    one of them, and what happened in it
 //! ```
+
+use zmesh_testkit::scale;
 
 mod editor;
 mod foreign;
@@ -16,7 +18,7 @@ mod world;
 use journal::Journal;
 use world::World;
 
-/// Seeds of an ordinary run.
+/// Seeds of the full tier.
 const SEEDS: u64 = 20;
 
 fn number(name: &str) -> Option<u64> {
@@ -39,7 +41,7 @@ fn run(seed: u64, forgets_condition: bool) -> Result<Journal, String> {
 fn all_hold_the_same_in_the_end() {
     let seeds = match number("ZMESH_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("ZMESH_SEEDS").unwrap_or(SEEDS),
+        None => 0..number("ZMESH_SEEDS").unwrap_or_else(|| scale(1, SEEDS)),
     };
     let is_all = seeds.end - seeds.start >= SEEDS;
     let journals: Vec<_> = seeds.map(|seed| run(seed, false).unwrap()).collect();
@@ -56,6 +58,7 @@ fn all_hold_the_same_in_the_end() {
 
 /// A failure that cannot be repeated cannot be understood.
 #[test]
+#[ignore = "full tier: simulates three more clusters"]
 fn same_seed_has_the_same_story() {
     let [one, same, other] = [3, 3, 4].map(|seed| run(seed, false).unwrap().text());
     assert_eq!(one, same);
@@ -64,6 +67,7 @@ fn same_seed_has_the_same_story() {
 
 /// A client in another language that writes without looking whether somebody was faster.
 #[test]
+#[ignore = "full tier: searches up to ten seeds"]
 fn forgotten_condition_is_noticed() {
     let caught = (0..10).find_map(|seed| run(seed, true).err());
     println!("{}", caught.expect("some seed notices that changes are lost"));

@@ -7,6 +7,8 @@
 //! - `ZMESH_SEED=n cargo test --test sim replicas::` runs one seed of every kind and says what it did.
 //! - `ZMESH_SEEDS=n cargo test --test sim replicas::` runs n seeds instead of the usual number.
 
+use zmesh_testkit::{is_full, scale};
+
 mod figure_eight;
 mod history;
 mod ledger;
@@ -15,8 +17,10 @@ mod world;
 
 use world::{Mutant, Plan, World};
 
-/// Seeds of each plan in an ordinary run, chosen to take seconds.
-const SEEDS: u64 = 80;
+/// The number of seeds of each plan.
+fn seeds() -> u64 {
+    scale(4, 80)
+}
 
 /// Runs the seeds of `plan` that the environment asks for, and fails with the command that repeats
 /// the first failure.
@@ -49,33 +53,37 @@ fn first_failure(plan: Plan, seeds: u64) -> Option<(u64, String)> {
 /// The common cluster, under everything at once.
 #[test]
 fn three_replicas_keep_every_promise() {
-    run("three_replicas_keep_every_promise", Plan::voters(3), SEEDS);
+    run("three_replicas_keep_every_promise", Plan::voters(3), seeds());
 }
 
 /// Five replicas have quorums that three do not have.
 #[test]
 fn five_replicas_keep_every_promise() {
-    run("five_replicas_keep_every_promise", Plan::voters(5), SEEDS);
+    run("five_replicas_keep_every_promise", Plan::voters(5), seeds());
 }
 
 /// Members come, go and change their vote while everything else goes wrong.
 #[test]
 fn changing_members_keep_every_promise() {
-    run("changing_members_keep_every_promise", Plan::changing(), SEEDS / 2);
+    run("changing_members_keep_every_promise", Plan::changing(), seeds() / 2);
 }
 
 /// Without a sync before each answer, what was committed survives machines that lose power one after
 /// the other, since they come back as somebody else; and they do come back.
 #[test]
 fn replicas_that_do_not_sync_keep_every_promise() {
-    run("replicas_that_do_not_sync_keep_every_promise", Plan::unsynced(3), SEEDS);
-    run("replicas_that_do_not_sync_keep_every_promise", Plan::unsynced(5), SEEDS / 4);
+    run("replicas_that_do_not_sync_keep_every_promise", Plan::unsynced(3), seeds());
+    run("replicas_that_do_not_sync_keep_every_promise", Plan::unsynced(5), seeds() / 4);
 }
 
 /// However often a client submits a command, it is done once, and every answer is the first one.
 #[test]
 fn retries_through_sessions_are_applied_once() {
-    run("retries_through_sessions_are_applied_once", Plan::sessions(), SEEDS);
+    run("retries_through_sessions_are_applied_once", Plan::sessions(), seeds());
+    // The totals below need many seeds.
+    if !is_full() {
+        return;
+    }
     // Several, since a single run may have few of any one kind.
     let (mut done, mut retries, mut expired) = (0, 0, 0);
     let (mut named, mut forgotten) = (0, 0);
@@ -96,8 +104,12 @@ fn retries_through_sessions_are_applied_once() {
 #[test]
 fn log_keeps_what_the_machine_refers_to() {
     let test = "log_keeps_what_the_machine_refers_to";
-    run(test, Plan::journal(Plan::voters(3)), SEEDS / 2);
-    run(test, Plan::journal(Plan::changing()), SEEDS / 2);
+    run(test, Plan::journal(Plan::voters(3)), seeds() / 2);
+    run(test, Plan::journal(Plan::changing()), seeds() / 2);
+    // The totals below need many seeds.
+    if !is_full() {
+        return;
+    }
     let report = |seed| World::run(seed, Plan::journal(Plan::changing())).unwrap();
     let (installs, reads) = (0..30).map(report).fold((0, 0), |(installs, reads), report| {
         (installs + report.installs, reads + report.journals)
@@ -108,7 +120,8 @@ fn log_keeps_what_the_machine_refers_to() {
 /// A failure that cannot be repeated cannot be understood.
 #[test]
 fn same_seed_gives_the_same_trace() {
-    for plan in [Plan::voters(3), Plan::changing(), Plan::sessions()] {
+    let plans = [Plan::voters(3), Plan::changing(), Plan::sessions()];
+    for plan in plans.into_iter().take(scale(1, usize::MAX)) {
         let trace = |seed| World::run(seed, plan).unwrap();
         assert_eq!(trace(7), trace(7));
         assert_ne!(trace(7).trace, trace(8).trace, "the trace does not see what happens");
@@ -130,6 +143,7 @@ fn runs_commit_read_crash_and_elect() {
 
 /// Replicas that were away must come back by snapshots, and new ones begin with them, in most runs.
 #[test]
+#[ignore = "full tier: counts over 60 runs"]
 fn most_runs_install_snapshots() {
     for plan in [Plan::voters(3), Plan::voters(5), Plan::changing()] {
         let report = |seed| World::run(seed, plan).unwrap_or_else(|failure| panic!("{failure}"));
@@ -140,6 +154,7 @@ fn most_runs_install_snapshots() {
 
 /// A replica that applies something else than the others is found by itself, and by nobody else.
 #[test]
+#[ignore = "full tier: counts over 12 runs"]
 fn replica_that_goes_astray_condemns_itself() {
     // A snapshot could carry its state to another, and then the two would be the majority.
     let plan = Plan { snapshot_entries: u64::MAX, ..Plan::voters(3) };
@@ -155,7 +170,7 @@ fn replica_that_goes_astray_condemns_itself() {
 /// The simulation must see the mistakes it is there for.
 #[test]
 fn planted_mistakes_are_caught() {
-    for (mutant, seeds) in [
+    let all = [
         (Mutant::AcknowledgeBeforeSync, 300),
         (Mutant::BeganAnyTime, 300),
         (Mutant::ForgetVote, 300),
@@ -168,7 +183,10 @@ fn planted_mistakes_are_caught() {
         (Mutant::ForgetMembership, 100),
         (Mutant::ForgetSessions, 100),
         (Mutant::CommitAlone, 300),
-    ] {
+    ];
+    // The quick tier plants only the mistakes that few seeds reveal.
+    let seeds_max = scale(20, u64::MAX);
+    for (mutant, seeds) in all.into_iter().filter(|(_, seeds)| *seeds <= seeds_max) {
         let again = [Mutant::BeganAnyTime, Mutant::ForgetSessions, Mutant::NumberAnew];
         let sessions = again.contains(&mutant);
         let plan = match mutant {

@@ -223,6 +223,7 @@ impl<'a> Search<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scale;
 
     fn operation(start: u64, end: impl Into<Option<u64>>, action: Action) -> Operation {
         Operation { client: 0, key: 0, action, start, end: end.into() }
@@ -320,7 +321,8 @@ mod tests {
     #[test]
     fn short_histories_are_judged_as_by_trying_all_orders() {
         let (mut rng, mut good) = (fastrand::Rng::with_seed(1), 0);
-        for _ in 0..20_000 {
+        let histories = scale(1_000, 20_000);
+        for _ in 0..histories {
             let draw = |number| {
                 let (start, any) = (rng.u64(..20), rng.u64(..7));
                 let actions = [Read(None), Read(Some(any)), Write(None), Write(Some(number))];
@@ -333,14 +335,14 @@ mod tests {
             assert_eq!(check(&history), expected, "{history:?}");
             good += usize::from(expected == Linearizable);
         }
-        assert!((2_000..18_000).contains(&good), "{good}");
+        assert!((histories / 10..histories * 9 / 10).contains(&good), "{good}");
     }
 
     /// What a register really did is always found, however clients overlap; one read of what was
     /// overwritten long before never is.
     #[test]
     fn histories_of_a_register_are_linearizable_until_one_read_is_falsified() {
-        for seed in 0..200 {
+        for seed in 0..scale(20, 200) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let (mut value, mut history) = (None, Vec::new());
             // Short: that there is no order is only known when all have been tried.

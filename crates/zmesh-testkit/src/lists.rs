@@ -232,6 +232,7 @@ fn describe(history: &[Transaction], circle: &[(usize, Why)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scale;
 
     const KEYS: usize = 3;
 
@@ -370,7 +371,7 @@ mod tests {
 
     #[test]
     fn one_mistake_among_a_hundred_transactions_is_found() {
-        for seed in 0..200 {
+        for seed in 0..scale(10, 200) {
             assert_eq!(check(&live(seed, None)), Ok(()), "seed {seed}");
             for mistake in [Mistake::Half, Mistake::Lost, Mistake::Stale, Mistake::Twice] {
                 assert!(check(&live(seed, Some(mistake))).is_err(), "seed {seed}: {mistake:?}");

@@ -6,6 +6,7 @@
 
 use proptest::prelude::*;
 use zmesh::wal::{Fault, HardState, Keep, Operation, Point};
+use zmesh_testkit::scale;
 
 use super::*;
 
@@ -329,10 +330,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// As many histories as `PROPTEST_CASES` says, and a few hundred else.
+/// As many histories as `PROPTEST_CASES` says, or as the tier says.
 fn config() -> ProptestConfig {
     let cases = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
-    ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(cases.unwrap_or(400)) }
+    ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(cases.unwrap_or_else(|| scale(20, 400)))
+    }
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
@@ -409,22 +413,22 @@ fn live(history: &mut History, steps: &[Step], crash: Option<(Keep, u64)>) {
 #[test]
 fn torn_tail_stays_cut_after_a_cut_whose_sync_failed() {
     let append = |count| Step::Append { back: 0, count };
-    let mut cuts = 0;
-    for seed in 0..400 {
+    let (seeds, mut cuts) = (scale(40, 400), 0);
+    for seed in 0..seeds {
         for syncs in 0..2 {
             let mut history = History::start();
             live(&mut history, &[append(3), Step::Sync, append(9)], None);
             history.die(Some((Keep::Torn, seed)));
             history.memory().fail(Operation::Sync, syncs, Fault::Broken);
             live(&mut history, &[append(1)], None);
-            cuts += u32::from(history.wal.is_none());
+            cuts += u64::from(history.wal.is_none());
             history.memory().heal();
             live(&mut history, &[append(2)], None);
             history.die(Some((Keep::Torn, seed)));
             history.open().unwrap_or_else(|error| panic!("seed {seed}, {syncs} syncs: {error}"));
         }
     }
-    assert!(cuts > 100, "{cuts} failures are too few to prove anything");
+    assert!(cuts > seeds / 4, "{cuts} failures are too few to prove anything");
 }
 
 /// A half-made segment that was deleted is back after a crash if the sync of the directory had

@@ -1,6 +1,7 @@
 //! Every system call fails once, at every place of a history that does everything.
 
 use zmesh::wal::{Fault, HardState, Keep, Operation};
+use zmesh_testkit::scale;
 
 use super::crashes::{History, Step};
 use super::*;
@@ -76,7 +77,8 @@ fn every_operation_may_fail_at_every_place() {
         for fault in [Fault::Broken, Fault::Full] {
             let crashes =
                 [None, Some((Keep::Nothing, 1)), Some((Keep::All, 2)), Some((Keep::Torn, 3))];
-            for crash in crashes {
+            // The quick tier has only the last kind of crash.
+            for crash in crashes.into_iter().skip(scale(3, 0)) {
                 let mut before = 0;
                 while before < 400 && run(operation, before, fault, crash) {
                     before += 1;

@@ -29,6 +29,7 @@ fn number(line: &Value, name: &str) -> f64 {
 
 /// Whoever compares us with others relies on these fields, and on every scenario being there.
 #[test]
+#[ignore = "full tier: several benchmark runs at full load"]
 fn every_scenario_measures_what_it_says() {
     let dir = tempfile::tempdir().unwrap();
     let scenarios = ["request", "tick", "set", "get", "append", "tail", "mixed", "failover"];
@@ -108,6 +109,7 @@ fn interrupted_benchmark_says_what_it_has() {
 
 /// Curves: one result for each value, over either transport, at a rate as well.
 #[test]
+#[ignore = "full tier: several benchmark runs at full load"]
 fn figure_is_varied() {
     let dir = tempfile::tempdir().unwrap();
     let args =

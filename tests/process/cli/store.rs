@@ -381,6 +381,7 @@ fn command_reaches_its_cluster_by_its_environment() {
 /// stays while it pauses.
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "full tier: needs script and bash"]
 fn command_has_the_terminal_and_pauses_with_its_lock() {
     use super::terminal::{PROMPT, Terminal};
 

@@ -15,6 +15,7 @@ const BURST: usize = 20;
 
 /// Twenty thousand requests a second of one peer are answered between those of the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: compares latencies at full load"]
 async fn member_that_floods_delays_the_others_little() {
     let cluster = Processes::start(1).await;
     let client = cluster.client("client", 0).await;

@@ -144,6 +144,7 @@ fn resident(pid: u32) -> u64 {
 
 /// A few hundred attempts a second, whatever they consist of, are not felt by those who are in.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: compares latencies at full load"]
 async fn garbage_before_the_handshake_delays_nobody() {
     let cluster = Processes::start_with_keys(1).await;
     let client = cluster.client("client", 0).await;
