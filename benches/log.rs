@@ -30,9 +30,8 @@ use zmesh::log::{
 use zmesh::replica::{Effects, Machine};
 use zmesh::report::usage::resident;
 use zmesh::testing::TestCluster;
-use zmesh_testkit::bench;
-use zmesh_testkit::bench::rounds;
 use zmesh_testkit::bench::rounds::{Sample, medians};
+use zmesh_testkit::bench::{self, rounds};
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 const DISK_BYTES: usize = 4_096;

@@ -23,9 +23,8 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::Node;
 use zmesh::kv::Kv;
-use zmesh_testkit::bench;
-use zmesh_testkit::bench::rounds;
 use zmesh_testkit::bench::rounds::{Sample, medians};
+use zmesh_testkit::bench::{self, rounds};
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
 const KEYS: u64 = 10_000;

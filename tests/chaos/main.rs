@@ -4,9 +4,9 @@
 //! promise to be kept, by the oracle that judges simulated worlds too.
 //!
 //! ```text
-//! cargo test --test chaos                            two short scenarios
-//! cargo test --test chaos -- --include-ignored       every scenario once or twice
-//! ZMESH_CHAOS_ROUNDS=50 cargo test --release --test chaos -- --include-ignored       for longer
+//! cargo test --test chaos                                                        two short scenarios
+//! cargo test --test chaos -- --include-ignored                                   every scenario once or twice
+//! ZMESH_CHAOS_ROUNDS=50 cargo test --release --test chaos -- --include-ignored   for longer
 //! ```
 //!
 //! Histories of the registers are kept as JSON lines, see docs/internals/testing.md.

@@ -3,7 +3,7 @@
 //! none: key by key, and for transactions over several keys at once.
 //!
 //! ```text
-//! cargo test --test process linearizable                              two faults; six in the full tier
+//! cargo test --test process linearizable                                           two faults; six in the full tier
 //! ZMESH_TEST_FAULTS=100 ZMESH_TEST_SEED=7 cargo test --test process linearizable   longer
 //! ```
 //!
@@ -22,8 +22,7 @@ use zmesh::kv::{Error, Kv};
 use zmesh::{Clock, Effect, Node};
 use zmesh_testkit::appender::Appender;
 use zmesh_testkit::checker::{Action, Operation, Verdict, check};
-use zmesh_testkit::lists;
-use zmesh_testkit::lists::Transaction;
+use zmesh_testkit::lists::{self, Transaction};
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::until;

@@ -5,10 +5,10 @@
 //! Every run follows from its seed, to the last byte that is sent.
 //!
 //! ```text
-//! cargo test --test sim cluster::                               2 seeds; 300 in the full tier
-//! ZMESH_SEEDS=10000 cargo test --release --test sim cluster::seeds     more of them
-//! ZMESH_SEED=17 cargo test --test sim cluster::seeds             one of them, and what happened in it
-//! ZMESH_LOG=debug ZMESH_MESSAGES=1 ...                    with all logs and all messages
+//! cargo test --test sim cluster::                                    2 seeds; 300 in the full tier
+//! ZMESH_SEEDS=10000 cargo test --release --test sim cluster::seeds   more of them
+//! ZMESH_SEED=17 cargo test --test sim cluster::seeds                 one of them, and what happened in it
+//! ZMESH_LOG=debug ZMESH_MESSAGES=1 ...                               with all logs and all messages
 //! ```
 
 mod clients;

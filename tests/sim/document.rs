@@ -3,9 +3,9 @@
 //! change that was acknowledged, once.
 //!
 //! ```text
-//! cargo test --test sim document::                                 1 seed; 20 in the full tier
-//! ZMESH_SEEDS=1000 cargo test --release --test sim document::      more of them
-//! ZMESH_SEED=17 cargo test --test sim document::all_hold -- --nocapture    one of them, and what happened in it
+//! cargo test --test sim document::                                        1 seed; 20 in the full tier
+//! ZMESH_SEEDS=1000 cargo test --release --test sim document::             more of them
+//! ZMESH_SEED=17 cargo test --test sim document::all_hold -- --nocapture   one of them, and what happened in it
 //! ```
 
 use zmesh_testkit::scale;
