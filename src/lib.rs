@@ -87,6 +87,9 @@ pub mod config;
 mod former_names;
 pub mod kv;
 pub mod log;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod report;
 
 pub use zmesh_base::{
     Clock, Effect, ErrorCode, Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId,

@@ -162,7 +162,10 @@ async fn member_restored_from_a_copy_takes_its_place_again_without_its_past() {
     let checked = type_in(&format!("zmesh check {name}"), dir);
     assert!(checked.status.success(), "{checked:?}");
     let refused = type_in(&format!("zmesh recover --force --yes {name} --to recovered"), dir);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("not received its data"), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("not received its data"),
+        "{refused:?}"
+    );
     assert!(!dir.join("recovered").exists());
     processes.spawn(2).await;
     votes_again(&mut processes, 2, &before, &kv).await;

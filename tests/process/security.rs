@@ -127,9 +127,7 @@ async fn clients_and_administrators_are_no_members() {
     assert_eq!(String::from_utf8_lossy(&read.stdout), "x");
     let refused = run(&["member", "remove", "n3"], &app);
     assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
-    assert!(
-        stderr(&refused).contains("a key with the role client may not call _kv.member.remove")
-    );
+    assert!(stderr(&refused).contains("a key with the role client may not call _kv.member.remove"));
     let removed = run(&["member", "remove", "n3"], &ops);
     assert!(removed.status.success(), "{}", stderr(&removed));
     // What only members say to each other, said by a client by hand.

@@ -1,8 +1,9 @@
 //! Deterministic simulations in virtual time: of replicas, of complete clusters with their clients,
-//! and of shared documents.
+//! and of shared documents; and scripted Raft scenarios.
 
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
 mod cluster;
 mod document;
 mod replicas;
+mod scenarios;

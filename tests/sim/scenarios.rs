@@ -1,15 +1,20 @@
 //! Tests of the core with real stores on in-memory disks: which operations complete, when, and with what effect.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::*;
-use crate::consensus::membership::Member;
-use crate::kv::{Command, KvMachine, Query, Response};
-use crate::replica::{Store, settle};
-use crate::wal::{Fault, MemoryDisk, Operation as DiskOperation};
-use crate::{Effect, Incarnation};
+use bytes::Bytes;
+use zmesh::consensus::membership::{Bootstrap, Change};
+use zmesh::consensus::membership::Member;
+use zmesh::consensus::{self, Log, Persist, Refusal, Role};
+use zmesh::kv::{Command, KvMachine, Query, Response};
+use zmesh::replica::{Acks, Applied, CommandId, Core, Done, MemberChange, Status, Waiting, Effects, Machine, Options, ReplicaError, Reply, Setup};
+use zmesh::replica::{Store, settle};
+use zmesh::wal::{Fault, MemoryDisk, Operation as DiskOperation};
+use zmesh::{Effect, Incarnation};
+use zmesh::{NodeId, Time, wal};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -62,8 +67,7 @@ mod applied_log;
 mod changes;
 mod disks;
 mod full;
-#[path = "../../../tests/replica/journal.rs"]
-mod journal;
+mod inquiry;
 mod leases;
 mod levels;
 mod low_water_mark;
@@ -669,4 +673,13 @@ fn long_log_is_applied_in_steps() {
         );
     }
     assert_eq!(node.core.machine(), &before);
+}
+
+/// The driver may move a replica between threads.
+#[test]
+fn consensus_can_be_sent_to_another_thread() {
+    fn sendable<T: Send>() {}
+    sendable::<consensus::Consensus<zmesh::replica::SharedLog>>();
+    sendable::<zmesh::replica::Core<zmesh::kv::KvMachine, u64>>();
+    sendable::<zmesh::replica::Store>();
 }

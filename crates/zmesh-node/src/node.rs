@@ -62,10 +62,10 @@ pub use self::event_stream::{Events, Lagged};
 pub(crate) use self::forward::HOPS_MAX;
 pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
 pub use self::handler_queue::Keep;
-pub(crate) use self::peers::{
-    Announced, PUBLISH_LABEL, Remote, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
-};
 pub use self::peers::{FarView, PeerView};
+pub(crate) use self::peers::{
+    PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
+};
 pub use self::register::{HandlerId, On, RegisterError};
 pub(crate) use self::remote::for_other_sites;
 pub use self::status::{Counters, NodeStatus};
@@ -423,24 +423,24 @@ impl Node {
     }
 
     /// Like [`system_tick`](Self::system_tick), but only if the peer currently has this label; otherwise the error is [`TickError::NoNodesMatchFilter`].
-    pub(crate) fn system_tick_provided(
+    pub(crate) fn system_tick_if_announced(
         &self,
         to: &NodeId,
         subject: &str,
         payload: &Bytes,
-        announced: Option<&Announced>,
+        announced: Option<&RequiredLabel>,
     ) -> Result<(), TickError> {
         self.system_tick_with(to, subject, payload, &Headers::new(), announced)
     }
 
-    /// Like [`system_tick_provided`](Self::system_tick_provided), with headers.
+    /// Like [`system_tick_if_announced`](Self::system_tick_if_announced), with headers.
     pub(crate) fn system_tick_with(
         &self,
         to: &NodeId,
         subject: &str,
         payload: &Bytes,
         headers: &Headers,
-        announced: Option<&Announced>,
+        announced: Option<&RequiredLabel>,
     ) -> Result<(), TickError> {
         let message = Message { headers, ..Message::of_system(subject, payload) };
         self.handle.shared.with(|core, now| {
@@ -575,7 +575,7 @@ impl Node {
 
     /// Calls `see` for each peer and its labels, in the order of their ids, and returns the
     /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    pub(crate) fn look_at_peers(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
+    pub(crate) fn for_each_peer(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
         self.handle.shared.with(|core, _| {
             core.peers().announcing().for_each(|(node, labels)| see(node, labels));
             core.peers().revision()
@@ -693,7 +693,7 @@ impl Node {
     /// The histogram of request handler durations.
     #[doc(hidden)]
     pub fn handled(&self) -> Durations {
-        self.handle.shared.handled.so_far()
+        self.handle.shared.handled.totals()
     }
 
     /// Whether the node has been stopped.

@@ -7,7 +7,10 @@
 #[cfg(feature = "http")]
 pub mod gateway;
 mod listen;
-#[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "the gateway has its own constructors"))]
+#[cfg_attr(
+    not(feature = "tcp"),
+    expect(dead_code, reason = "the gateway has its own constructors")
+)]
 mod problem;
 #[cfg(feature = "tcp")]
 pub mod tcp;

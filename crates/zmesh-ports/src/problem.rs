@@ -77,9 +77,9 @@ impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
         let (code, effect) = (error.code(), error.effect());
         if let RequestError::Handler { peer, message, .. } = &error {
- return Self::new(code, effect, format!("{peer}: {message}"));
-}
-Self::new(code, effect, error.to_string())
+            return Self::new(code, effect, format!("{peer}: {message}"));
+        }
+        Self::new(code, effect, error.to_string())
     }
 }
 

@@ -36,7 +36,7 @@ pub struct Server {
     listening: Listening,
     traffic: Traffic,
     /// Until when other nodes may send clients here.
-    announced: Option<log::Announced>,
+    announced: Option<log::RequiredLabel>,
     /// What runs beside the connections.
     tasks: JoinSet<()>,
 }
@@ -96,7 +96,7 @@ impl Server {
         let (_, log) = Host::clients(host, node);
         let service = log::Service::new(node, host, &log, options);
         let server = Self::start("zmesh-tcp-log", node, address, service)?;
-        let announced = log::Announced::new(node, server.address());
+        let announced = log::RequiredLabel::new(node, server.address());
         Ok(Self { announced: Some(announced), ..server })
     }
 

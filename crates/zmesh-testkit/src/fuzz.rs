@@ -124,7 +124,8 @@ pub fn frames(data: &[u8]) {
         let _ = core.handle_frame(2, &frame.freeze());
         core.turn(now);
         drop(settle(&mut core, &mut store, &mut unwritten, |_, _| {}));
-        if core.failure().is_some_and(|reason| reason.contains("was acknowledged by this replica")) {
+        if core.failure().is_some_and(|reason| reason.contains("was acknowledged by this replica"))
+        {
             // A member is believed that counts on what this replica does not have.
             ((core, store), unwritten) = (replica(1, now), None);
         }

@@ -72,7 +72,11 @@ fn running_cluster_is_left_as_it_was() {
     assert_eq!(served.run(&["log", "topics", "--json"]).stdout, "");
     let refused = run(&["failover"]);
     assert_eq!(refused.exit, 2);
-    assert!(refused.stderr.contains("only runs on a cluster started by bench"), "{}", refused.stderr);
+    assert!(
+        refused.stderr.contains("only runs on a cluster started by bench"),
+        "{}",
+        refused.stderr
+    );
 }
 
 /// A cluster that is slower than it was asked to be must not look fast because nobody got round to the
@@ -126,7 +130,11 @@ fn figure_is_varied() {
     assert_eq!(bench(dir.path(), &[]).exit, 2);
     assert_eq!(bench(dir.path(), &["get", "--sweep", "nodes=1,3", "--dir", "kept"]).exit, 2);
     let many = bench(dir.path(), &["get", "--sweep", "nodes=3,100"]);
-    assert_eq!((many.exit, many.stderr.contains("100 exceeds the maximum of 9")), (2, true), "{many:?}");
+    assert_eq!(
+        (many.exit, many.stderr.contains("100 exceeds the maximum of 9")),
+        (2, true),
+        "{many:?}"
+    );
 }
 
 #[test]

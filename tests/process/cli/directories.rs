@@ -236,7 +236,11 @@ fn dump_is_restored_whole_or_not_at_all() {
     assert!(text.contains("{\"key\":{\"key\":\"key-200\",\"value\":\"200\"}}\n"), "{text}");
     assert_eq!(served.run(&["dump"]).stdout, text, "the same to standard output");
     let again = served.run(&["dump", "all.dump"]);
-    assert_eq!((again.exit, again.stderr.contains("all.dump already exists")), (1, true), "{again:?}");
+    assert_eq!(
+        (again.exit, again.stderr.contains("all.dump already exists")),
+        (1, true),
+        "{again:?}"
+    );
 
     let full = served.run(&["restore", "all.dump"]);
     assert_eq!(full.exit, 1, "{full:?}");

@@ -95,7 +95,10 @@ fn missing_and_open_key_files_stop_a_node_with_a_remedy() {
     std::fs::set_permissions(&file, open).unwrap();
     let open = serve();
     assert_eq!(open.exit, 2);
-    assert!(open.stderr.contains("is accessible to other users (mode 644): chmod 600 it"), "{open:?}");
+    assert!(
+        open.stderr.contains("is accessible to other users (mode 644): chmod 600 it"),
+        "{open:?}"
+    );
 }
 
 /// Whoever takes a key back is in a hurry, and the list may be as any editor has left it.

@@ -102,7 +102,8 @@ fn topics_are_created_listed_configured_and_deleted() {
     let create = ["create", "events", "--age", "1h", "--bytes", "1MiB"];
     assert_eq!((run(&create), run(&create)), (done("OK\n"), done("OK\n")));
     let exists = run(&["create", "events"]);
-    let message = "error: TOPIC_EXISTS: the topic exists with different options; nothing was changed\n";
+    let message =
+        "error: TOPIC_EXISTS: the topic exists with different options; nothing was changed\n";
     assert_eq!(exists, failed(1, message));
     assert_eq!(run(&["configure", "events", "--records", "10"]), done("OK\n"));
     assert_eq!(run(&["append", "orders", "x"]), done("OK offset 0\n"));

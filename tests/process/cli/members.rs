@@ -73,8 +73,7 @@ fn node_joins_votes_and_takes_the_place_of_the_first() {
 
     assert_eq!(served.run(&["member", "transfer", "b"]), done("kv: b leader\nlog0: b leader\n"));
     let removed = served.run(&["member", "remove", "a"]);
-    let text =
-        "kv: a removed\nlog0: a removed\nstop a if it is running: its data directory cannot be reused\n";
+    let text = "kv: a removed\nlog0: a removed\nstop a if it is running: its data directory cannot be reused\n";
     assert_eq!(removed, done(text));
     assert_eq!(served.run(&["kv", "get", "colour"]), done("green"));
     let gone =
@@ -97,7 +96,8 @@ fn member_is_replaced_by_one_command_that_may_be_repeated() {
                 stop b if it is running: its data directory cannot be reused\n";
     assert_eq!(result(&replaced), (0, text), "{}", replaced.stderr);
     let again = served.run(&["member", "replace", "b", "c"]);
-    let text = "kv: c learner\nlog0: c learner\nkv: c voter\nlog0: c voter\nb was already removed\n";
+    let text =
+        "kv: c learner\nlog0: c learner\nkv: c voter\nlog0: c voter\nb was already removed\n";
     assert_eq!(result(&again), (0, text), "{}", again.stderr);
     assert_eq!(
         served.json(&["member", "transfer", "c", "--service", "kv"]),

@@ -248,7 +248,11 @@ fn requests_are_answered_or_say_why_not() {
     assert_eq!(run(&["request", "math.sum", "[1]"]), nobody);
     let invalid = run(&["request", "zmesh.echo", "{a:1}"]);
     assert_eq!(invalid.exit, 2);
-    assert!(invalid.stderr.starts_with("error: the payload is not valid JSON: "), "{}", invalid.stderr);
+    assert!(
+        invalid.stderr.starts_with("error: the payload is not valid JSON: "),
+        "{}",
+        invalid.stderr
+    );
     let absent = finish(
         zmesh(served.dir.path())
             .args(["request", "zmesh.echo", "--to", "b", "--timeout", "200ms"])

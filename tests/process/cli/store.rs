@@ -471,8 +471,7 @@ fn refusals_of_the_store_name_the_part_and_the_way_on() {
     let state = served.json(&["kv", "state"]);
     let first = state["first"].to_string();
     let watch = served.run(&["kv", "watch", "--after", "1"]);
-    let message =
-        format!("error: COMPACTED: the oldest available revision is {first}\n  next: ");
+    let message = format!("error: COMPACTED: the oldest available revision is {first}\n  next: ");
     assert!(watch.exit == 1 && watch.stderr.starts_with(&message), "{}", watch.stderr);
     assert!(watch.stderr.contains(&format!("--after {first}")), "{}", watch.stderr);
     assert_eq!(served.run(&["kv", "get", "k", "--revision", &first]), done("w"));

@@ -2,9 +2,9 @@
 
 use super::changes::done;
 use super::*;
-use crate::replica::sessions::Sessions;
-use crate::replica::submission::{Outcome, SessionError, Submission};
-use crate::replica::{FEATURE_LEVEL, MemberChange};
+use zmesh::replica::Sessions;
+use zmesh::replica::session::{Outcome, SessionError, Submission};
+use zmesh::replica::{FEATURE_LEVEL, MemberChange};
 
 type Counted = ClusterOf<Sessions<KvMachine>>;
 
@@ -93,7 +93,7 @@ fn recovered_cluster_skips_numbers_and_records_its_predecessors() {
         let open = |dir: &str| Store::open(Arc::clone(&shared), Path::new(dir), wal_options());
         former.insert(0, open(&from).unwrap().unwrap().identity().cluster);
         let dirs = (Path::new(&from), Path::new(to));
-        crate::replica::recover(&shared, dirs, wal_options(), 77, machine()).unwrap();
+        zmesh::replica::recover(&shared, dirs, wal_options(), 77, machine()).unwrap();
         let store = open(to).unwrap().unwrap();
         assert_eq!(store.bootstrap().former(), former);
         let mut node = open_with(machine(), store, disk.clone(), changes::options(), cluster.now);

@@ -1,7 +1,7 @@
 //! Tests of the applied log that a state machine can read.
 
 use super::*;
-use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError};
+use zmesh::replica::{AppliedCommands, AppliedLog, AppliedLogError};
 
 fn indexes(past: &AppliedCommands) -> Vec<u64> {
     past.commands.iter().map(|(index, _)| *index).collect()

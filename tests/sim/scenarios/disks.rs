@@ -1,7 +1,7 @@
 //! Tests of full and slow disks: which replica leads, and how clients are affected.
 
 use super::*;
-use crate::ErrorCode;
+use zmesh::ErrorCode;
 
 /// Writes that a full disk rejected must not block reads. No other replica has free space, so the leader stays.
 #[test]

@@ -1,7 +1,7 @@
 //! Tests of a disk filled by the replica's own WAL.
 
 use super::*;
-use crate::kv::Limits;
+use zmesh::kv::Limits;
 
 const VALUE: usize = 100_000;
 const KEYS: u32 = 10;

@@ -1,8 +1,8 @@
 //! Tests of acknowledgement levels under failures: what each level guarantees, and what it does not.
 
 use super::*;
-use crate::ErrorCode;
-use crate::replica::{AckLevel, InSync};
+use zmesh::ErrorCode;
+use zmesh::replica::{AckLevel, InSync};
 
 /// A lag limit that expires within a test, but exceeds a new leader's grace period.
 fn options() -> Options {

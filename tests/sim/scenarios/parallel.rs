@@ -1,7 +1,7 @@
 //! Tests of parallel reads: when a leader delegates the quorum check to the client.
 
 use super::*;
-use crate::replica::AckLevel;
+use zmesh::replica::AckLevel;
 
 /// Issues a parallel read, and returns the reply if it completes without a quorum round.
 fn read_immediately(

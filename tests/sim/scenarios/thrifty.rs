@@ -7,7 +7,7 @@ const DELAY_MAX: Duration = Duration::from_millis(2);
 /// Returns a cluster that has just written and read, its leader, the followers in the quorum, and the other followers.
 fn busy(voters: u64) -> (Cluster, u64, Vec<u64>, Vec<u64>) {
     let (mut cluster, leader) = Cluster::elected(voters);
-    cluster.nodes.iter_mut().for_each(|node| node.core.be_thrifty());
+    cluster.nodes.iter_mut().for_each(|node| node.core.enable_thrifty());
     for ticket in 100..110 {
         cluster.propose(leader, "busy", ticket);
         cluster.talk();

@@ -1,9 +1,9 @@
 //! Tests of replicas that do not sync every write, under host crashes.
 
 use super::*;
-use crate::replica::AckLevel;
-use crate::replica::{Confidence, MemberChange, SyncMode};
-use crate::wal::Keep;
+use zmesh::replica::AckLevel;
+use zmesh::replica::{Confidence, MemberChange, SyncMode};
+use zmesh::wal::Keep;
 
 const DIR: &str = "/data";
 
@@ -156,11 +156,11 @@ fn non_member_directory_cannot_be_replaced() {
     let raft_id = cluster.start_with_new_directory(former);
     let replace = |former| MemberChange::Replace { node: name(2), former, raft_id };
     let unknown = cluster.changed(leader, replace(99), 1).unwrap_err();
-    assert_eq!(unknown.code(), crate::ErrorCode::DirectoryUnknown);
+    assert_eq!(unknown.code(), zmesh::ErrorCode::DirectoryUnknown);
     assert!(cluster.changed(leader, MemberChange::Remove(name(former)), 2).is_ok());
     let replace = MemberChange::Replace { node: name(former), former, raft_id };
     let removed = cluster.changed(leader, replace, 3).unwrap_err();
-    assert_eq!(removed.code(), crate::ErrorCode::DirectoryUnknown);
+    assert_eq!(removed.code(), zmesh::ErrorCode::DirectoryUnknown);
 }
 
 /// Term and vote are synced in every mode, because a lost vote could be cast twice.

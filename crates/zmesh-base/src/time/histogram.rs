@@ -37,7 +37,7 @@ impl Histogram {
         self.nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
-    pub fn so_far(&self) -> Durations {
+    pub fn totals(&self) -> Durations {
         let counts = self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
         let sum = Duration::from_nanos(self.nanos.load(Ordering::Relaxed)).as_secs_f64();
         Durations { counts, sum }
@@ -54,7 +54,7 @@ mod tests {
         for micros in [0, 50, 51, 10_000_000, 60_000_000] {
             histogram.record(Duration::from_micros(micros));
         }
-        let found = histogram.so_far();
+        let found = histogram.totals();
         assert_eq!(
             (found.counts[..3].to_vec(), found.counts[16..].to_vec()),
             (vec![2, 1, 0], vec![1, 1])

@@ -448,5 +448,4 @@ impl Holder {
 }
 
 #[cfg(test)]
-#[cfg(feature = "replica")]
 mod tests;

@@ -334,7 +334,9 @@ impl Kv {
                 granted => granted?,
             };
             let cluster = kv.client.cluster();
-            if cluster.is_none_or(|cluster| self.client.knows_apart(granted.id, cluster)) {
+            if cluster
+                .is_none_or(|cluster| self.client.record_number_if_unambiguous(granted.id, cluster))
+            {
                 return Ok(granted);
             }
             kv.write(&Command::Revoke { lease: granted.id }).await?;

@@ -201,7 +201,7 @@ impl Log {
         }
         let client = clients[at].get_or_insert_with(|| {
             let local = self.local.get(at).cloned();
-            let client = Client::beginning_at(&self.node, service(group), local);
+            let client = Client::with_local_replica(&self.node, service(group), local);
             client.with_timeout(self.timeout)
         });
         client.clone()

@@ -281,7 +281,8 @@ impl Command {
     }
 
     /// Like [`encode`](Self::encode), but restricts the command to the topic with this id.
-    pub(super) fn encode_with_id(&self, id: u64) -> Result<Bytes, InvalidCommand> {
+    #[doc(hidden)]
+    pub fn encode_with_id(&self, id: u64) -> Result<Bytes, InvalidCommand> {
         let mut out = BytesMut::from(self.encode()?);
         out.put_u64_le(id);
         Ok(out.freeze())

@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::core::{Core, Message};
-use super::peers::Announced;
+use super::peers::RequiredLabel;
 use crate::id::NodeId;
 use crate::time::Time;
 
@@ -20,7 +20,7 @@ pub(crate) struct Burst {
     /// A system subject.
     pub(crate) subject: &'static str,
     /// Each peer, the label it must announce, and the start of its payload.
-    pub(crate) heads: Vec<(NodeId, Announced, Bytes)>,
+    pub(crate) heads: Vec<(NodeId, RequiredLabel, Bytes)>,
     /// The rest of the payload, shared by all peers.
     pub(crate) tail: BytesMut,
 }

@@ -15,7 +15,7 @@ use super::body::{Body, Encoded};
 use super::core::Reply;
 use super::error::RequestError;
 use super::failover::Failover;
-use super::peers::Announced;
+use super::peers::RequiredLabel;
 use super::route::{Choice, Filter};
 use super::shared::{InFlight, Shared, Ticket};
 use super::trace::Span;
@@ -38,7 +38,7 @@ pub struct Request<R> {
     pub(crate) body: Encoded,
     pub(crate) timeout: Duration,
     pub(crate) system: bool,
-    pub(crate) provided: Option<Announced>,
+    pub(crate) provided: Option<RequiredLabel>,
     pub(crate) decode: fn(Reply) -> Result<R, RequestError>,
 }
 
@@ -81,7 +81,7 @@ impl<R> Request<R> {
     }
 
     /// Sends the request only if the peer currently has this label; otherwise the error is [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so no other process gets it either.
-    pub(crate) fn provided(mut self, announced: Option<Announced>) -> Self {
+    pub(crate) fn provided(mut self, announced: Option<RequiredLabel>) -> Self {
         self.provided = announced;
         self
     }

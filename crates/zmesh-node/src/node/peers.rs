@@ -94,7 +94,7 @@ pub(crate) struct Peers {
 
 /// A label and value that a peer must announce in order to be sent a message.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Announced {
+pub(crate) struct RequiredLabel {
     pub(crate) label: Arc<str>,
     pub(crate) value: Arc<str>,
 }
@@ -268,7 +268,7 @@ impl Peers {
     }
 
     /// Whether the incarnation that a message would reach announces this label; `None` if there is no such peer.
-    pub(crate) fn announces(&self, node: &str, announced: &Announced) -> Option<bool> {
+    pub(crate) fn announces(&self, node: &str, announced: &RequiredLabel) -> Option<bool> {
         let peer = self.peers.get(node)?;
         let value = peer.labels.get(&*announced.label);
         let is_same = value.is_some_and(|value| **value == *announced.value);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::peers::{Announced, FarView, Linked, Remote};
+use super::peers::{FarView, Linked, Remote, RequiredLabel};
 use super::{Node, TickError, core};
 use crate::id::NodeId;
 use crate::link::trust::NotDialed;
@@ -28,7 +28,7 @@ impl Node {
     pub(crate) fn system_spread(
         &self,
         subject: &Subject,
-        heads: Vec<(NodeId, Announced, Bytes)>,
+        heads: Vec<(NodeId, RequiredLabel, Bytes)>,
         tail: &Bytes,
         headers: &Headers,
     ) -> Vec<Result<(), TickError>> {
@@ -36,7 +36,7 @@ impl Node {
             if core.is_stopped() {
                 return heads.iter().map(|_| Err(TickError::Stopped)).collect();
             }
-            let is_announced = |(node, announced, _): &(NodeId, Announced, Bytes)| {
+            let is_announced = |(node, announced, _): &(NodeId, RequiredLabel, Bytes)| {
                 core.peers().announces(node.as_str(), announced) == Some(true)
             };
             let there: Vec<bool> = heads.iter().map(is_announced).collect();

@@ -21,7 +21,7 @@ use super::wire::{Answer, BURST, Content, Envelope, INTEREST, Interest, MESSAGE}
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 use crate::node::{
-    Announced, Burst, Event, Events, HandlerError, Node, PUBLISH_LABEL, RequestError,
+    Burst, Event, Events, HandlerError, Node, PUBLISH_LABEL, RequestError, RequiredLabel,
     SUBSCRIBES_LABEL, TickError, WeakNode,
 };
 use crate::protocol::envelope::Subject;
@@ -64,7 +64,7 @@ struct Links {
     revision: Option<u64>,
     refreshed: Time,
     nodes: BTreeMap<NodeId, Link>,
-    announced: BTreeMap<NodeId, Announced>,
+    announced: BTreeMap<NodeId, RequiredLabel>,
 }
 
 struct Subscribing {
@@ -215,7 +215,7 @@ impl Service {
         links: &Links,
         batch: &Batch,
         from: Option<&NodeId>,
-    ) -> Option<(NodeId, Announced, Bytes)> {
+    ) -> Option<(NodeId, RequiredLabel, Bytes)> {
         let announced = links.announced.get(&batch.node)?.clone();
         Some((
             batch.node.clone(),
@@ -265,7 +265,7 @@ impl Service {
     }
 
     /// The pub/sub label of a linked node, if it supports pub/sub.
-    pub(super) fn announced(&self, node: &Node, peer: &str) -> Option<Announced> {
+    pub(super) fn announced(&self, node: &Node, peer: &str) -> Option<RequiredLabel> {
         let mut publishing = self.publishing.lock();
         self.refresh(node, self.clock.now(), &mut publishing);
         publishing.links.announced.get(peer).cloned()
@@ -476,7 +476,7 @@ fn sent(result: Result<(), TickError>) -> Result<Sent, TickError> {
 impl Links {
     fn of(node: &Node, now: Time) -> Self {
         let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
-        let revision = node.look_at_peers(|peer, labels| {
+        let revision = node.for_each_peer(|peer, labels| {
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
             // Later builds may append fields.
             let incarnation = value.split(' ').next().unwrap_or_default();
@@ -484,7 +484,7 @@ impl Links {
             let subscribes = labels.contains_key(SUBSCRIBES_LABEL);
             nodes.insert(peer.clone(), Link { incarnation: Incarnation(incarnation), subscribes });
             let label = PUBLISH_LABEL.into();
-            announced.insert(peer.clone(), Announced { label, value: value.as_str().into() });
+            announced.insert(peer.clone(), RequiredLabel { label, value: value.as_str().into() });
         });
         Self { revision: Some(revision), refreshed: now, nodes, announced }
     }

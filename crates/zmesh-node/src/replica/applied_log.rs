@@ -61,7 +61,8 @@ pub enum AppliedLogError {
 const ENTRIES_MAX: u64 = 4_096;
 
 /// A view of the Raft log up to the applied index.
-pub(super) struct LogReader<'a, L: Log> {
+#[doc(hidden)]
+pub struct LogReader<'a, L: Log> {
     pub(super) consensus: &'a Consensus<L>,
     /// The last readable index.
     pub(super) applied: u64,

@@ -129,11 +129,15 @@ impl Client {
     /// Creates a client for a node that runs a replica itself. Operations go to that replica first.
     #[cfg(feature = "replica")]
     pub fn local(node: &Node, name: &'static str, replica: &Replica) -> Self {
-        Self::beginning_at(node, name, Some(replica.clone()))
+        Self::with_local_replica(node, name, Some(replica.clone()))
     }
 
     /// Creates a client that sends operations to the local replica first, if there is one.
-    pub(crate) fn beginning_at(node: &Node, name: &'static str, local: Option<Replica>) -> Self {
+    pub(crate) fn with_local_replica(
+        node: &Node,
+        name: &'static str,
+        local: Option<Replica>,
+    ) -> Self {
         Self { local, ..Self::new(node, name) }
     }
 
@@ -481,7 +485,7 @@ impl Client {
     }
 
     /// Records which cluster assigned a number. Returns false if this client already holds the same number from another cluster; the number is then ambiguous, and the caller should request a new one.
-    pub(crate) fn knows_apart(&self, number: u64, cluster: Uuid) -> bool {
+    pub(crate) fn record_number_if_unambiguous(&self, number: u64, cluster: Uuid) -> bool {
         let mut numbers = self.shared.numbers.lock();
         let is_known_apart = *numbers.entry(number).or_insert(cluster) == cluster;
         if numbers.len() > NUMBERS_KNOWN_MAX {
@@ -491,7 +495,7 @@ impl Client {
     }
 
     /// Records which cluster assigned a number, replacing any earlier record.
-    pub(crate) fn gave(&self, number: u64, cluster: Uuid) {
+    pub(crate) fn record_number(&self, number: u64, cluster: Uuid) {
         self.shared.numbers.lock().insert(number, cluster);
     }
 

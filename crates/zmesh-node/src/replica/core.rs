@@ -364,9 +364,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.recall_promise(former);
     }
 
-    /// See [`Consensus::be_thrifty`].
-    pub(crate) fn be_thrifty(&mut self) {
-        self.consensus.be_thrifty();
+    /// See [`Consensus::enable_thrifty`].
+    pub(crate) fn enable_thrifty(&mut self) {
+        self.consensus.enable_thrifty();
     }
 
     /// See [`Consensus::promised`].
@@ -464,7 +464,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// The applied commands that are still in the log.
-    fn past(&self) -> LogReader<'_, L> {
+    #[doc(hidden)]
+    pub fn past(&self) -> LogReader<'_, L> {
         LogReader { consensus: &self.consensus, applied: self.applied }
     }
 

@@ -88,7 +88,7 @@ pub(super) async fn run<M: Machine>(
     let mut core = Core::new(setup).map_err(|error| Stopped::new(cause(&error), &error))?;
     core.set_synced(store.mode() == SyncMode::Always);
     core.recall_promise(former);
-    core.be_thrifty();
+    core.enable_thrifty();
     let cached_status = (core.status(), Time::ZERO);
     let subject = operation::frames_subject(name);
     // A replica has only one driver, so these cells are still empty.

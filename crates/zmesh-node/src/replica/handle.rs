@@ -318,8 +318,8 @@ impl Replica {
     #[doc(hidden)]
     pub fn durations(&self) -> [Durations; 3] {
         let timings = &self.handle.shared.timings;
-        let syncs = timings.syncs.get().map(|syncs| syncs.so_far()).unwrap_or_default();
-        [timings.commits.so_far(), syncs, timings.elections.so_far()]
+        let syncs = timings.syncs.get().map(|syncs| syncs.totals()).unwrap_or_default();
+        [timings.commits.totals(), syncs, timings.elections.totals()]
     }
 
     /// Waits until the replica has stopped, and returns the reason.

@@ -21,7 +21,7 @@ pub(super) fn preferred_leaders(node: &Node) -> Vec<NodeId> {
     let (own, mut preferred) = (node.labels(), Vec::new());
     let wanted = own.get(LEADER_ZONE_LABEL);
     if wanted.is_some() && wanted != own.get(ZONE_LABEL) {
-        node.look_at_peers(|peer, labels| {
+        node.for_each_peer(|peer, labels| {
             let agrees = labels.get(LEADER_ZONE_LABEL).or(wanted) == wanted;
             if agrees && labels.get(ZONE_LABEL) == wanted {
                 preferred.push(peer.clone());

@@ -308,8 +308,12 @@ impl Forwarder {
             Some(leader) if leader != *self.node.id() && !direct => {
                 let subject = self.operation.subject(self.name) + ".direct";
                 let announced = self.shared.announced(self.name);
-                let sent =
-                    self.node.system_tick_provided(&leader, &subject, &bytes, announced.as_ref());
+                let sent = self.node.system_tick_if_announced(
+                    &leader,
+                    &subject,
+                    &bytes,
+                    announced.as_ref(),
+                );
                 sent.map_err(|_| ReplicaError::NotLeader { leader: Some(leader) })
             }
             Some(_) | None => {
@@ -367,7 +371,7 @@ impl Forwarder {
     async fn find_labeled_leader(&self) -> Option<NodeId> {
         let (role, announced) = (role_label(self.name), self.shared.announced(self.name)?);
         let mut leader = None;
-        self.node.look_at_peers(|node, labels| {
+        self.node.for_each_peer(|node, labels| {
             let is_ours = labels.get(&*announced.label).is_some_and(|it| **it == *announced.value);
             if is_ours && labels.get(&role).is_some_and(|role| role == "leader") {
                 leader = Some(node.clone());

@@ -19,7 +19,7 @@ use super::status::{InSync, Status};
 use super::ticket::Ticket;
 use crate::consensus::Role;
 use crate::id::NodeId;
-use crate::node::Announced;
+use crate::node::RequiredLabel;
 use crate::node::trace::Span;
 use crate::replica::submission::CommandId;
 use crate::time::histogram::Histogram;
@@ -283,9 +283,9 @@ impl Shared {
     }
 
     /// The label that replicas of this cluster announce, once it has formed.
-    pub(super) fn announced(&self, name: &str) -> Option<Announced> {
+    pub(super) fn announced(&self, name: &str) -> Option<RequiredLabel> {
         let value = self.cluster.get()?.to_string().into();
-        Some(Announced { label: labels::cluster_label(name).into(), value })
+        Some(RequiredLabel { label: labels::cluster_label(name).into(), value })
     }
 
     fn not_formed(&self) -> ReplicaError {

@@ -26,7 +26,7 @@ pub(super) async fn successor(node: &Node, name: &str, cluster: Uuid) -> Uuid {
     let mut found = None;
     loop {
         // Scan all peers at the start and after missed events.
-        node.look_at_peers(|_, labels| found = found.or_else(|| successor(labels)));
+        node.for_each_peer(|_, labels| found = found.or_else(|| successor(labels)));
         while found.is_none() {
             match events.next().await {
                 Ok(Some(Event::PeerJoined { peer, .. })) => found = successor(&peer.labels),
@@ -46,11 +46,11 @@ pub(super) async fn successor(node: &Node, name: &str, cluster: Uuid) -> Uuid {
 mod tests {
     use std::time::Duration;
 
-    use super::*;
-    use crate::error::ErrorCode;
-    use crate::kv::Kv;
-    use crate::replica::StopCause;
-    use crate::testing::TestCluster;
+    use uuid::Uuid;
+    use zmesh::ErrorCode;
+    use zmesh::kv::Kv;
+    use zmesh::replica::StopCause;
+    use zmesh::testing::TestCluster;
 
     /// An operator force-recovers the cluster, and then the old members return, possibly with a quorum. Clients must not be served by both clusters.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -186,7 +186,7 @@ impl Work {
         if !std::mem::replace(&mut self.has_checked_space, true) {
             // Always reserve space for a snapshot, which allows the log to be compacted.
             store.leave_free(core.next_snapshot_bytes_max());
-            if store.needs_room() {
+            if store.needs_space() {
                 return Some(Next::OnDisk(Task::CheckSpace));
             }
         }

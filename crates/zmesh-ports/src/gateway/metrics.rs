@@ -273,7 +273,7 @@ fn durations(mesh: &Mesh, text: &mut Text) {
 fn requests(traffic: &Traffic, text: &mut Text) {
     let help = "Time from a request over HTTP to its answer.";
     let mut times = text.histogram("zmesh_http_request_duration_seconds", help);
-    for ((method, route, status), found) in traffic.so_far() {
+    for ((method, route, status), found) in traffic.totals() {
         let status = status.to_string();
         let labels = [("method", method), ("route", route), ("status", status.as_str())];
         times.durations(&labels, &found);

@@ -26,8 +26,8 @@ impl<K: Copy + Ord> Traffic<K> {
     }
 
     /// What was counted so far.
-    pub(crate) fn so_far(&self) -> BTreeMap<K, Durations> {
-        self.0.lock().iter().map(|(kind, times)| (*kind, times.so_far())).collect()
+    pub(crate) fn totals(&self) -> BTreeMap<K, Durations> {
+        self.0.lock().iter().map(|(kind, times)| (*kind, times.totals())).collect()
     }
 }
 
@@ -41,7 +41,7 @@ mod tests {
         for (kind, millis) in [("GET", 1), ("PUT", 5), ("GET", 60_000)] {
             traffic.count(kind, Duration::from_millis(millis));
         }
-        let sums = traffic.so_far().into_iter().map(|(kind, found)| (kind, found.sum));
+        let sums = traffic.totals().into_iter().map(|(kind, found)| (kind, found.sum));
         assert_eq!(sums.collect::<Vec<_>>(), [("GET", 60.001), ("PUT", 0.005)]);
     }
 }

@@ -17,12 +17,12 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::problem::Problem;
 use super::wire::{Decode, Decoded};
 use crate::error::{Effect, ErrorCode};
 use crate::listen::Quota;
 use crate::listen::traffic;
 use crate::listen::write_timeout::WriteTimeout;
+use crate::problem::Problem;
 use crate::time::Clock;
 #[cfg(feature = "http")]
 use crate::time::histogram::Durations;
@@ -117,7 +117,7 @@ impl Traffic {
     /// Requests so far, by their name and what came of them.
     #[cfg(feature = "http")]
     pub(crate) fn requests(&self) -> BTreeMap<(&'static str, &'static str), Durations> {
-        self.0.requests.so_far()
+        self.0.requests.totals()
     }
 }
 

@@ -7,8 +7,8 @@ mod wire;
 pub use wire::{Decoder, Replies, Request};
 
 use super::connection::Protocol;
-use crate::problem::Problem;
 use crate::kv::Kv;
+use crate::problem::Problem;
 
 /// What a client gets for a key without a value.
 const NOT_FOUND: &str = "Key not found";

@@ -13,11 +13,11 @@ mod wire;
 pub use wire::{Answer, Code, Decoder, Request};
 
 use super::connection::Protocol;
-use crate::problem::Problem;
 use crate::error::{Effect, ErrorCode};
 use crate::host::Host;
 use crate::log::{Log, ReadLimits, Record, Topic, group_of};
 use crate::node::Node;
+use crate::problem::Problem;
 use crate::replica::Replica;
 use crate::transport::Address;
 
@@ -118,9 +118,9 @@ impl Protocol for Service {
 }
 
 /// Tells other nodes where this one serves the packets, until it is dropped.
-pub(super) struct Announced(Node);
+pub(super) struct RequiredLabel(Node);
 
-impl Announced {
+impl RequiredLabel {
     pub(super) fn new(node: &Node, address: SocketAddr) -> Self {
         let host = match node.address() {
             // Every interface is no place to go to; where peers dial the node is.
@@ -133,7 +133,7 @@ impl Announced {
     }
 }
 
-impl Drop for Announced {
+impl Drop for RequiredLabel {
     fn drop(&mut self) {
         self.0.set_system_label(LABEL, None);
     }

@@ -455,8 +455,7 @@ impl SendQueues {
     }
 
     /// The number of queues, joined or not.
-    #[cfg(test)]
-    pub(crate) fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.queues.len()
     }
 

@@ -60,11 +60,7 @@ impl TickCounts {
 
     /// Resumes the count of a returning peer; a new incarnation starts from zero.
     #[doc(hidden)]
-    pub fn take(
-        &mut self,
-        peer: &(NodeId, Direction),
-        incarnation: Incarnation,
-    ) -> TickCount {
+    pub fn take(&mut self, peer: &(NodeId, Direction), incarnation: Incarnation) -> TickCount {
         let kept = self.0.remove(peer).filter(|(known, _)| *known == incarnation);
         kept.map(|(_, tick_count)| tick_count).unwrap_or_default()
     }

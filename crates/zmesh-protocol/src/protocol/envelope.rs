@@ -202,7 +202,7 @@ impl Envelope {
 
     /// The unverified id of the request at the start of `bytes`; `None` if it is not a request.
     #[doc(hidden)]
-    pub fn begun_request(bytes: &[u8]) -> Option<RequestId> {
+    pub fn partial_request_id(bytes: &[u8]) -> Option<RequestId> {
         let header = Header::parse(bytes).ok()?;
         (header.kind == Kind::Request.number()).then_some(header.request)
     }

@@ -89,7 +89,7 @@ impl Outbox {
 impl<L: Log> Consensus<L> {
     /// Enables delaying messages that no quorum needs. The owner must honor [`Self::poll_timeout`].
     #[doc(hidden)]
-    pub fn be_thrifty(&mut self) {
+    pub fn enable_thrifty(&mut self) {
         self.outbox.is_thrifty = true;
     }
 

@@ -34,8 +34,9 @@ pub struct Offer {
 }
 
 impl Offer {
-    #[cfg(test)]
-    pub(crate) fn new(from: u64, snapshot: Snapshot) -> Self {
+    /// An offer without a Raft message, for tests of the transfer.
+    #[doc(hidden)]
+    pub fn new(from: u64, snapshot: Snapshot) -> Self {
         Self { from, snapshot, message: Message::default() }
     }
 }

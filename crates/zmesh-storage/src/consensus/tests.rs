@@ -579,12 +579,3 @@ fn late_member_catches_up_from_the_log_without_a_snapshot() {
     assert_eq!((late.lag, late.state), (0, FollowerState::Replicating));
     assert!(group.at(leader).consensus.node.store().snapshot(0, 4).is_err());
 }
-
-/// The driver may move a replica between threads.
-#[test]
-fn consensus_can_be_sent_to_another_thread() {
-    fn sendable<T: Send>() {}
-    sendable::<Consensus<crate::replica::SharedLog>>();
-    sendable::<crate::replica::Core<crate::kv::KvMachine, u64>>();
-    sendable::<crate::replica::Store>();
-}

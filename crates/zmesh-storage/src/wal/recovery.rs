@@ -533,8 +533,7 @@ mod tests {
     #[test]
     fn mid_log_damage_is_never_treated_as_a_torn_tail() {
         (0..200).for_each(damage_is_never_truncated);
-        let caught =
-            (0..20).any(|seed| breaks(|| damage_is_never_truncated(seed)));
+        let caught = (0..20).any(|seed| breaks(|| damage_is_never_truncated(seed)));
         assert!(caught, "the mutant that truncates any damage was not caught");
     }
 }

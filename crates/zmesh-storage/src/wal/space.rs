@@ -24,7 +24,7 @@ impl Wal {
 
     /// Whether the last allocation failed or the active segment is nearly full.
     #[doc(hidden)]
-    pub fn needs_room(&self) -> bool {
+    pub fn needs_space(&self) -> bool {
         !self.has_space || self.free_bytes() < self.low_water_bytes()
     }
 
@@ -35,7 +35,7 @@ impl Wal {
     /// [`WalError::Poisoned`]: a write or sync failed.
     pub fn find_room(&mut self) -> Result<bool, WalError> {
         self.check_not_poisoned()?;
-        if self.needs_room() {
+        if self.needs_space() {
             match self.rotate(0) {
                 Ok(()) | Err(WalError::NoSpace { .. }) => {}
                 Err(error) => return Err(error),

@@ -63,11 +63,7 @@ impl Wal {
     ///
     /// As [`sync`](Self::sync).
     #[doc(hidden)]
-    pub fn synced(
-        &mut self,
-        unsynced: &Unsynced,
-        result: io::Result<()>,
-    ) -> Result<(), WalError> {
+    pub fn synced(&mut self, unsynced: &Unsynced, result: io::Result<()>) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         if let Err(error) = result {
             let error = WalError::io("sync", &self.active().path)(error);

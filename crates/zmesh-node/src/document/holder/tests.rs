@@ -1,22 +1,15 @@
 //! Holders and the real machine of the store, with everything between them in the hands of the test.
 
 use serde_json::json;
+use zmesh::kv::KvMachine;
+use zmesh::replica::{Effects, Machine, NoAppliedLog};
 
 use super::*;
 use crate::document::patch::read;
 use crate::kv::{
-    Command, EventQuery, KvMachine, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query,
-    Response, Selection, StepResult,
+    Command, EventQuery, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Response,
+    Selection, StepResult,
 };
-use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine};
-
-struct NoAppliedLog;
-
-impl AppliedLog for NoAppliedLog {
-    fn commands(&self, _: u64, _: u64) -> Result<AppliedCommands, AppliedLogError> {
-        Err(AppliedLogError::Forgotten { first: u64::MAX })
-    }
-}
 
 #[derive(Default)]
 struct Store {

@@ -219,7 +219,7 @@ impl Kv {
         let settled = kv.txn().when(Condition::absent(key.clone())).then(set).await?;
         let fence = Fence { key, token: settled.revision };
         if let Some(cluster) = kv.client.cluster() {
-            kv.client.gave(fence.token, cluster);
+            kv.client.record_number(fence.token, cluster);
         }
         let guard = Guard { kv, name: name.to_owned(), fence, keeper };
         if settled.unmet.is_some() { Err(guard.loss()) } else { Ok(guard) }

@@ -183,7 +183,8 @@ impl Query {
     }
 
     /// Like [`encode`](Self::encode), but for a read that requests record headers.
-    pub(in crate::log) fn encode_with_headers(&self) -> Result<Bytes, InvalidCommand> {
+    #[doc(hidden)]
+    pub fn encode_with_headers(&self) -> Result<Bytes, InvalidCommand> {
         let mut out = BytesMut::from(self.encode()?);
         out.put_u8(WITH_HEADERS);
         Ok(out.freeze())
@@ -191,9 +192,7 @@ impl Query {
 
     /// Like [`decode`](Self::decode), but also returns whether record headers were requested.
     #[doc(hidden)]
-    pub fn decode_with_headers(
-        bytes: &Bytes,
-    ) -> Result<(Self, bool), InvalidCommand> {
+    pub fn decode_with_headers(bytes: &Bytes) -> Result<(Self, bool), InvalidCommand> {
         match (Self::decode(bytes), &bytes[..]) {
             (Err(_), [READ, read @ .., WITH_HEADERS]) => {
                 Ok((Self::decode(&bytes.slice(..=read.len()))?, true))

@@ -39,7 +39,8 @@ pub enum Refusal {
 
 impl Refusal {
     /// All variants.
-    pub(super) const ALL: [Self; 9] = [
+    #[doc(hidden)]
+    pub const ALL: [Self; 9] = [
         Self::Differs,
         Self::Full,
         Self::InvalidName,

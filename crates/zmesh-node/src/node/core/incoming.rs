@@ -92,7 +92,7 @@ impl<T> Core<T> {
                     ),
                 };
                 self.counters.reject(reason);
-                if let Some(request) = Envelope::begun_request(&begin) {
+                if let Some(request) = Envelope::partial_request_id(&begin) {
                     self.reply_error(now, route, request, code, &message);
                 }
             }

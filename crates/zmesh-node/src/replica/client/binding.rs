@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::id::NodeId;
 use crate::member::LEVEL_MIN;
-use crate::node::Announced;
+use crate::node::RequiredLabel;
 use crate::protocol::system::Labels;
 use crate::replica::error::ClientError;
 use crate::replica::{labels, levels, successor};
@@ -79,7 +79,7 @@ pub(super) struct Route {
     /// Their cluster. `None` if it has not formed, which their responses will report.
     pub(super) cluster: Option<Uuid>,
     /// The label that a replica must have to receive a request.
-    pub(super) announced: Option<Announced>,
+    pub(super) announced: Option<RequiredLabel>,
     /// The highest feature level that one of them announces as agreed.
     pub(super) level: u32,
     /// The newest feature level that all of them support. Other members may not support it.
@@ -113,8 +113,8 @@ impl LabelNames {
     }
 
     /// The label that a replica of a cluster has.
-    pub(super) fn announced(&self, cluster: Uuid) -> Announced {
-        Announced { label: Arc::clone(&self.cluster), value: cluster.to_string().into() }
+    pub(super) fn announced(&self, cluster: Uuid) -> RequiredLabel {
+        RequiredLabel { label: Arc::clone(&self.cluster), value: cluster.to_string().into() }
     }
 
     /// The cluster that a replica announces.

@@ -110,7 +110,7 @@ impl Client {
         }
         let mut seen = Vec::new();
         let revision =
-            self.node.look_at_peers(|node, labels| seen.extend(self.labels.read(node, labels)));
+            self.node.for_each_peer(|node, labels| seen.extend(self.labels.read(node, labels)));
         binding.decide(self.clock.now(), (revision, &seen), &self.labels)
     }
 
@@ -147,7 +147,7 @@ impl Client {
     /// The cluster that a replica announces.
     fn cluster_of(&self, replica: &NodeId) -> Option<Uuid> {
         let mut cluster = None;
-        self.node.look_at_peers(|node, labels| {
+        self.node.for_each_peer(|node, labels| {
             if node == replica {
                 cluster = self.labels.cluster(labels);
             }

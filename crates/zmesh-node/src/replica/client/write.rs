@@ -39,7 +39,7 @@ impl Client {
         let replica = route.choose().ok_or(ClientError::NoReplica)?;
         let (subject, announced) =
             (Operation::Command.subject(self.name), route.announced.as_ref());
-        match self.node.system_tick_provided(replica, &subject, &bytes, announced) {
+        match self.node.system_tick_if_announced(replica, &subject, &bytes, announced) {
             Ok(()) => Ok(replica.clone()),
             Err(error) => {
                 Err(ClientError::Refused { code: error.code(), message: error.to_string() })
@@ -208,7 +208,9 @@ impl Client {
             let Some(Outcome::Done { index, .. }) = Outcome::decode(&applied.response) else {
                 return Err(ClientError::InvalidAnswer { node }.without_effect());
             };
-            if let Some(cluster) = cluster.filter(|cluster| self.knows_apart(index, *cluster)) {
+            if let Some(cluster) =
+                cluster.filter(|cluster| self.record_number_if_unambiguous(index, *cluster))
+            {
                 let session = Arc::new(Sequencer::new(cluster, index));
                 *self.shared.session.lock() = Some(Arc::clone(&session));
                 return Ok(session);

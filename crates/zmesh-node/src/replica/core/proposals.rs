@@ -88,7 +88,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             Err(error) => {
                 for operation in queued {
                     self.command_bytes -= operation.size;
-                    let error = match error == ProposeError::NotLeader { true => self.not_leader(), false => ReplicaError::ProposalsFull };
+                    let error = match error == ProposeError::NotLeader {
+                        true => self.not_leader(),
+                        false => ReplicaError::ProposalsFull,
+                    };
                     self.answer(operation.ticket, Err(error));
                 }
             }

@@ -24,7 +24,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Like [`read`](Self::read), for a client that checks the terms of `followers` itself. If they form a majority with this leader, the read completes immediately with the level `leader`, and is valid if they are in its term. Otherwise it is a regular read.
-    pub(crate) fn read_in_parallel(
+    #[doc(hidden)]
+    pub fn read_in_parallel(
         &mut self,
         followers: &[u64],
         query: Bytes,

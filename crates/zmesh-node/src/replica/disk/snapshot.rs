@@ -190,7 +190,8 @@ impl SnapshotFiles {
     /// # Errors
     ///
     /// [`SnapshotError`]: there is no such file, or it is damaged.
-    pub(crate) fn inspect(&self, point: Point) -> Result<Snapshot, SnapshotError> {
+    #[doc(hidden)]
+    pub fn inspect(&self, point: Point) -> Result<Snapshot, SnapshotError> {
         let path = self.final_path(point);
         let (found, sums) = self.check(&path)?;
         if found.point != point {

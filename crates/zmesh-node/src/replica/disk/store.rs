@@ -188,7 +188,8 @@ impl Store {
 
     /// Whether unsynced writes have to be synced now: the interval has passed since the first call that found
     /// some. A driver calls this in every turn.
-    pub(crate) fn sync_due(&mut self, now: Time) -> bool {
+    #[doc(hidden)]
+    pub fn sync_due(&mut self, now: Time) -> bool {
         if !self.wal.lock().has_unsynced() {
             self.unsynced_since = None;
             return false;
@@ -238,7 +239,8 @@ impl Store {
     }
 
     /// Creates a writer for use on another thread.
-    pub(crate) fn writer(&self) -> Writer {
+    #[doc(hidden)]
+    pub fn writer(&self) -> Writer {
         let (wal, syncs) = (Arc::clone(&self.wal), Arc::clone(&self.syncs));
         Writer { wal, files: self.files.clone(), mode: self.mode, syncs }
     }
@@ -284,8 +286,8 @@ impl Store {
     }
 
     /// Whether [`Self::find_room`] has work to do.
-    pub(crate) fn needs_room(&self) -> bool {
-        self.wal.lock().needs_room()
+    pub(crate) fn needs_space(&self) -> bool {
+        self.wal.lock().needs_space()
     }
 
     /// Reserves the space for [`Self::begin_after`], so that it cannot fail for lack of it.

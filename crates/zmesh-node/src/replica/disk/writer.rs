@@ -32,7 +32,8 @@ const _: () = assert!(FEATURE_LEVEL == FORMAT_VERSION);
 
 /// The write handle to a replica's WAL.
 #[derive(Clone, Debug)]
-pub(crate) struct Writer {
+#[doc(hidden)]
+pub struct Writer {
     pub(crate) wal: Arc<Mutex<Wal>>,
     pub(crate) files: SnapshotFiles,
     pub(crate) mode: SyncMode,
@@ -94,7 +95,8 @@ impl Writer {
     }
 
     /// Syncs everything that was written.
-    pub(crate) fn sync(&self) -> Result<(), StoreError> {
+    #[doc(hidden)]
+    pub fn sync(&self) -> Result<(), StoreError> {
         let mut wal = self.wal.lock();
         Ok(self.timed(|| wal.sync())?)
     }

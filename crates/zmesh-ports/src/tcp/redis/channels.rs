@@ -14,10 +14,10 @@ use crate::kv::redis::args::Args;
 use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, Reply};
 use crate::node::Node;
+use crate::problem::Problem;
 use crate::protocol::envelope::Format;
 use crate::protocol::json::to_json;
 use crate::publish::Subscription;
-use crate::problem::Problem;
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
 /// Messages, and their bytes, that may wait for one subscription.

@@ -16,8 +16,8 @@ use crate::kv::redis::commands::stream_id::{Id, Reading, interval};
 use crate::kv::redis::reply::{Error, OK, Reply, require};
 use crate::log::groups::{self, Group, GroupError, GroupOptions, Receipt, Start, Verdict};
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, WithHeaders};
-use crate::protocol::headers::Headers;
 use crate::problem::Problem;
+use crate::protocol::headers::Headers;
 
 const PREFIX: &[u8] = b"zmesh:";
 const FIELDS: (&str, &str) = ("content-type", "application/redis-fields+json");
@@ -68,8 +68,8 @@ impl Topics {
     }
 
     pub(super) async fn run(&self, name: &str, args: &mut Args<'_>) -> Result<Reply, Error> {
- self.execute(name, args).await.map_err(|Failure(error)| error)
-}
+        self.execute(name, args).await.map_err(|Failure(error)| error)
+    }
 
     async fn execute(&self, name: &str, args: &mut Args<'_>) -> Answer {
         match name {

@@ -79,11 +79,7 @@ impl Group {
 
     /// Settles a delivery with the given verdict.
     #[doc(hidden)]
-    pub async fn settle(
-        &self,
-        receipt: Receipt,
-        verdict: Verdict,
-    ) -> Result<(), GroupError> {
+    pub async fn settle(&self, receipt: Receipt, verdict: Verdict) -> Result<(), GroupError> {
         let Receipt { member, delivery, record: Bookmark { origin, offset } } = receipt;
         let group = self.topic().pinned_to(Some(origin)).await?.group(self.name());
         match group.settle_all(member, verdict, vec![Settlement { offset, delivery }]).await?[..] {

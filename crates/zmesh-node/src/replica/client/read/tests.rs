@@ -7,7 +7,6 @@ use crate::keys::Role;
 use crate::node::Node;
 use crate::node::route::Filter;
 use crate::replica::labels;
-use crate::testing::TestCluster;
 
 const TERM: u64 = 5;
 const LONG: Duration = Duration::from_secs(60);
@@ -82,8 +81,10 @@ async fn leader_of_an_earlier_release_is_asked_as_usual() {
 /// Otherwise reads would silently take two round trips.
 #[tokio::test]
 async fn real_replicas_confirm_a_parallel_read() {
-    let cluster = TestCluster::start(3).await.unwrap();
-    let kv = cluster.kv().with_timeout(LONG);
+    let cluster = zmesh::testing::TestCluster::start(3).await.unwrap();
+    let addresses = (0..3).map(|number| cluster.node(number).address().unwrap());
+    let node = addresses.fold(Node::builder("reader"), |builder, it| builder.connect(it));
+    let kv = crate::kv::Kv::new(&node.start().unwrap()).with_timeout(LONG);
     kv.set("k", "v").await.unwrap();
     let (client, query) = (kv.client(), crate::kv::Query::State.encode().unwrap());
     let deadline = client.clock.now() + LONG;

@@ -107,10 +107,7 @@ impl<'a> Args<'a> {
 
     /// Parses an optional trailing argument.
     #[doc(hidden)]
-    pub fn optional<T>(
-        &mut self,
-        read: impl FnOnce(&mut Self) -> Answer<T>,
-    ) -> Answer<Option<T>> {
+    pub fn optional<T>(&mut self, read: impl FnOnce(&mut Self) -> Answer<T>) -> Answer<Option<T>> {
         (!self.is_empty()).then(|| read(self)).transpose()
     }
 

@@ -109,9 +109,9 @@ impl Model {
         operation: &Operation,
     ) -> Option<StepResult> {
         // The state if the transaction committed at this point.
-        let mut so_far = self.clone();
-        so_far.make(index, draft.clone());
-        let keys = so_far.now();
+        let mut totals = self.clone();
+        totals.make(index, draft.clone());
+        let keys = totals.now();
         let previous = |key: &Bytes, wanted: &bool| keys.get(key).cloned().filter(|_| *wanted);
         Some(match operation {
             Operation::Add { key, delta } => {
