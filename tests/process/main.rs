@@ -10,6 +10,7 @@ mod demo;
 mod document;
 mod kv;
 mod linearizable;
+mod manual;
 mod operations;
 mod otlp;
 mod released;

@@ -365,7 +365,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// See [`Consensus::enable_thrifty`].
-    pub(crate) fn enable_thrifty(&mut self) {
+    #[doc(hidden)]
+    pub fn enable_thrifty(&mut self) {
         self.consensus.enable_thrifty();
     }
 

@@ -375,8 +375,8 @@ fn closed_links_leave_no_state() {
         world.nodes[0].core.disconnect(world.now, &address);
         world.run_for(1.0);
         assert!(world.peers(0).is_empty() && world.peers(1).is_empty(), "the goodbye is received");
-        assert_eq!(world.nodes[0].core.queues().len(), 0);
-        assert_eq!(world.nodes[1].core.queues().len(), 0);
+        assert_eq!(world.nodes[0].core.queues().count(), 0);
+        assert_eq!(world.nodes[1].core.queues().count(), 0);
         world.connect(0, 1);
         world.settle();
         assert_eq!(world.peers(0), ["b"]);
