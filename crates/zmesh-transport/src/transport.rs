@@ -34,6 +34,7 @@ pub mod native;
 mod refusal_log;
 mod report;
 mod resolving;
+mod run_queue;
 mod wakers;
 
 pub use address::{Address, InvalidAddress};

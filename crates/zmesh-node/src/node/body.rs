@@ -51,3 +51,30 @@ impl Body {
         Message { subject, format, payload, headers, needs_headers, system }
     }
 }
+
+/// Defines the header methods of a builder that has the field `body: Encoded`.
+macro_rules! header_methods {
+    () => {
+        /// Adds a header, which the handler reads from [`Peer::headers`](crate::node::Peer::headers). A peer that runs an earlier release receives the message without headers, unless they are [required](Self::require_headers).
+        ///
+        /// A malformed name, a value with control characters, or more than 64 headers or 8 KiB makes the call fail with `Invalid`, and nothing is sent.
+        ///
+        /// ```
+        /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RequestError> {
+        /// let total: u64 = node.request("adder", "math.sum", &[1, 2]).header("tenant", "a").await?;
+        /// # Ok(()) }
+        /// ```
+        pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
+            self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
+            self
+        }
+
+        /// Sends the message only to a peer that supports headers. Otherwise the call fails with `NoHeaders`, and nothing is sent.
+        pub fn require_headers(mut self) -> Self {
+            self.body = self.body.map(Body::needing_headers);
+            self
+        }
+    };
+}
+
+pub(super) use header_methods;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::body::{Body, Encoded};
+use super::body::{Body, Encoded, header_methods};
 use super::core::Reply;
 use super::error::RequestError;
 use super::failover::Failover;
@@ -51,28 +51,7 @@ impl<R> Request<R> {
         self
     }
 
-    /// Sends a header with the request, which the handler finds in [`Peer::headers`](crate::node::Peer::headers). A peer
-    /// with an earlier release of zmesh gets the request without headers, unless they are
-    /// [required](Self::require_headers).
-    ///
-    /// A malformed name, a value with control characters, or more than 64 headers or 8 KiB is an [error](RequestError::Invalid), and nothing is sent.
-    ///
-    /// ```
-    /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RequestError> {
-    /// let total: u64 = node.request("adder", "math.sum", &[1, 2]).header("tenant", "a").await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
-        self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
-        self
-    }
-
-    /// Sends the request only to a peer that understands headers; otherwise the error is
-    /// [`RequestError::NoHeaders`], and nothing is sent.
-    pub fn require_headers(mut self) -> Self {
-        self.body = self.body.map(Body::needing_headers);
-        self
-    }
+    header_methods!();
 
     /// Returns the reply without decoding it, whatever its format.
     pub fn undecoded(self) -> Request<Undecoded> {

@@ -1,6 +1,7 @@
 //! Errors of starting and of using a node.
 
 use std::error::Error;
+use std::fmt;
 use std::time::Duration;
 
 use crate::error::{Effect, ErrorCode};
@@ -124,57 +125,67 @@ impl RequestError {
 }
 
 /// Why a tick was not sent.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum TickError {
     /// Our own queue to the peer is full.
-    #[error("too many messages are pending for {peer}")]
     Full {
         /// The peer.
         peer: NodeId,
     },
     /// The payload cannot be encoded, is larger than the limit, or the subject is not allowed.
-    #[error("invalid tick: {0}")]
     Invalid(InvalidMessage),
     /// The tick [requires](crate::node::TickWait::require_headers) headers, and the peer runs an earlier release, which
     /// does not understand them.
-    #[error("{peer} runs an earlier release, without headers: update it, or do not require them")]
     NoHeaders {
         /// The peer.
         peer: NodeId,
     },
     /// No joined peer matches the filter.
-    #[error("no joined peer matches the filter ({ONLY_DIAL})")]
     NoNodesMatchFilter,
     /// No joined peer has this id.
-    #[error("{peer} has not joined ({ONLY_DIAL})")]
     NoPeer {
         /// The requested id.
         peer: String,
     },
     /// This node has stopped.
-    #[error("this node has stopped")]
     Stopped,
 }
 
 impl TickError {
     /// The stable code of this error.
     pub fn code(&self) -> ErrorCode {
-        match self {
-            Self::Full { .. } => ErrorCode::WouldBlock,
-            Self::Invalid(invalid) => invalid.code(),
-            Self::NoHeaders { .. } => ErrorCode::Refused,
-            Self::NoNodesMatchFilter => ErrorCode::NoNodesMatchFilter,
-            Self::NoPeer { .. } => ErrorCode::NodeNotFound,
-            Self::Stopped => ErrorCode::ShuttingDown,
-        }
+        self.as_request_error().code()
     }
 
     /// Whether the same tick may succeed later.
     pub fn is_retryable(&self) -> bool {
         self.code().is_retryable()
     }
+
+    /// The same failure for a request, which defines the code and the message.
+    fn as_request_error(&self) -> RequestError {
+        match self.clone() {
+            Self::Full { peer } => RequestError::Full { peer },
+            Self::Invalid(invalid) => RequestError::Invalid(invalid),
+            Self::NoHeaders { peer } => RequestError::NoHeaders { peer },
+            Self::NoNodesMatchFilter => RequestError::NoNodesMatchFilter,
+            Self::NoPeer { peer } => RequestError::NoPeer { peer },
+            Self::Stopped => RequestError::Stopped,
+        }
+    }
 }
+
+impl fmt::Display for TickError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Self::Invalid(invalid) = self {
+            return write!(f, "invalid tick: {invalid}");
+        }
+        self.as_request_error().fmt(f)
+    }
+}
+
+impl Error for TickError {}
 
 /// Why a message cannot be sent.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

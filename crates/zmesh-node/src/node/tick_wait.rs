@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 
 use super::Node;
-use super::body::{Body, Encoded};
+use super::body::{Body, Encoded, header_methods};
 use super::core::{FLOW_CONTROL_PREFIX, Message};
 use super::error::{RequestError, TickError};
 use super::shared::{Shared, Ticket};
@@ -67,17 +67,7 @@ impl TickWait {
         self
     }
 
-    /// Sends a header with the tick, as [`Request::header`](crate::node::Request::header) does.
-    pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
-        self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
-        self
-    }
-
-    /// Sends the tick only to a peer that understands headers; otherwise the error is [`TickError::NoHeaders`].
-    pub fn require_headers(mut self) -> Self {
-        self.body = self.body.map(Body::needing_headers);
-        self
-    }
+    header_methods!();
 
     async fn send(self) -> Result<(), TickError> {
         let Self { shared, to, subject, body, timeout } = self;

@@ -8,7 +8,7 @@
 //!
 //! `inproc` connections are not counted as accepted or failed, because libzmq reports neither.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ use receive::Receiver;
 pub use limits::check_descriptors;
 
 use super::report::Reports;
-use super::wakers::Woken;
+use super::run_queue::{self, Polled, RunQueue, Step};
 use super::{
     Address, BindError, Counters, DialError, Event, LinkId, Options, Report, Route, RoutingId,
     SendError, Transport,
@@ -51,10 +51,6 @@ pub fn version() -> (String, bool) {
     (format!("{major}.{minor}.{patch}"), zmq::has("curve").unwrap_or(false))
 }
 
-/// Messages received from one socket before moving to the next.
-const BURST: u32 = 32;
-/// Steps without an event before the caller's task yields, so that dropped messages cannot monopolize it.
-const STEPS_MAX: u32 = 1_024;
 /// Retry interval for a full downstream route; a ROUTER cannot report which peer became writable.
 const RETRY: Duration = Duration::from_millis(1);
 
@@ -76,44 +72,25 @@ pub struct ZmqTransport {
     options: Options,
     keys: Option<KeyPair>,
     allowed: Arc<AllowList>,
-    ready: Arc<Woken<Key>>,
     /// Round-robin queue of keys that may have work, without duplicates.
-    queue: VecDeque<Key>,
-    /// Reusable buffer for the woken keys.
-    collected: Vec<Key>,
-    burst_left: u32,
-}
-
-/// The result of checking a link or the listener.
-enum Step {
-    /// Progress was made, and there may be more work.
-    Again,
-    /// The link must be removed after this event is reported.
-    Closed(Event),
-    /// This event has to be reported, and there may be more.
-    Event(Event),
-    /// There is nothing to do until the waker is woken.
-    Idle,
+    queue: RunQueue<Key>,
 }
 
 impl ZmqTransport {
     /// A transport without sockets.
     pub fn new(options: Options) -> Self {
-        let ready = Woken::new();
+        let queue = RunQueue::new();
         Self {
             links: BTreeMap::new(),
             listener: None,
-            retry: Retry::new(Waker::from(ready.waker(Key::Retry))),
+            retry: Retry::new(Waker::from(queue.waker(Key::Retry))),
             receiver: Receiver::new(options.message_bytes_max),
             reports: Reports::default(),
             contexts: Contexts::default(),
             options,
             keys: None,
             allowed: Arc::default(),
-            ready,
-            queue: VecDeque::new(),
-            collected: Vec::new(),
-            burst_left: BURST,
+            queue,
         }
     }
 
@@ -140,30 +117,41 @@ impl ZmqTransport {
         if let Some(scheduled) = scheduled
             && !std::mem::replace(scheduled, true)
         {
-            self.queue.push_back(key);
+            self.queue.keys.push_back(key);
         }
     }
 
-    /// Queues all woken keys.
-    fn collect_woken(&mut self) {
-        let mut collected = std::mem::take(&mut self.collected);
-        self.ready.collect(&mut collected);
-        for key in collected.drain(..) {
-            self.schedule(key, true);
-        }
-        self.collected = collected;
+    fn check_size(&self, message: &Bytes) -> Result<(), SendError> {
+        let (bytes, max) = (message.len(), self.options.message_bytes_max);
+        if bytes > max { Err(SendError::TooLarge { bytes, max }) } else { Ok(()) }
+    }
+}
+
+impl Polled for ZmqTransport {
+    type Key = Key;
+
+    fn run_queue(&mut self) -> &mut RunQueue<Key> {
+        &mut self.queue
     }
 
-    fn service(&mut self, key: Key) -> Step {
+    fn wake(&mut self, key: Key) {
+        self.schedule(key, true);
+    }
+
+    fn step(&mut self, key: Key) -> Step {
         let Self { links, listener, retry, receiver, reports, contexts, options, .. } = self;
         match key {
-            Key::Link(id) => links.get_mut(&id).map_or(Step::Idle, |link| {
+            Key::Link(id) => {
+                let Some(link) = links.get_mut(&id) else { return Step::Idle };
                 let step = link.service(contexts, options, receiver);
                 if let Some(reason) = link.failure.take() {
                     reports.push(Report::DialFailed { link: id, reason });
                 }
+                if matches!(step, Step::Closed(_)) {
+                    links.remove(&id);
+                }
                 step
-            }),
+            }
             Key::Listener => {
                 listener.as_mut().map_or(Step::Idle, |listener| listener.service(receiver))
             }
@@ -171,10 +159,7 @@ impl ZmqTransport {
         }
     }
 
-    /// Removes the first key from the queue.
-    fn finish(&mut self, key: Key) {
-        self.queue.pop_front();
-        self.burst_left = BURST;
+    fn dequeued(&mut self, key: Key) {
         match key {
             Key::Link(id) => {
                 if let Some(link) = self.links.get_mut(&id) {
@@ -189,21 +174,6 @@ impl ZmqTransport {
             Key::Retry => self.retry.scheduled = false,
         }
     }
-
-    /// Moves to the next socket at the end of a burst.
-    fn rotate(&mut self) {
-        self.burst_left -= 1;
-        if self.burst_left == 0 {
-            self.burst_left = BURST;
-            self.queue.rotate_left(1);
-            self.collect_woken();
-        }
-    }
-
-    fn check_size(&self, message: &Bytes) -> Result<(), SendError> {
-        let (bytes, max) = (message.len(), self.options.message_bytes_max);
-        if bytes > max { Err(SendError::TooLarge { bytes, max }) } else { Ok(()) }
-    }
 }
 
 impl Transport for ZmqTransport {
@@ -211,7 +181,7 @@ impl Transport for ZmqTransport {
         if let Some(listener) = &self.listener {
             return Err(BindError::AlreadyBound(listener.address().clone()));
         }
-        let waker = Waker::from(self.ready.waker(Key::Listener));
+        let waker = Waker::from(self.queue.waker(Key::Listener));
         let keys = self.keys.as_ref().map(|pair| (pair, Arc::clone(&self.allowed)));
         let listener = Listener::bind(address, &mut self.contexts, &self.options, keys, waker)
             .map_err(|reason| BindError::Refused { address: address.clone(), reason })?;
@@ -224,7 +194,7 @@ impl Transport for ZmqTransport {
     fn unbind(&mut self) {
         self.listener = None;
         self.retry.forget();
-        self.queue.retain(|key| *key != Key::Listener);
+        self.queue.keys.retain(|key| *key != Key::Listener);
     }
 
     fn dial(
@@ -247,7 +217,7 @@ impl Transport for ZmqTransport {
                 return Err(refused("the address has a key, but this node has none".into()));
             }
         };
-        let waker = self.ready.waker(Key::Link(link));
+        let waker = self.queue.waker(Key::Link(link));
         let mut new = Link::new(link, address, keys, routing_id, waker);
         new.start(&mut self.contexts, &self.options).map_err(refused)?;
         self.links.insert(link, new);
@@ -257,7 +227,7 @@ impl Transport for ZmqTransport {
 
     fn hang_up(&mut self, link: LinkId) {
         if self.links.remove(&link).is_some() {
-            self.queue.retain(|key| *key != Key::Link(link));
+            self.queue.keys.retain(|key| *key != Key::Link(link));
         }
     }
 
@@ -285,34 +255,7 @@ impl Transport for ZmqTransport {
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        for _ in 0..STEPS_MAX {
-            if self.queue.is_empty() {
-                self.collect_woken();
-            }
-            let Some(&key) = self.queue.front() else {
-                if self.ready.park(cx.waker()) {
-                    return Poll::Pending;
-                }
-                continue;
-            };
-            match self.service(key) {
-                Step::Again => self.rotate(),
-                Step::Closed(event) => {
-                    self.finish(key);
-                    if let Key::Link(id) = key {
-                        self.links.remove(&id);
-                    }
-                    return Poll::Ready(event);
-                }
-                Step::Event(event) => {
-                    self.rotate();
-                    return Poll::Ready(event);
-                }
-                Step::Idle => self.finish(key),
-            }
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        run_queue::poll(self, cx)
     }
 
     fn next_report(&mut self) -> Option<Report> {

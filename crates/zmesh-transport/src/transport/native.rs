@@ -12,7 +12,7 @@
 //!
 //! Invariants: everything that may have work is queued or has its waker registered; at most `HALF_OPEN_MAX` handshakes are incomplete, and the oldest is evicted to admit a new one.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ use wire::{Item, Role, WireError};
 
 use super::refusal_log::RefusalLog;
 use super::report::Reports;
-use super::wakers::Woken;
+use super::run_queue::{self, Polled, RunQueue, Step};
 use super::{
     Address, BindError, Counters, DialError, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Report,
     Route, RoutingId, SendError, Transport,
@@ -46,10 +46,6 @@ use super::{
 
 use crate::keys::{AllowList, KeyPair, Role as KeyRole};
 
-/// Messages received from one connection before moving to the next.
-const BURST: u32 = 32;
-/// Steps without an event before the caller's task yields.
-const STEPS_MAX: u32 = 1_024;
 /// Interval between timeout checks of all connections.
 const TICK: Duration = Duration::from_millis(500);
 /// Maximum inbound connections with an incomplete handshake.
@@ -75,13 +71,9 @@ pub struct NativeTransport {
     links: BTreeMap<LinkId, Link>,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
-    woken: Arc<Woken<Key>>,
-    /// Reused for the keys that were woken.
-    collected: Vec<Key>,
     /// Round-robin queue of keys that may have work, without duplicates.
-    queue: VecDeque<Key>,
+    queue: RunQueue<Key>,
     queued: BTreeSet<Key>,
-    burst_left: u32,
     /// Consecutive errors of the listening socket.
     accept_errors: u32,
     /// Connections with something to write.
@@ -103,7 +95,7 @@ struct Listener {
 
 /// A source of work.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Key {
+pub(super) enum Key {
     /// The listening socket.
     Accept,
     /// An inbound or outbound connection.
@@ -114,17 +106,10 @@ enum Key {
     Tick,
 }
 
-/// The result of checking one key.
-enum Step {
-    Again,
-    Event(Event),
-    Idle,
-}
-
 impl NativeTransport {
     /// A transport without sockets.
     pub fn new(options: Options) -> Self {
-        let woken = Woken::new();
+        let queue = RunQueue::new();
         Self {
             options,
             keys: None,
@@ -135,12 +120,9 @@ impl NativeTransport {
             links: BTreeMap::new(),
             connections: BTreeMap::new(),
             next_connection: 0,
-            tick_waker: woken.waker(Key::Tick).into(),
-            woken,
-            collected: Vec::new(),
-            queue: VecDeque::new(),
+            tick_waker: queue.waker(Key::Tick).into(),
+            queue,
             queued: BTreeSet::new(),
-            burst_left: BURST,
             accept_errors: 0,
             unflushed: Vec::new(),
             tick: None,
@@ -157,23 +139,7 @@ impl NativeTransport {
 
     fn schedule(&mut self, key: Key) {
         if self.queued.insert(key) {
-            self.queue.push_back(key);
-        }
-    }
-
-    fn collect_woken(&mut self) {
-        let mut collected = std::mem::take(&mut self.collected);
-        self.woken.collect(&mut collected);
-        collected.drain(..).for_each(|key| self.schedule(key));
-        self.collected = collected;
-    }
-
-    fn service(&mut self, key: Key) -> Step {
-        match key {
-            Key::Accept => self.accept(),
-            Key::Connection(id) => self.receive(id),
-            Key::Dial(link) => self.dialed(link),
-            Key::Tick => self.check_timeouts(),
+            self.queue.keys.push_back(key);
         }
     }
 
@@ -216,7 +182,7 @@ impl NativeTransport {
     fn open(&mut self, stream: Stream, owner: Owner, role: Role, curve: Option<Curve>) {
         let id = self.next_connection;
         self.next_connection += 1;
-        let waker = self.woken.waker(Key::Connection(id)).into();
+        let waker = self.queue.waker(Key::Connection(id)).into();
         let connection = Connection::new(stream, owner, role, curve, &self.options, waker, now());
         self.connections.insert(id, connection);
         self.mark_unflushed(id);
@@ -445,23 +411,6 @@ impl NativeTransport {
         }
     }
 
-    /// Removes the first key from the queue.
-    fn finish(&mut self, key: Key) {
-        self.queue.pop_front();
-        self.queued.remove(&key);
-        self.burst_left = BURST;
-    }
-
-    /// Moves to the next key at the end of a burst.
-    fn rotate(&mut self) {
-        self.burst_left -= 1;
-        if self.burst_left == 0 {
-            self.burst_left = BURST;
-            self.queue.rotate_left(1);
-            self.collect_woken();
-        }
-    }
-
     fn connection_of(&mut self, route: Route) -> Option<u64> {
         match route {
             Route::Downstream(peer) => self.listener.as_ref()?.routes.get(&peer).copied(),
@@ -494,6 +443,35 @@ fn route(connection: &Connection) -> Option<Route> {
     }
 }
 
+impl Polled for NativeTransport {
+    type Key = Key;
+
+    fn run_queue(&mut self) -> &mut RunQueue<Key> {
+        &mut self.queue
+    }
+
+    fn wake(&mut self, key: Key) {
+        self.schedule(key);
+    }
+
+    fn prepare(&mut self) {
+        self.flush();
+    }
+
+    fn step(&mut self, key: Key) -> Step {
+        match key {
+            Key::Accept => self.accept(),
+            Key::Connection(id) => self.receive(id),
+            Key::Dial(link) => self.dialed(link),
+            Key::Tick => self.check_timeouts(),
+        }
+    }
+
+    fn dequeued(&mut self, key: Key) {
+        self.queued.remove(&key);
+    }
+}
+
 impl Transport for NativeTransport {
     fn bind(&mut self, address: &Address) -> Result<Address, BindError> {
         if let Some(listener) = &self.listener {
@@ -509,7 +487,7 @@ impl Transport for NativeTransport {
             acceptor,
             address: bound.clone(),
             keys: self.keys.clone(),
-            waker: self.woken.waker(Key::Accept).into(),
+            waker: self.queue.waker(Key::Accept).into(),
             routes: BTreeMap::new(),
             half_open: BTreeSet::new(),
             failures: Failures::default(),
@@ -546,7 +524,7 @@ impl Transport for NativeTransport {
             (Some(theirs), Some(ours)) => Some((ours.clone(), theirs)),
             (Some(_), None) => return refused("the address has a key, but this node has none"),
         };
-        let waker = self.woken.waker(Key::Dial(link)).into();
+        let waker = self.queue.waker(Key::Dial(link)).into();
         self.links.insert(link, Link::new(address, keys, routing_id, waker));
         self.schedule(Key::Dial(link));
         Ok(())
@@ -571,28 +549,7 @@ impl Transport for NativeTransport {
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        for _ in 0..STEPS_MAX {
-            self.flush();
-            if self.queue.is_empty() {
-                self.collect_woken();
-            }
-            let Some(&key) = self.queue.front() else {
-                if self.woken.park(cx.waker()) {
-                    return Poll::Pending;
-                }
-                continue;
-            };
-            match self.service(key) {
-                Step::Again => self.rotate(),
-                Step::Event(event) => {
-                    self.rotate();
-                    return Poll::Ready(event);
-                }
-                Step::Idle => self.finish(key),
-            }
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        run_queue::poll(self, cx)
     }
 
     fn next_report(&mut self) -> Option<Report> {

@@ -25,13 +25,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Like [`read`](Self::read), for a client that checks the terms of `followers` itself. If they form a majority with this leader, the read completes immediately with the level `leader`, and is valid if they are in its term. Otherwise it is a regular read.
     #[doc(hidden)]
-    pub fn read_in_parallel(
-        &mut self,
-        followers: &[u64],
-        query: Bytes,
-        deadline: Time,
-        ticket: T,
-    ) {
+    pub fn read_in_parallel(&mut self, followers: &[u64], query: Bytes, deadline: Time, ticket: T) {
         // Do not wait for entries to be applied: the response must carry the term at this instant.
         let is_current = self.failure.is_none() && self.applied == self.consensus.commit();
         // A lease needs no messages at all, and reads that share a round need fewer.

@@ -173,9 +173,9 @@ mod tests {
         disk.overwrite(&file(Path::new(DIR)), format!("zmesh unsynced 1\n{boot}\n").into_bytes());
         assert_eq!(confidence_in(&disk), Confidence::Whole);
         let mut uptime = Uptime::default();
-uptime.boot = Some("a b".to_owned());
-uptime.booted_micros = Some(-7);
-uptime.mount = Some(("mnt:[4]".to_owned(), u64::MAX));
+        uptime.boot = Some("a b".to_owned());
+        uptime.booted_micros = Some(-7);
+        uptime.mount = Some(("mnt:[4]".to_owned(), u64::MAX));
         let text = encode(&uptime);
         assert_eq!(decode(&text), Some(uptime));
         assert_eq!(decode(&text[..text.len() - 1]), None, "cut");

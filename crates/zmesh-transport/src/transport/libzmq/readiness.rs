@@ -11,7 +11,7 @@ use crate::transport::LinkId;
 
 /// The source of a wake-up.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Key {
+pub(in crate::transport) enum Key {
     /// One link.
     Link(LinkId),
     /// The listener and its monitor.
