@@ -1,7 +1,6 @@
-//! `zmesh version`: what this binary is made of.
+//! `zmesh version`: the version and commit of this binary, and the libraries that it links.
 //!
-//! A binary that was built without the vendored library may lack CURVE, so it is asked at run
-//! time instead of assumed.
+//! A build without the vendored libzmq may lack CURVE, so support is detected at run time.
 
 use serde::Serialize;
 use zmesh::transport::libzmq;
@@ -13,9 +12,11 @@ use super::failure::Failure;
 pub(super) struct Version {
     pub(super) zmesh: &'static str,
     pub(super) libzmq: String,
-    /// libsodium has no version that safe code could ask for: linked or not is what is known.
+    /// Only whether it is linked: safe code cannot query its version.
     libsodium: &'static str,
     pub(super) curve: bool,
+    /// `None` if the build did not know it.
+    commit: Option<&'static str>,
 }
 
 /// Prints the versions.
@@ -25,15 +26,16 @@ pub(super) fn run(context: &Context) -> Result<(), Failure> {
         return context.out.json(&version);
     }
     context.out.text(&format!(
-        "zmesh     {}\nlibzmq    {}\nlibsodium {}\ncurve     {}",
+        "zmesh     {}\nlibzmq    {}\nlibsodium {}\ncurve     {}\ncommit    {}",
         version.zmesh,
         version.libzmq,
         version.libsodium,
         if version.curve { "yes" } else { "no" },
+        version.commit.unwrap_or("unknown"),
     ))
 }
 
-/// What is linked.
+/// Describes this build.
 pub(super) fn version() -> Version {
     let (libzmq, curve) = libzmq::version();
     Version {
@@ -41,5 +43,6 @@ pub(super) fn version() -> Version {
         libzmq,
         libsodium: if curve { "linked" } else { "not linked" },
         curve,
+        commit: option_env!("ZMESH_COMMIT"),
     }
 }

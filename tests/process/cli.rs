@@ -163,13 +163,14 @@ fn every_setting_of_serve_documents_its_default() {
 /// CURVE and the monotonic clock come with the vendored library; a build without it shows here.
 #[test]
 fn version_names_the_libraries() {
-    let version = env!("CARGO_PKG_VERSION");
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("ZMESH_COMMIT"));
+    let (text, json) = (commit.unwrap_or("unknown"), serde_json::json!(commit));
     assert_eq!(
         run(&["version"]),
         Run {
             exit: 0,
             stdout: format!(
-                "zmesh     {version}\nlibzmq    4.3.5\nlibsodium linked\ncurve     yes\n"
+                "zmesh     {version}\nlibzmq    4.3.5\nlibsodium linked\ncurve     yes\ncommit    {text}\n"
             ),
             stderr: String::new(),
         }
@@ -177,7 +178,7 @@ fn version_names_the_libraries() {
     assert_eq!(
         run(&["version", "--json"]).stdout,
         format!(
-            "{{\"zmesh\":\"{version}\",\"libzmq\":\"4.3.5\",\"libsodium\":\"linked\",\"curve\":true}}\n"
+            "{{\"zmesh\":\"{version}\",\"libzmq\":\"4.3.5\",\"libsodium\":\"linked\",\"curve\":true,\"commit\":{json}}}\n"
         )
     );
     assert_eq!(run(&["--version"]).stdout, format!("zmesh {version}\n"));
