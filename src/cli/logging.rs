@@ -67,8 +67,18 @@ pub(super) fn check(level: &str) -> Result<EnvFilter, Failure> {
     };
     let directives = level.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let directives: Result<Vec<_>, _> = directives.map(directive).collect();
-    let filter = directives.map_err(refused)?.join(",");
+    let directives = directives.map_err(refused)?;
+    let filter = directives.iter().flat_map(|it| in_every_crate(it)).collect::<Vec<_>>().join(",");
     EnvFilter::try_new(filter).map_err(|error| refused(error.to_string()))
+}
+
+/// Repeats a directive for `zmesh::MODULE` for each crate of the workspace, so that filters use the public paths wherever a module is defined.
+fn in_every_crate(directive: &str) -> Vec<String> {
+    const CRATES: [&str; 7] =
+        ["base", "node", "ports", "protocol", "server", "storage", "transport"];
+    let module = directive.strip_prefix("zmesh::");
+    let aliases = CRATES.iter().filter_map(|name| Some(format!("zmesh_{name}::{}", module?)));
+    aliases.chain([directive.to_owned()]).collect()
 }
 
 /// Normalizes one filter directive. A single word that is not a level is rejected, because it would be parsed as a target and disable logging for all other targets.
@@ -278,5 +288,16 @@ mod tests {
         }
         let queue = lines.queue.lock();
         assert_eq!((queue.waiting.len(), queue.lost), (50, 50));
+    }
+
+    #[test]
+    fn filter_for_a_public_module_selects_the_crate_that_defines_it() {
+        let filter = check("warn,zmesh::wal=debug").unwrap();
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+            assert!(
+                tracing::enabled!(target: "zmesh_storage::wal::recovery", tracing::Level::DEBUG)
+            );
+            assert!(!tracing::enabled!(target: "zmesh_storage::consensus", tracing::Level::DEBUG));
+        });
     }
 }
