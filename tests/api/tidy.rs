@@ -1,7 +1,6 @@
-//! Is the project still what ARCHITECTURE.md says it is?
+//! Checks the project rules that ARCHITECTURE.md states.
 //!
-//! Layers import downwards only, no modules need each other, pure modules touch no clock, socket, disk or entropy, every file
-//! says what it is for, and every link in the documents leads somewhere.
+//! Cargo enforces the layers between crates; these tests enforce those within a crate. They also check that pure modules do no I/O, that platform code stays in one module, that every file has a header, and that links in the documentation resolve.
 
 mod imports;
 
@@ -10,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use imports::Imports;
 
-/// Layers from the bottom up. A module may import from its own line and from lines above it.
+/// Top-level modules, lowest layer first. A module may import from its own layer and lower ones.
 const LAYERS: &[&[&str]] = &[
-    &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "text"],
+    &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
     &["keys"],
     &["transport"],
     &["protocol"],
@@ -24,15 +23,15 @@ const LAYERS: &[&[&str]] = &[
     &["replica"],
     &["kv", "log", "publish"],
     &["document"],
-    &["host"],
-    &["status", "dump", "mirror", "listen", "tcp"],
-    &["start"],
-    &["testing", "config", "gateway"],
+    &["status"],
+    &["host", "start"],
+    &["dump", "mirror", "listen", "problem", "tcp"],
+    &["testing", "config", "gateway", "report"],
     &["former_names"],
-    &["cli", "main", "lib"],
+    &["cli", "main"],
 ];
 
-/// What a pure file has no business with.
+/// Signs of I/O, which a pure module must not contain.
 const IMPURE: &[&str] = &[
     "Instant::now",
     "SystemTime::now",
@@ -47,25 +46,28 @@ const IMPURE: &[&str] = &[
     "zmq::",
 ];
 
-const BANNED_NAMES: &[&str] = &["utils", "util", "helpers", "common", "misc", "types", "manager"];
+/// Signs of code for a particular platform.
+const PLATFORM: &[&str] = &["target_os", "target_vendor", "(unix)", "(windows)", "os::linux"];
+
+const BANNED_NAMES: &[&str] =
+    &["utils", "util", "helpers", "common", "misc", "types", "manager", "mod"];
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn files(folder: &str, ending: &str) -> Vec<(String, String)> {
+/// The path and text of each file under `folder` with this suffix.
+fn files(folder: &str, suffix: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut folders = vec![root().join(folder)];
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("a folder of the project") {
-            let path = entry.expect("an entry").path();
+        for entry in fs::read_dir(&folder).unwrap() {
+            let path = entry.unwrap().path();
             if path.is_dir() {
                 folders.push(path);
-            } else if path.to_string_lossy().ends_with(ending) {
-                let text = fs::read_to_string(&path).expect("text");
-                let name =
-                    path.strip_prefix(root()).expect("inside").to_string_lossy().into_owned();
-                found.push((name, text));
+            } else if path.to_string_lossy().ends_with(suffix) {
+                let name = path.strip_prefix(root()).unwrap().to_string_lossy().into_owned();
+                found.push((name, fs::read_to_string(&path).unwrap()));
             }
         }
     }
@@ -73,102 +75,119 @@ fn files(folder: &str, ending: &str) -> Vec<(String, String)> {
     found
 }
 
-/// The code of a file, without comments and without its tests.
+fn rust_files() -> impl Iterator<Item = (String, String)> {
+    let folders = ["src", "crates", "tests", "benches", "examples"];
+    folders.into_iter().flat_map(|folder| files(folder, ".rs"))
+}
+
+/// The `src` folder of each published crate.
+fn source_folders() -> impl Iterator<Item = String> {
+    let manifests = files("crates", "Cargo.toml").into_iter().map(|(path, _)| path);
+    let published = manifests.filter(|path| !path.contains("testkit"));
+    published.map(|path| path.replace("Cargo.toml", "src")).chain(["src".to_owned()])
+}
+
+/// The source files under `folder`, without tests.
+fn sources(folder: &str) -> Vec<(String, String)> {
+    let is_test =
+        |file: &str| ["/tests.rs", "/tests/", "conformance"].iter().any(|it| file.contains(it));
+    files(folder, ".rs").into_iter().filter(|(file, _)| !is_test(file)).collect()
+}
+
+/// The code of a file, without comments and without the test module at its end.
 fn code(text: &str) -> String {
-    // Single items for tests may stand anywhere; the tests themselves are at the end.
-    let tests =
-        ["#[cfg(test)]\nmod tests", "#[cfg(test)]\npub(super) mod tests", "#[cfg(test)]\n#[path"];
+    let tests = ["#[cfg(test)]\nmod tests", "#[cfg(test)]\npub(super) mod tests"];
     let end = tests.iter().filter_map(|tests| text.find(tests)).min().unwrap_or(text.len());
-    let code = &text[..end];
-    let uncommented = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let uncommented = text[..end].lines().filter(|line| !line.trim_start().starts_with("//"));
     uncommented.collect::<Vec<_>>().join("\n")
 }
 
-fn is_test(file: &str) -> bool {
-    ["/tests.rs", "/tests/", "conformance"].iter().any(|part| file.contains(part))
-}
-
-fn layer(module: &str) -> Option<usize> {
-    LAYERS.iter().position(|modules| modules.contains(&module))
+/// The import graph of each published crate.
+fn imports() -> impl Iterator<Item = Imports> {
+    source_folders().map(|folder| {
+        let files = sources(&folder);
+        Imports::read(files.iter().map(|(file, text)| (&file[folder.len() + 1..], text.as_str())))
+    })
 }
 
 #[test]
 fn every_file_says_what_it_is_for() {
-    for folder in ["src", "tests", "benches", "examples"] {
-        for (file, text) in files(folder, ".rs") {
-            assert!(text.starts_with("//!"), "{file} has no header");
-        }
+    for (file, text) in rust_files() {
+        assert!(text.starts_with("//!"), "{file} has no header");
     }
-}
-
-fn imports() -> Imports {
-    let files = files("src", ".rs");
-    let code = files.iter().filter(|(file, _)| !is_test(file));
-    Imports::read(code.map(|(file, text)| (&file[4..], text.as_str())))
 }
 
 #[test]
 fn layers_import_downwards_only() {
-    for ((from, to), example) in imports().between_neighbours() {
+    let layer = |name: &String| {
+        let layer = LAYERS.iter().position(|modules| modules.contains(&name.as_str()));
+        layer.unwrap_or_else(|| panic!("{name} belongs to no layer"))
+    };
+    for ((from, to), example) in imports().flat_map(|imports| imports.between_siblings()) {
         if let ([from], [to]) = (&from[..], &to[..]) {
-            let of = |name| layer(name).unwrap_or_else(|| panic!("{name} belongs to no layer"));
-            assert!(of(to) <= of(from), "{to} lies above {from}, but {example}");
+            assert!(layer(to) <= layer(from), "{to} is above {from}, but {example}");
         }
     }
 }
 
 #[test]
 fn no_modules_need_each_other() {
-    let circle = imports().circle();
-    assert!(circle.is_none(), "a circle of modules: {circle:#?}");
+    let cycle = imports().find_map(|imports| imports.cycle());
+    assert!(cycle.is_none(), "modules form a cycle: {cycle:#?}");
 }
 
-/// The two tests above can fail.
+/// Shows that the two tests above can fail.
 #[test]
-fn a_circle_of_modules_is_found() {
+fn a_cycle_of_modules_is_found() {
     let read = |below: &str| {
-        let files = [("lib.rs", ""), ("a.rs", "pub use crate::b::c::Thing;"), ("b/mod.rs", "")];
+        let files = [("lib.rs", ""), ("a.rs", "pub use crate::b::c::Thing;"), ("b.rs", "")];
         let files = files.into_iter().chain([("b/c.rs", below), ("d.rs", "use crate::a::Thing;")]);
-        Imports::read(files).circle()
+        Imports::read(files).cycle()
     };
     assert_eq!(read("struct Thing;"), None);
     assert_eq!(read("#[cfg(test)] mod tests { use crate::d::Other; }"), None);
-    let circle = ["b::c needs d", "d needs b::c"].map(str::to_owned).to_vec();
-    assert_eq!(read("fn f() { crate::d::g(); }"), Some(circle));
+    let cycle = ["b::c needs d", "d needs b::c"].map(str::to_owned).to_vec();
+    assert_eq!(read("fn f() { crate::d::g(); }"), Some(cycle));
 }
 
 #[test]
 fn pure_modules_touch_nothing() {
-    for (file, text) in files("src", ".rs") {
-        // These say in their first line that they touch the world.
-        let shell = text.starts_with("//! Shell:") || file.starts_with("src/cli/");
-        if is_test(&file) || shell || file == "src/main.rs" {
+    for (file, text) in source_folders().flat_map(|folder| sources(&folder)) {
+        if text.starts_with("//! Shell:") || file.starts_with("src/cli") || file == "src/main.rs" {
             continue;
         }
+        let code = code(&text).replace("transport::libzmq::", "");
+        let found = IMPURE.iter().find(|impure| code.contains(*impure));
+        assert_eq!(found, None, "{file} does I/O, but its header does not start with `Shell:`");
+    }
+}
+
+#[test]
+fn platform_code_is_in_one_module() {
+    for (file, text) in source_folders().flat_map(|folder| sources(&folder)) {
         let code = code(&text);
-        for impure in IMPURE {
-            let found = code.replace("transport::libzmq::", "").contains(impure);
-            assert!(!found, "{file} mentions {impure}, but its header does not begin with Shell:");
-        }
+        let found = PLATFORM.iter().find(|sign| code.contains(*sign));
+        assert!(found.is_none() || file.contains("/src/platform"), "{file} has {found:?}");
     }
 }
 
 #[test]
 fn names_say_what_is_in_a_file() {
-    for (file, _) in files("src", ".rs") {
-        let stem = Path::new(&file).file_stem().expect("a name").to_string_lossy().into_owned();
+    for (file, text) in rust_files() {
+        let stem = Path::new(&file).file_stem().unwrap().to_string_lossy().into_owned();
         assert!(!BANNED_NAMES.contains(&stem.as_str()), "{file}: the name says nothing");
+        assert!(!text.contains("\n#[path"), "{file}: share code through zmesh-testkit");
     }
 }
 
 #[test]
 fn links_in_the_documents_lead_somewhere() {
     let mut documents = files("docs", ".md");
-    for name in ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"] {
+    for name in ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"] {
         documents.push((name.to_owned(), fs::read_to_string(root().join(name)).expect(name)));
     }
     for (document, text) in documents {
-        let folder = root().join(&document).parent().expect("a folder").to_path_buf();
+        let folder = root().join(&document).parent().unwrap().to_path_buf();
         for part in text.split("](").skip(1) {
             let target = part.split([')', '#']).next().unwrap_or_default();
             if target.is_empty() || target.starts_with("http") {
@@ -179,17 +198,24 @@ fn links_in_the_documents_lead_somewhere() {
     }
 }
 
+/// A dependency that is inherited from the workspace has its reason there.
 #[test]
 fn every_dependency_has_its_reason() {
-    let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("Cargo.toml");
-    let mut section = "";
-    let mut previous = "";
-    for line in manifest.lines() {
-        if line.starts_with('[') {
-            section = line;
-        } else if section.ends_with("dependencies]") && line.contains('=') {
-            assert!(previous.starts_with('#'), "{line} stands there without a reason");
+    let workspace = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    for manifest in
+        files("crates", "Cargo.toml").into_iter().map(|(_, text)| text).chain([workspace])
+    {
+        let (mut section, mut previous) = ("", "");
+        for line in manifest.lines() {
+            let is_exempt = line.contains("workspace = true")
+                || line.starts_with('#')
+                || line.starts_with("zmesh-");
+            if line.starts_with('[') {
+                section = line;
+            } else if section.ends_with("dependencies]") && line.contains('=') && !is_exempt {
+                assert!(previous.starts_with('#'), "{line} has no reason");
+            }
+            previous = line;
         }
-        previous = line;
     }
 }

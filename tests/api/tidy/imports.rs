@@ -1,4 +1,4 @@
-//! Which module needs which: read from the `use` lines and the paths in the code.
+//! The import graph of a crate, read from its `use` declarations and paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ pub(crate) type Names = Vec<String>;
 /// One module's file, and every path that it mentions, from the crate's root.
 struct Module {
     mentions: BTreeSet<Names>,
-    /// What it re-exports: the name here, and where that comes from.
+    /// Its re-exports: the local name and the source path.
     exports: BTreeMap<String, Names>,
 }
 
-/// The modules of a crate and what they mention of each other.
+/// The modules of a crate and their references to each other.
 pub(crate) struct Imports {
     modules: BTreeMap<Names, Module>,
 }
@@ -35,9 +35,9 @@ impl Imports {
     }
 
     /// The module that defines what a path leads to, through every re-export.
-    fn home(&self, path: &[String]) -> Option<Names> {
+    fn definition(&self, path: &[String]) -> Option<Names> {
         let mut path = path.to_vec();
-        // A re-export of a re-export ends somewhere; a circle of them would not compile.
+        // A re-export of a re-export ends somewhere; a cycle of them would not compile.
         for _ in 0..8 {
             let depth = (0..=path.len()).rev().find(|&n| self.modules.contains_key(&path[..n]))?;
             let module = &self.modules[&path[..depth]];
@@ -49,16 +49,15 @@ impl Imports {
         None
     }
 
-    /// For the modules of each folder: which of them needs which, and an example of it. What a
-    /// folder's own `mod.rs` and the files below it need of each other does not count.
-    pub(crate) fn between_neighbours(&self) -> BTreeMap<(Names, Names), String> {
+    /// The dependencies between sibling modules, each with an example. Imports between a module and its descendants do not count.
+    pub(crate) fn between_siblings(&self) -> BTreeMap<(Names, Names), String> {
         let mut found = BTreeMap::new();
         for (name, module) in &self.modules {
-            for home in module.mentions.iter().filter_map(|path| self.home(path)) {
-                let shared = name.iter().zip(&home).take_while(|(a, b)| a == b).count();
-                if shared < name.len() && shared < home.len() {
-                    let pair = (name[..=shared].to_vec(), home[..=shared].to_vec());
-                    let example = format!("{} needs {}", name.join("::"), home.join("::"));
+            for definition in module.mentions.iter().filter_map(|path| self.definition(path)) {
+                let shared = name.iter().zip(&definition).take_while(|(a, b)| a == b).count();
+                if shared < name.len() && shared < definition.len() {
+                    let pair = (name[..=shared].to_vec(), definition[..=shared].to_vec());
+                    let example = format!("{} needs {}", name.join("::"), definition.join("::"));
                     found.entry(pair).or_insert(example);
                 }
             }
@@ -66,32 +65,32 @@ impl Imports {
         found
     }
 
-    /// The first circle among the modules of one folder, as examples of what ties it.
-    pub(crate) fn circle(&self) -> Option<Vec<String>> {
-        let needs = self.between_neighbours();
+    /// The first cycle among sibling modules, as one example import per edge.
+    pub(crate) fn cycle(&self) -> Option<Vec<String>> {
+        let needs = self.between_siblings();
         let modules: BTreeSet<&Names> = needs.keys().map(|(from, _)| from).collect();
-        modules.into_iter().find_map(|start| way_back(&needs, start))
+        modules.into_iter().find_map(|start| shortest_cycle(&needs, start))
     }
 }
 
-/// The shortest way from a module back to itself.
-fn way_back(needs: &BTreeMap<(Names, Names), String>, start: &Names) -> Option<Vec<String>> {
-    let mut ways: Vec<(&Names, Vec<String>)> = vec![(start, Vec::new())];
+/// The shortest cycle through a module.
+fn shortest_cycle(needs: &BTreeMap<(Names, Names), String>, start: &Names) -> Option<Vec<String>> {
+    let mut paths: Vec<(&Names, Vec<String>)> = vec![(start, Vec::new())];
     let mut seen = BTreeSet::new();
     let mut next = 0;
-    while next < ways.len() {
-        let (at, way) = ways[next].clone();
+    while next < paths.len() {
+        let (at, steps) = paths[next].clone();
         next += 1;
         for ((from, to), example) in needs {
             if from != at {
                 continue;
             }
-            let way: Vec<String> = way.iter().chain([example]).cloned().collect();
+            let steps: Vec<String> = steps.iter().chain([example]).cloned().collect();
             if to == start {
-                return Some(way);
+                return Some(steps);
             }
             if seen.insert(to) {
-                ways.push((to, way));
+                paths.push((to, steps));
             }
         }
     }
@@ -100,7 +99,7 @@ fn way_back(needs: &BTreeMap<(Names, Names), String>, start: &Names) -> Option<V
 
 fn module_of(file: &str) -> Names {
     let mut names: Names = file.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
-    if names.last().is_some_and(|last| ["mod", "lib"].contains(&last.as_str())) {
+    if names.last().is_some_and(|last| last == "lib") {
         names.pop();
     }
     names
@@ -168,7 +167,7 @@ impl<'a> Reader<'a> {
         };
         let Some(path) = self.absolute(&path) else { return };
         match name {
-            // What a module only passes on, it does not need itself.
+            // A re-export is not a dependency.
             Some(name) if public && self.at == *self.file => {
                 self.module.exports.insert(name, path);
             }
