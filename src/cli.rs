@@ -50,6 +50,8 @@ mod process;
 mod progress;
 mod publish;
 mod recover;
+#[cfg(test)]
+mod reference;
 mod repair;
 mod request;
 mod restore;
@@ -215,7 +217,7 @@ enum Command {
     Config(config::Command),
     /// Print a shell completion script.
     Completions(completions::Args),
-    /// Print the versions of zmesh and its libraries.
+    /// Print the version and commit of zmesh, and the versions of its libraries.
     Version,
 }
 

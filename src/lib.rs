@@ -85,6 +85,8 @@
 #[cfg(feature = "cli")]
 pub mod config;
 mod former_names;
+#[cfg(doctest)]
+mod guide;
 pub mod kv;
 pub mod log;
 #[cfg(feature = "cli")]

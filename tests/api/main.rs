@@ -20,6 +20,7 @@ mod kv;
 mod log;
 mod members;
 mod mesh;
+mod metrics;
 mod mirror;
 mod publish;
 mod raft_groups;

@@ -223,13 +223,23 @@ impl Drop for Local {
     }
 }
 
-/// The commands under a heading of the README.
-fn commands_under(heading: &str) -> Vec<String> {
-    let readme = include_str!("../../README.md");
-    let (_, rest) = readme.split_once(&format!("\n## {heading}\n")).expect("the heading");
-    let section = rest.split("\n## ").next().unwrap();
-    let lines = section.lines().filter_map(|line| line.strip_prefix("$ "));
-    lines.map(|line| line.split(" #").next().unwrap().trim_end().to_owned()).collect()
+/// The commands of the manual that back up, restore, repair, replace and recover.
+fn procedures() -> Vec<String> {
+    let backup = include_str!("../../docs/operating/backup.md");
+    let repair = include_str!("../../docs/operating/troubleshoot.md");
+    let (_, repair) = repair
+        .split_once(
+            "
+## Repair, replace and recover
+",
+        )
+        .expect("the heading");
+    let commands = |page: &'static str| page.lines().filter_map(|line| line.strip_prefix("$ "));
+    let first = |verb: &str| commands(backup).find(|it| it.starts_with(verb)).expect(verb);
+    let verbs = ["zmesh repair", "zmesh serve", "zmesh member", "zmesh recover"];
+    let repairs = commands(repair).filter(|it| verbs.iter().any(|verb| it.starts_with(verb)));
+    let all = [first("zmesh dump"), first("zmesh restore")].into_iter().chain(repairs);
+    all.map(|line| line.split(" #").next().unwrap().trim_end().to_owned()).collect()
 }
 
 /// Everything that the README says about backups and repairs, in its order, each after the trouble that
@@ -241,7 +251,7 @@ fn backups_and_repairs_go_as_the_readme_says() {
     cluster.run("zmesh kv set colour green");
     cluster.run("zmesh log append jobs one two three");
     wait_until_stored(&cluster.data_dir("n3"), b"green");
-    for command in commands_under("Backups and repairs") {
+    for command in procedures() {
         match command.as_str() {
             restore if restore.starts_with("zmesh restore") => {
                 let mut other = Local::start();

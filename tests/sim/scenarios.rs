@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::consensus::membership::{Bootstrap, Change};
 use zmesh::consensus::membership::Member;
+use zmesh::consensus::membership::{Bootstrap, Change};
 use zmesh::consensus::{self, Log, Persist, Refusal, Role};
 use zmesh::kv::{Command, KvMachine, Query, Response};
-use zmesh::replica::{Acks, Applied, CommandId, Core, Done, MemberChange, Status, Waiting, Effects, Machine, Options, ReplicaError, Reply, Setup};
+use zmesh::replica::{
+    Acks, Applied, CommandId, Core, Done, Effects, Machine, MemberChange, Options, ReplicaError,
+    Reply, Setup, Status, Waiting,
+};
 use zmesh::replica::{Store, settle};
 use zmesh::wal::{Fault, MemoryDisk, Operation as DiskOperation};
 use zmesh::{Effect, Incarnation};

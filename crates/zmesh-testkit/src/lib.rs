@@ -16,6 +16,7 @@ pub mod ending;
 pub mod files;
 pub mod fresh;
 pub mod fuzz;
+pub mod generated;
 mod isolation;
 pub mod journal;
 pub mod lists;

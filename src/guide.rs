@@ -1,0 +1,20 @@
+//! Compiles and runs the Rust code of the README and the guide as doctests.
+
+macro_rules! pages {
+    ($($name:ident: $path:literal,)+) => {
+        $(#[doc = include_str!($path)]
+        mod $name {})+
+    };
+}
+
+pages! {
+    readme: "../README.md",
+    documents: "../docs/guide/documents.md",
+    embedding: "../docs/guide/embedding.md",
+    locks: "../docs/guide/locks.md",
+    messaging: "../docs/guide/messaging.md",
+    publish_subscribe: "../docs/guide/publish-subscribe.md",
+    store: "../docs/guide/store.md",
+    testing: "../docs/guide/testing.md",
+    topics: "../docs/guide/topics.md",
+}
