@@ -1,4 +1,4 @@
-"""A real cluster of three processes. The environment names the binary: ZMESH=path/to/zmesh."""
+"""Fixtures for a real three-process cluster. Set ZMESH=path/to/zmesh to select the binary."""
 
 from __future__ import annotations
 
@@ -17,33 +17,33 @@ BINARY = os.environ.get("ZMESH", "zmesh")
 
 
 class Cluster:
-    """Three members on free ports, with their data in a folder of their own."""
+    """Three members on free ports, with their own data directory."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self.folder, self.name = folder, name
         self.start()
 
     def run(self, *words: str, check: bool = True) -> list[Any]:
-        """Runs a command of the binary and returns the objects that it prints."""
+        """Runs a CLI command and returns the JSON objects that it prints."""
         done = subprocess.run([BINARY, *words, "--json"], capture_output=True, text=True, timeout=60)
         assert not check or done.returncode == 0, f"{words}: {done.stderr}"
         return [json.loads(line) for line in done.stdout.splitlines()]
 
     def start(self) -> None:
-        """Starts the members that do not run."""
+        """Starts the members that are not running."""
         nodes = self.run("cluster", "start", "--dir", str(self.folder), "--cluster", self.name)
         self.addresses = [node["address"] for node in nodes]
 
     def kill_leader(self) -> None:
-        """As a power cut would."""
+        """Kills the leader without a graceful shutdown."""
         self.run("cluster", "kill", "leader", "--dir", str(self.folder))
 
     def command(self, *words: str) -> list[Any]:
-        """A command for this cluster."""
+        """Runs a CLI command against this cluster."""
         return self.run(*words, "--cluster", self.name, "--connect", self.addresses[0])
 
     def node(self, **settings: Any) -> zmesh.Node:
-        """A node that knows all members."""
+        """Returns a node that connects to all members."""
         return zmesh.Node(connect=self.addresses, mesh=self.name, **settings)
 
 
@@ -57,18 +57,18 @@ def _cluster(folder: Path, name: str) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One for all tests that leave its members alone."""
+    """A cluster shared by all tests that do not stop members."""
     yield from _cluster(tmp_path_factory.mktemp("shared"), "shared")
 
 
 @pytest.fixture
 def own_cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """One whose members may be killed."""
+    """A private cluster whose members may be killed."""
     yield from _cluster(tmp_path, "hurt")
 
 
 @pytest.fixture
 def node(cluster: Cluster) -> Iterator[zmesh.Node]:
-    """A node beside the cluster."""
+    """A client node connected to the shared cluster."""
     with cluster.node() as node:
         yield node

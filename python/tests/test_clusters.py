@@ -1,4 +1,4 @@
-"""A cluster that is begun anew: programs go on writing, but no number of the former one is used in it."""
+"""After a cluster is rebuilt, clients keep writing, but ids and revisions of the old one are refused."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def _serve(data: Path, address: str, *more: str) -> tuple[subprocess.Popen[str],
     ].strip()
 
 
-def test_numbers_of_the_former_cluster_are_refused(tmp_path: Path) -> None:
-    """Those that the client holds itself, such as its session, are replaced."""
+def test_ids_of_the_old_cluster_are_refused(tmp_path: Path) -> None:
+    """State that the client manages itself, such as its session, is replaced."""
     process, address = _serve(tmp_path / "data", "tcp://127.0.0.1:0", "--members", "n1")
     try:
         with zmesh.Node(connect=address, timeout=20) as node:

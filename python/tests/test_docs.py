@@ -1,4 +1,4 @@
-"""The examples in the documentation run, and print what they say but for the numbers."""
+"""The examples in the docstrings run."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def _texts() -> Iterator[tuple[str, str]]:
 
 @pytest.fixture
 def names(cluster: Cluster) -> Iterator[dict[str, Any]]:
-    """What the examples take for granted."""
+    """The names that the examples assume are defined."""
     with contextlib.ExitStack() as stack:
         addresses = list(cluster.addresses)
         for name, labels in (("adder", {"role": "math"}), ("cache", {"role": "cache"})):
@@ -77,13 +77,13 @@ def _prepare(node: zmesh.Node, *, creates: bool) -> None:
 
 
 def test_every_method_has_an_example() -> None:
-    """But for these, which explain themselves."""
+    """The exceptions are self-explanatory."""
     without = [name for name, text in _texts() if "." in name and ">>>" not in text]
     assert set(without) == {"zmesh.keys", "Keys.load", "Keys.new", "Keys.save", "Node.close", "Node.counters"}
 
 
 def test_examples_run(cluster: Cluster, names: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
-    """None raises what it does not show. No loop waits for ever."""
+    """No example raises an undocumented exception or loops forever."""
     begin = Stream.__init__
     monkeypatch.setattr(Stream, "__init__", lambda self, timeout: begin(self, timeout or 0.3))
     for name, text in _texts():

@@ -1,4 +1,4 @@
-"""The leader is killed while writes go on: every acknowledged one is there, once."""
+"""The leader is killed during writes: every acknowledged write is applied exactly once."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ import zmesh.aio
 WRITERS = 4
 
 
-def test_acknowledged_writes_are_there_once_though_the_leader_is_killed(own_cluster: Cluster) -> None:
-    """A counter shows what was lost and what was applied twice; so do the offsets of the log."""
+def test_acknowledged_writes_are_applied_once_across_failover(own_cluster: Cluster) -> None:
+    """A counter and the log offsets reveal lost and duplicated writes."""
     stop = threading.Event()
     added, appended, unknown = [0] * WRITERS, [dict[int, str]() for _ in range(WRITERS)], []
 
@@ -51,8 +51,8 @@ def test_acknowledged_writes_are_there_once_though_the_leader_is_killed(own_clus
         assert kept == {offset: value for one in appended for offset, value in one.items()}
 
 
-def test_watch_misses_nothing_though_the_leader_is_killed(own_cluster: Cluster) -> None:
-    """The same with asyncio, and a watch and a tail that go on at other members."""
+def test_watch_misses_nothing_across_failover(own_cluster: Cluster) -> None:
+    """With asyncio, a watch and a tail resume on other members."""
 
     async def scenario() -> None:
         async with zmesh.aio.Node(connect=own_cluster.addresses, mesh=own_cluster.name, timeout=20) as node:
@@ -72,9 +72,9 @@ def test_watch_misses_nothing_though_the_leader_is_killed(own_cluster: Cluster) 
     asyncio.run(scenario())
 
 
-def _wait_until(condition: object, patience: float = 30) -> None:
+def _wait_until(condition: object, timeout: float = 30) -> None:
     assert callable(condition)
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + timeout
     while not condition():
-        assert time.monotonic() < deadline, "the writers do not get on"
+        assert time.monotonic() < deadline, "the writers make no progress"
         time.sleep(0.01)

@@ -1,4 +1,4 @@
-"""Encrypted links: who comes in, in both directions."""
+"""Encrypted links: authentication in both directions."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from conftest import BINARY
 import zmesh
 
 
-def test_key_files_are_those_of_the_binary(tmp_path: Path) -> None:
-    """Each reads what the other has written, and nobody else can read it."""
+def test_key_files_are_compatible_with_the_binary(tmp_path: Path) -> None:
+    """The client and the binary read each other's key files, which only the owner can read."""
     public = subprocess.run(
         [BINARY, "key", "new", str(tmp_path / "a")], capture_output=True, text=True, check=True
     )
@@ -31,9 +31,9 @@ def test_key_files_are_those_of_the_binary(tmp_path: Path) -> None:
         zmesh.Keys.load(tmp_path / "c")
 
 
-def test_listener_lets_in_the_keys_that_it_allows(tmp_path: Path) -> None:
-    """A stranger is told why, the binary comes in as well, and a key that is taken back is out at once."""
-    own, friend, stranger = zmesh.Keys.new(), zmesh.Keys.new(), zmesh.Keys.new()
+def test_listener_accepts_only_allowed_keys(tmp_path: Path) -> None:
+    """An unknown key is refused with a reason, the binary connects, and revocation is immediate."""
+    own, friend, unknown = zmesh.Keys.new(), zmesh.Keys.new(), zmesh.Keys.new()
     friend.save(tmp_path / "friend.key")
     allow = {"friend": friend.public.hex()}
     with zmesh.Node("adder", bind="tcp://127.0.0.1:0", keys=own, allow=allow) as adder:
@@ -47,7 +47,7 @@ def test_listener_lets_in_the_keys_that_it_allows(tmp_path: Path) -> None:
             done = subprocess.run([*command, "math.sum", "[3,4]"], capture_output=True, text=True, timeout=30)
             assert done.stdout.strip() == "7", done.stderr
 
-            for name, keys in (("friend", stranger), ("anybody", stranger)):
+            for name, keys in (("friend", unknown), ("anybody", unknown)):
                 other = zmesh.Node(name, connect=address, keys=keys)
                 with other, pytest.raises(zmesh.Unreachable, match="not allowed"):
                     other.wait_for("adder", timeout=1)
@@ -58,7 +58,7 @@ def test_listener_lets_in_the_keys_that_it_allows(tmp_path: Path) -> None:
 
 
 def test_member_with_keys_is_reached_with_an_allowed_one(tmp_path: Path) -> None:
-    """As docs/operating/secure.md sets it up."""
+    """Uses the setup from docs/operating/secure.md."""
     server, client = zmesh.Keys.new(), zmesh.Keys.new()
     server.save(tmp_path / "node.key")
     (tmp_path / "node.allow").write_text(f"app client {client.public.hex()}\n")

@@ -1,4 +1,4 @@
-"""The log: topics, cursors, tails, and consumers that share the work."""
+"""The log: topics, cursors, tails and consumer groups."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zmesh._runtime import run
 
 
 def test_records_keep_their_offsets(node: zmesh.Node) -> None:
-    """A batch is appended as a whole, and an expected offset is a condition."""
+    """A batch is appended atomically, and an expected offset makes the append conditional."""
     log = node.log
     assert log.append("r", "one") == 0
     assert log.extend("r", ["two", ("key", b"\xff")]) == range(1, 3)
@@ -29,12 +29,12 @@ def test_records_keep_their_offsets(node: zmesh.Node) -> None:
     with pytest.raises(zmesh.Conflict) as caught:
         log.append("r", "late", expect=1)
     assert caught.value.detail == 3 and log.append("r", "three", expect=3) == 3
-    with pytest.raises(zmesh.Error, match="no records"):
+    with pytest.raises(zmesh.Error, match="1 to 65536 records"):
         log.extend("r", [])
 
 
-def test_topics_keep_what_their_options_say(node: zmesh.Node) -> None:
-    """And are found in all groups of the log."""
+def test_topics_follow_their_retention_options(node: zmesh.Node) -> None:
+    """Topics are also listed across all Raft groups of the log."""
     log, options = node.log, zmesh.TopicOptions(max_records=2, max_age=86_400)
     for number in range(6):
         log.create(f"t{number}", options)
@@ -45,12 +45,12 @@ def test_topics_keep_what_their_options_say(node: zmesh.Node) -> None:
     log.extend("t0", ["a", "b", "c"])
     topic = log.topic("t0")
     assert topic and topic.options == options and (topic.first, topic.next) == (1, 3)
-    assert [record.text for record in log.read("t0")] == ["b", "c"], "from the first that is kept"
+    assert [record.text for record in log.read("t0")] == ["b", "c"], "reads from the oldest retained record"
     with pytest.raises(zmesh.Gone) as caught:
         log.read("t0", 0)
     assert caught.value.detail == 1
     log.configure("t0", zmesh.TopicOptions(compact=50))
-    with pytest.raises(zmesh.Error, match="has a key"):
+    with pytest.raises(zmesh.Error, match="must have a key"):
         log.append("t0", "without")
     log.delete("t0")
     assert log.topic("t0") is None
@@ -59,8 +59,8 @@ def test_topics_keep_what_their_options_say(node: zmesh.Node) -> None:
     assert gone.value.code == "TOPIC_UNKNOWN"
 
 
-def test_cursor_finds_where_a_reader_was(node: zmesh.Node) -> None:
-    """With a condition, so that two readers notice each other."""
+def test_cursor_stores_the_position_of_a_reader(node: zmesh.Node) -> None:
+    """Conditional updates let two readers detect each other."""
     log = node.log
     log.extend("c", ["a", "b", "c"])
     assert log.cursor("c", "reader") is None
@@ -74,8 +74,8 @@ def test_cursor_finds_where_a_reader_was(node: zmesh.Node) -> None:
     assert log.offset_at("c", time.time() - 3600) == 0
 
 
-def test_tail_follows_and_notices_a_new_topic_of_the_same_name(node: zmesh.Node) -> None:
-    """Instead of skipping its first records."""
+def test_tail_follows_and_detects_a_recreated_topic(node: zmesh.Node) -> None:
+    """The tail fails instead of skipping the first records of the new topic."""
     log = node.log
     log.extend("f", ["a", "b"])
     tail = log.tail("f", timeout=5)
@@ -90,7 +90,7 @@ def test_tail_follows_and_notices_a_new_topic_of_the_same_name(node: zmesh.Node)
 
 
 def test_each_record_goes_to_one_consumer(cluster: Cluster, node: zmesh.Node) -> None:
-    """A failed one is tried again, and after its last try is a dead letter."""
+    """A failed record is retried, and becomes a dead letter after its last attempt."""
     node.log.extend("work", [str(number) for number in range(40)])
     node.log.create_group("work", "g", zmesh.GroupOptions(tries=2, record_time=1))
     done, tries = list[str](), list[int]()
@@ -124,13 +124,13 @@ def test_each_record_goes_to_one_consumer(cluster: Cluster, node: zmesh.Node) ->
     node.log.delete_group("work", "g")
 
 
-def test_consumer_that_was_silent_for_too_long_joins_again(node: zmesh.Node) -> None:
-    """What it had is still its own, as long as nobody else got it."""
+def test_timed_out_consumer_rejoins(node: zmesh.Node) -> None:
+    """It can still settle its deliveries, unless they were redelivered to another consumer."""
     node.log.extend("silent", ["a", "b"])
     node.log.create_group("silent", "g", zmesh.GroupOptions(silence=1))
     with node.log.join("silent", "g", prefetch=1, timeout=10) as member:
         job, former = next(member), member._inner._id
-        member._inner._left.set()  # No more signs of life.
+        member._inner._left.set()  # Stops the heartbeats.
         deadline = time.monotonic() + 20
         while _members(node):
             assert time.monotonic() < deadline
@@ -145,7 +145,7 @@ def _members(node: zmesh.Node) -> int:
 
 
 def test_records_of_a_dead_consumer_go_to_another(cluster: Cluster, node: zmesh.Node) -> None:
-    """Those that it had fetched, too."""
+    """This includes the records that it had prefetched."""
     node.log.extend("orphans", ["a", "b", "c"])
     node.log.create_group("orphans", "g", zmesh.GroupOptions(silence=1))
     dying = cluster.node()

@@ -1,4 +1,4 @@
-"""Links without sockets, and with a clock that the tests turn."""
+"""Link handling without sockets, on a simulated clock."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ HERE, THERE = 0x1111, 0x2222
 
 
 class World:
-    """A node that has dialed another one, which the test plays."""
+    """A node that has dialed a peer, which the test simulates."""
 
     def __init__(self, **settings: Any) -> None:
         self.now = 100.0
@@ -32,7 +32,7 @@ class World:
         self.mesh = Mesh(me, self, addresses, **{**times, **changed, **settings})
         self.mesh.tick(self.now)
 
-    # What the node does to the world.
+    # The `Wire` implementation.
 
     def send(self, link: Link, frame: bytes) -> Sent:
         if link is self.gone:
@@ -52,7 +52,7 @@ class World:
     def deliver(self, message: Message) -> None:
         self.delivered.append(message)
 
-    # What the test does.
+    # Test actions.
 
     def pass_time(self, seconds: float, step: float = 0.25) -> None:
         end = self.now + seconds
@@ -67,7 +67,7 @@ class World:
 
     def join(self, sender: int = THERE, labels: dict[str, str] | None = None, revision: int = 1) -> None:
         self.mesh.connected(self.dialed[-1], self.now)
-        greeting = [
+        handshake = [
             1,
             "zmesh",
             "there",
@@ -78,7 +78,7 @@ class World:
             1,
             "of a later version",
         ]
-        self.receive(Kind.WELCOME, greeting, sender)
+        self.receive(Kind.WELCOME, handshake, sender)
 
     def request(self, timeout: float = 5.0) -> list[Any]:
         answers: list[Any] = []
@@ -96,8 +96,8 @@ def code(answer: zmesh.Error | tuple[bytes, bool]) -> str:
     return answer.code
 
 
-def test_greeting_is_repeated_until_it_is_answered() -> None:
-    """And what was asked meanwhile is sent then."""
+def test_handshake_is_repeated_until_it_is_answered() -> None:
+    """Requests made in the meantime are sent once the handshake completes."""
     world = World()
     world.mesh.connected(world.dialed[0], world.now)
     early = world.request()
@@ -110,7 +110,7 @@ def test_greeting_is_repeated_until_it_is_answered() -> None:
 
 
 def test_silent_peer_is_lost_with_its_requests() -> None:
-    """At its time, and dialed again at once."""
+    """The peer is lost at the ghost timeout, and redialed immediately."""
     world = World()
     world.join()
     answers = world.request(timeout=60)
@@ -122,7 +122,7 @@ def test_silent_peer_is_lost_with_its_requests() -> None:
     assert len(world.hung_up) == 1 and len(world.dialed) == 2
 
 
-def test_large_reply_may_take_longer_than_a_peer_may_be_silent() -> None:
+def test_large_reply_may_take_longer_than_the_ghost_timeout() -> None:
     world = World()
     world.join()
     answers = world.request(timeout=60.0)
@@ -135,13 +135,13 @@ def test_large_reply_may_take_longer_than_a_peer_may_be_silent() -> None:
         world.pass_time(8.0)
         world.mesh.received(world.dialed[-1], frame, world.now)
     assert answers == [(write("x" * 90_000), False)]
-    # Without the first part the others are nothing, and one too large is refused at once.
+    # Parts without a first part are ignored, and an oversized envelope is refused immediately.
     world.mesh.received(world.dialed[-1], frames[1], world.now)
     world.mesh.received(world.dialed[-1], PART + struct.pack("<II", 1 << 30, 0) + b"x", world.now)
     assert world.mesh.counters["malformed"] == 1
 
 
-def test_large_request_leaves_in_parts_if_the_peer_asks_for_them() -> None:
+def test_large_request_is_sent_in_parts_if_the_peer_requests_them() -> None:
     for labels in ({}, {"_parts": "1"}):
         world = World()
         world.join(labels=labels)
@@ -155,7 +155,7 @@ def test_large_request_leaves_in_parts_if_the_peer_asks_for_them() -> None:
 
 
 def test_peer_is_not_blamed_for_a_pause_of_this_process() -> None:
-    """A laptop that slept, or a process that was stopped."""
+    """For example, the machine was suspended or the process was stopped."""
     world = World()
     world.join()
     world.pass_time(3600, step=3600)
@@ -165,7 +165,7 @@ def test_peer_is_not_blamed_for_a_pause_of_this_process() -> None:
 
 
 def test_pings_keep_the_interval_and_show_lost_labels() -> None:
-    """A pong of a higher revision than that of the labels is answered with a greeting."""
+    """A pong with a newer label revision triggers a new handshake."""
     world = World()
     world.join()
     world.kinds()
@@ -181,7 +181,7 @@ def test_pings_keep_the_interval_and_show_lost_labels() -> None:
 
 
 def test_two_addresses_of_one_node_make_one_link() -> None:
-    """The listener ends the first one when the second greets, and again the other way round."""
+    """Otherwise each handshake would make the listener close the other link."""
     world = World()
     world.mesh.targets["tcp://also-there:1"] = Target("tcp://also-there:1", given=True)
     world.join()
@@ -198,7 +198,7 @@ def test_two_addresses_of_one_node_make_one_link() -> None:
 
 
 def test_requests_of_a_restarted_peer_are_lost() -> None:
-    """It greets with another incarnation on the same link."""
+    """The peer repeats the handshake on the same link, with a new incarnation."""
     world = World()
     world.join()
     answers = world.request()
@@ -211,8 +211,8 @@ def test_request_to_any_finds_another_when_a_link_is_gone() -> None:
     world = World(addresses=["tcp://there:1", "tcp://elsewhere:1"])
     for link, name, incarnation in zip(world.dialed, ("there", "elsewhere"), (THERE, 0x3333)):
         world.mesh.connected(link, world.now)
-        greeting = [1, "zmesh", name, incarnation, f"tcp://{name}:1", {"role": "w"}]
-        welcome = Envelope(Kind.WELCOME, incarnation, HERE, payload=write(greeting))
+        handshake = [1, "zmesh", name, incarnation, f"tcp://{name}:1", {"role": "w"}]
+        welcome = Envelope(Kind.WELCOME, incarnation, HERE, payload=write(handshake))
         world.mesh.received(link, welcome.encode(), world.now)
     assert world.peers == ["elsewhere", "there"]
     world.gone = world.dialed[0]
@@ -229,8 +229,8 @@ def test_request_to_any_finds_another_when_one_stops() -> None:
     peers = dict(zip((THERE, 0x3333), world.dialed))
     for incarnation, link in peers.items():
         world.mesh.connected(link, world.now)
-        greeting = [1, "zmesh", f"n{incarnation}", incarnation, None, {"role": "w"}]
-        welcome = Envelope(Kind.WELCOME, incarnation, HERE, payload=write(greeting))
+        handshake = [1, "zmesh", f"n{incarnation}", incarnation, None, {"role": "w"}]
+        welcome = Envelope(Kind.WELCOME, incarnation, HERE, payload=write(handshake))
         world.mesh.received(link, welcome.encode(), world.now)
     answers: list[Any] = []
     world.mesh.call(Call({"role": "w"}, "a", b"\xc0", False, world.now + 5.0, answers.append), world.now)
@@ -245,8 +245,8 @@ def test_request_to_any_finds_another_when_one_stops() -> None:
     assert [code(answer) for answer in answers] == ["SHUTTING_DOWN"]
 
 
-def test_refusal_says_when_to_come_back() -> None:
-    """For another mesh never, for a name that is taken soon."""
+def test_refusal_determines_the_redial_delay() -> None:
+    """A mesh mismatch is never retried; a duplicate id is retried soon."""
     for reason, again in (("Cluster", False), ("DuplicateId", True), ("Stopping", True), ("Key", False)):
         world = World()
         world.mesh.connected(world.dialed[0], world.now)
@@ -256,8 +256,8 @@ def test_refusal_says_when_to_come_back() -> None:
         assert world.mesh.problems()
 
 
-def test_only_what_is_due_to_this_node_is_delivered() -> None:
-    """The rest is answered, or dropped and counted."""
+def test_only_valid_messages_for_this_node_are_delivered() -> None:
+    """Other messages get an error reply, or are dropped and counted."""
     world = World()
     world.receive(Kind.TICK, subject="early")
     world.join()
@@ -276,13 +276,13 @@ def test_only_what_is_due_to_this_node_is_delivered() -> None:
     assert world.mesh.counters["not_joined"] == 2 and world.mesh.counters["late_replies"] == 1
 
 
-def test_no_system_message_makes_it_stumble() -> None:
-    """Each field in turn is something else: the message is dropped or understood, and the peer comes back."""
+def test_malformed_system_messages_are_tolerated() -> None:
+    """Each field is corrupted in turn: the message is dropped or accepted, and the peer rejoins."""
     odd: list[Any] = [None, -1, 0, 2**64 - 1, "", "a b", b"\xff", [], [[]], {}, {1: "a"}, 1.5, [[1, 2]]]
-    greeting = [1, "zmesh", "there", THERE, None, {"a": "b"}, 1]
+    handshake = [1, "zmesh", "there", THERE, None, {"a": "b"}, 1]
     sound: dict[Kind, list[Any]] = {
-        Kind.HELLO: greeting,
-        Kind.WELCOME: greeting,
+        Kind.HELLO: handshake,
+        Kind.WELCOME: handshake,
         Kind.REFUSE: ["Capacity"],
         Kind.PING: [1, 1, 1],
         Kind.PONG: [1, 1, 1],

@@ -1,4 +1,4 @@
-"""Requests, ticks and presence, between two nodes of this client and with those of the binary."""
+"""Requests, ticks and presence, between Python nodes and with nodes of the binary."""
 
 from __future__ import annotations
 
@@ -48,20 +48,20 @@ def adder() -> Iterator[zmesh.Node]:
 
 @pytest.fixture
 def asker(adder: zmesh.Node) -> Iterator[zmesh.Node]:
-    """A node that knows the other one."""
+    """A node connected to `adder`."""
     with zmesh.Node("asker", connect=adder.address) as node:
         yield node
 
 
 def test_request_right_after_the_start_is_answered(adder: zmesh.Node) -> None:
-    """Nobody has to wait for the link by hand."""
+    """The caller does not have to wait for the link."""
     with zmesh.Node(connect=adder.address) as node:
         assert node.request("adder", "math.sum", [1, 2, 3]) == 6
         assert node.request({"role": "math"}, "math.sum", [1, 2]) == 3
 
 
 def test_headers_come_with_the_message(asker: zmesh.Node) -> None:
-    """Names are those of HTTP, and mistakes are said before anything is sent."""
+    """Header names follow HTTP rules, and invalid headers are rejected before sending."""
     assert asker.request("adder", "told") == {}
     assert asker.request("adder", "told", headers={"Tenant": "grün"}) == {"tenant": "grün"}
     for headers in ({"a b": "c"}, {"a": "b\r\n"}, {"a": "x" * 9_000}, {str(n): "" for n in range(65)}):
@@ -80,20 +80,20 @@ class Point:
     "value",
     [None, True, -5, 1.5, "grün", b"\x00\xff", [1, [2]], {"a": {"b": 1}, 7: 8}, 2**64 - 1, "x" * 1_000_000],
 )
-def test_payloads_come_back_as_they_were(asker: zmesh.Node, value: object) -> None:
-    """MessagePack has a form for each."""
+def test_payloads_round_trip(asker: zmesh.Node, value: object) -> None:
+    """Each value has a MessagePack representation."""
     assert asker.request("adder", "echo.any", value) == value
 
 
 def test_dataclasses_become_maps_and_raw_bytes_stay_raw(asker: zmesh.Node) -> None:
-    """As other languages expect them."""
+    """These are the forms that other languages expect."""
     assert asker.request("adder", "echo.point", Point(1, 2)) == {"x": 1, "y": 2}
     raw = asker.request("adder", "echo.raw", zmesh.Raw(b"\xc1"))
     assert raw == b"\xc1" and isinstance(raw, zmesh.Raw)
 
 
-def test_errors_say_whether_something_was_done(asker: zmesh.Node) -> None:
-    """Each is an exception of its own kind."""
+def test_errors_report_their_effect(asker: zmesh.Node) -> None:
+    """Each failure raises its own exception type."""
 
     def error_of(*request: Any, **settings: Any) -> zmesh.Error:
         with pytest.raises(zmesh.Error) as caught:
@@ -115,7 +115,7 @@ def test_errors_say_whether_something_was_done(asker: zmesh.Node) -> None:
 
 
 def test_messages_of_one_peer_are_handled_in_their_order(adder: zmesh.Node, asker: zmesh.Node) -> None:
-    """Though handlers have several threads."""
+    """This holds although handlers run on several threads."""
     came, all_came = list[int](), threading.Event()
 
     @adder.on_tick("count")
@@ -131,8 +131,8 @@ def test_messages_of_one_peer_are_handled_in_their_order(adder: zmesh.Node, aske
     assert asker.tick_all({"role": "math"}, "count", 0) == 1
 
 
-def test_handler_that_wants_to_exit_ends_nothing(adder: zmesh.Node, asker: zmesh.Node) -> None:
-    """Neither the program nor the service for its caller."""
+def test_exit_in_a_handler_is_contained(adder: zmesh.Node, asker: zmesh.Node) -> None:
+    """`SystemExit` stops neither the program nor the handling of the caller's messages."""
     adder.on_request("exit")(lambda sender, value: sys.exit(value))
     with pytest.raises(zmesh.Error, match="SystemExit"):
         asker.request("adder", "exit", 3)
@@ -140,7 +140,7 @@ def test_handler_that_wants_to_exit_ends_nothing(adder: zmesh.Node, asker: zmesh
 
 
 def test_requests_go_both_ways_on_one_link(adder: zmesh.Node, asker: zmesh.Node) -> None:
-    """Also from the handler of a request."""
+    """This includes requests sent from a request handler."""
 
     @asker.on_request("name")
     def name(sender: zmesh.Peer, value: None) -> str:
@@ -153,8 +153,8 @@ def test_requests_go_both_ways_on_one_link(adder: zmesh.Node, asker: zmesh.Node)
     assert asker.request("adder", "greet") == "hello Ada"
 
 
-def test_lost_node_ends_its_requests_at_once(asker: zmesh.Node, adder: zmesh.Node) -> None:
-    """Long before their deadline."""
+def test_requests_to_a_lost_node_fail_immediately(asker: zmesh.Node, adder: zmesh.Node) -> None:
+    """The requests fail long before their deadline."""
     asker.wait_for("adder")
     threading.Timer(0.2, adder.close).start()
     began = time.monotonic()
@@ -164,7 +164,7 @@ def test_lost_node_ends_its_requests_at_once(asker: zmesh.Node, adder: zmesh.Nod
 
 
 def test_restarted_node_joins_again(asker: zmesh.Node, adder: zmesh.Node) -> None:
-    """At the same address, with another incarnation."""
+    """It uses the same address, with a new incarnation."""
     before, address = asker.wait_for("adder"), adder.address
     adder.close()
     with zmesh.Node("adder", bind=address) as again:
@@ -175,8 +175,8 @@ def test_restarted_node_joins_again(asker: zmesh.Node, adder: zmesh.Node) -> Non
         assert asker.request("adder", "math.sum", [4, 5]) == 9
 
 
-def test_why_nobody_is_there_is_in_the_error() -> None:
-    """Another mesh, and an address where nobody listens."""
+def test_error_explains_why_no_peer_joined() -> None:
+    """Covers a mesh mismatch, and an address where nothing is listening."""
     with zmesh.Node("lonely", bind="tcp://127.0.0.1:0", mesh="other") as other:
         free = other.address
         with zmesh.Node(connect=free) as node, pytest.raises(zmesh.Unreachable, match="another mesh"):
@@ -188,24 +188,24 @@ def test_why_nobody_is_there_is_in_the_error() -> None:
             lambda: node.log.append("a", "b", timeout=0.3),
             lambda: next(node.log.tail("a", timeout=0.3)),
         ):
-            with pytest.raises(zmesh.Unreachable, match="nobody listens") as caught:
+            with pytest.raises(zmesh.Unreachable, match="nothing is listening") as caught:
                 ask()
             assert caught.value.effect == "none"
 
 
-def test_settings_that_cannot_be_are_refused_at_once() -> None:
-    """Before anything is started."""
-    with pytest.raises(ValueError, match="no name"):
+def test_invalid_settings_are_refused_immediately() -> None:
+    """Validation happens before anything is started."""
+    with pytest.raises(ValueError, match="invalid node name"):
         zmesh.Node("a b")
-    with pytest.raises(zmesh.Error, match="no address"):
+    with pytest.raises(zmesh.Error, match="invalid address"):
         zmesh.Node(connect="10.0.0.1:7700")
     with zmesh.Node(bind="tcp://127.0.0.1:0") as node, pytest.raises(zmesh.Error) as caught:
         zmesh.Node(bind=node.address)
     assert caught.value.code == "BIND_FAILED"
 
 
-def test_closed_node_says_so() -> None:
-    """Instead of waiting for its deadline."""
+def test_closed_node_refuses_calls() -> None:
+    """A call fails immediately instead of waiting for its deadline."""
     node = zmesh.Node(bind="tcp://127.0.0.1:0")
     node.close()
     node.close()
@@ -214,8 +214,8 @@ def test_closed_node_says_so() -> None:
     assert caught.value.code == "SHUTTING_DOWN"
 
 
-def test_asyncio_has_the_same(adder: zmesh.Node) -> None:
-    """With handlers that may wait, and cancelled requests that harm nobody."""
+def test_asyncio_has_the_same_api(adder: zmesh.Node) -> None:
+    """Handlers can await, and cancelling a request has no side effects."""
 
     async def scenario() -> None:
         async with zmesh.aio.Node("helper", connect=adder.address) as node:
@@ -238,7 +238,7 @@ def test_asyncio_has_the_same(adder: zmesh.Node) -> None:
 
 
 def test_async_handler_needs_asyncio(adder: zmesh.Node) -> None:
-    """Or it would never run."""
+    """Without an event loop, the handler would never run."""
 
     async def handler(sender: zmesh.Peer, value: int) -> int:
         return value
@@ -247,8 +247,8 @@ def test_async_handler_needs_asyncio(adder: zmesh.Node) -> None:
         adder.on_request("later")(handler)
 
 
-def test_program_ends_though_nothing_was_closed() -> None:
-    """No thread keeps it: not that of the node, nor one of a handler that hangs."""
+def test_program_exits_without_closing_its_nodes() -> None:
+    """Neither the node's thread nor a hung handler prevents the exit."""
     program = """
 import time, zmesh
 node = zmesh.Node("a", bind="tcp://127.0.0.1:0")
@@ -264,7 +264,7 @@ except zmesh.DeadlineExceeded:
 
 
 def test_nodes_of_the_binary_are_peers(cluster: Cluster) -> None:
-    """They find this node by name, through the member that it has told its address."""
+    """They find this node by id, through the member to which it announced its address."""
     with cluster.node(name="adder", bind="tcp://127.0.0.1:0") as node:
         node.on_request("math.sum")(lambda sender, numbers: sum(numbers))
         for address in cluster.addresses:

@@ -1,4 +1,4 @@
-"""Publish and subscribe, among nodes of this client and with those of the binary."""
+"""Publish and subscribe, between Python nodes and with nodes of the binary."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def office(shop: zmesh.Node) -> Iterator[zmesh.Node]:
         yield node
 
 
-def test_messages_reach_who_wants_them(shop: zmesh.Node, office: zmesh.Node) -> None:
+def test_messages_reach_matching_subscribers(shop: zmesh.Node, office: zmesh.Node) -> None:
     assert shop.publish("orders.eu.created", 0) == 0
     with office.subscribe("orders.*.created", timeout=30) as orders, shop.subscribe("orders.>") as own:
         assert shop.publish("orders.eu.paid", 1) == 0
@@ -48,33 +48,33 @@ def test_messages_reach_who_wants_them(shop: zmesh.Node, office: zmesh.Node) -> 
         assert next(mine).payload == 4
 
 
-def test_groups_share_a_subject(shop: zmesh.Node, office: zmesh.Node) -> None:
+def test_queue_groups_share_a_subject(shop: zmesh.Node, office: zmesh.Node) -> None:
     members = [office.subscribe("jobs", group="workers", timeout=30) for _ in range(2)]
     assert [shop.publish("jobs", job) for job in range(4)] == [1] * 4
     assert [next(member).payload for member in members * 2] == [0, 1, 2, 3]
 
 
-def test_slow_subscribers_choose(shop: zmesh.Node, office: zmesh.Node) -> None:
+def test_slow_subscriber_policies_apply(shop: zmesh.Node, office: zmesh.Node) -> None:
     newest = office.subscribe("n.*", limit=2, timeout=0)
     latest = office.subscribe("n.*", on_slow="keep_latest", timeout=0)
     failing = office.subscribe("n.*", on_slow="fail", limit=2, timeout=0)
     stalled = office.subscribe("n.*", on_slow="block", wait=0.05, limit=2, timeout=0)
     for value in range(6):
         shop.publish(f"n.{value % 2}", value)
-    office.request("shop", "ping")  # Its reply comes behind them.
+    office.request("shop", "ping")  # The reply arrives after the published messages.
     assert [(it.payload, it.missed) for it in newest] == [(4, 4), (5, 0)]
     assert [(it.payload, it.missed) for it in latest] == [(4, 2), (5, 2)]
-    with pytest.raises(zmesh.Gone, match="3 messages waited"):
+    with pytest.raises(zmesh.Gone, match="3 messages were queued"):
         list(failing)
     assert [it.payload for it in stalled] == [0, 1]
     assert (newest.missed, shop.counters()["publications_dropped"]) == (4, 4)
 
 
 @pytest.mark.parametrize("bind", [None, "tcp://127.0.0.1:0"])
-def test_publishers_wait_for_who_wants_everything(
+def test_publishers_wait_for_blocking_subscribers(
     cluster: Cluster, node: zmesh.Node, bind: str | None
 ) -> None:
-    """Without an address of its own, a member of the cluster publishes for a node."""
+    """A node without an address relays its messages through a cluster member."""
     with cluster.node(bind=bind, timeout=30) as source:
         for name in ["n1", "n2", "n3", *([source.id] if bind else [])]:
             node.wait_for(name, timeout=30)
@@ -85,7 +85,7 @@ def test_publishers_wait_for_who_wants_everything(
         sending.join()
 
 
-def test_the_binary_is_heard_and_hears(shop: zmesh.Node) -> None:
+def test_messages_are_exchanged_with_the_binary(shop: zmesh.Node) -> None:
     there = ["--connect", shop.address, "--json"]
     with shop.subscribe("from.>", timeout=30) as heard:
         subprocess.run([BINARY, "publish", "from.rust", "[1]", "--message-pack", *there], check=True)
@@ -102,7 +102,7 @@ def test_the_binary_is_heard_and_hears(shop: zmesh.Node) -> None:
             other.kill()
 
 
-def test_what_is_missed_without_a_link_is_told() -> None:
+def test_messages_missed_while_disconnected_are_reported() -> None:
     def send(peer: Peer, payload: bytes, headers: object) -> bool:
         if arrives:
             subscriber.receive(1, Fields(payload), {})
@@ -134,6 +134,6 @@ def test_with_asyncio(shop: zmesh.Node) -> None:
 
 
 @pytest.mark.parametrize("pattern", ["", "a.>.b", "a*", "_kv.>", "a" * 300])
-def test_what_is_no_pattern_is_refused(shop: zmesh.Node, pattern: str) -> None:
+def test_invalid_pattern_is_refused(shop: zmesh.Node, pattern: str) -> None:
     with pytest.raises(zmesh.Error, match="INVALID_SUBJECT"):
         shop.subscribe(pattern)

@@ -1,4 +1,4 @@
-"""The programs of the README do what it says."""
+"""The code blocks in the README work as described."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PROGRAMS = re.findall(
 
 
 def run(program: str, cluster: Cluster, **names: Any) -> str:
-    """What a program prints, with the cluster of the tests as the one of this machine."""
+    """Returns a program's output, with the test cluster in place of the default addresses."""
     known = f"zmesh.Node(connect={cluster.addresses}, mesh={cluster.name!r})"
     printed = io.StringIO()
     with contextlib.redirect_stdout(printed):
@@ -26,16 +26,16 @@ def run(program: str, cluster: Cluster, **names: Any) -> str:
     return printed.getvalue()
 
 
-def test_twenty_lines(cluster: Cluster, node: zmesh.Node) -> None:
-    """Copied and run as they stand."""
+def test_quick_start_runs(cluster: Cluster, node: zmesh.Node) -> None:
+    """The quick start runs unmodified, and has at most twenty lines."""
     node.log.append("jobs", "of another test")
     node.log.delete("jobs")
     assert run(PROGRAMS[0], cluster) == "6\nb'green'\none\ntwo\n"
     assert len([line for line in PROGRAMS[0].splitlines() if line.strip()]) <= 20
 
 
-def test_what_there_is(cluster: Cluster, node: zmesh.Node) -> None:
-    """With the names that the text before has introduced."""
+def test_api_and_error_examples_run(cluster: Cluster, node: zmesh.Node) -> None:
+    """These examples use the `node` that the quick start introduces."""
     node.store.set("colour", "green")
     assert run(PROGRAMS[1].replace("timeout=5", "timeout=0.1"), cluster, node=node) == ""
     assert node.store.get("colour") == b"blue"

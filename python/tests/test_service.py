@@ -1,4 +1,4 @@
-"""What a client of a replicated service remembers between attempts. The replicas are played by the tests."""
+"""The state that a Raft group's client keeps between attempts, tested against mock replicas."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LOST = zmesh.error_of("PEER_LOST")
 
 
 class Replicas:
-    """Stands for a node, and answers what it is asked from a list."""
+    """A mock node that answers requests from a list."""
 
     copies = None
 
@@ -50,8 +50,8 @@ class Replicas:
             raise answer
         return answer, True
 
-    def write(self, patience: float = 5.0) -> bytes:
-        return run(self.service.command(b"write", time.monotonic() + patience)).fields.rest()
+    def write(self, timeout: float = 5.0) -> bytes:
+        return run(self.service.command(b"write", time.monotonic() + timeout)).fields.rest()
 
     def fails(self, does: Callable[[], Any]) -> tuple[str, str]:
         with pytest.raises(zmesh.Error) as caught:
@@ -73,8 +73,8 @@ def submission(session: int, serial: int, lowest: int) -> bytes:
     return b"\x01" + b"".join(number.to_bytes(8, "little") for number in (session, serial, lowest)) + b"write"
 
 
-def test_lost_answer_is_asked_for_again_under_the_same_serial() -> None:
-    """At another replica. So the write is applied once."""
+def test_lost_reply_is_retried_with_the_same_sequence_number() -> None:
+    """The retry goes to another replica, and the write is applied once."""
     replicas = Replicas(OPENED, zmesh.error_of("PEER_LOST"), DONE, DONE)
     assert replicas.write() == b"answer"
     assert replicas.asked[1:] == [("a", submission(7, 1, 1)), ("b", submission(7, 1, 1))]
@@ -82,8 +82,8 @@ def test_lost_answer_is_asked_for_again_under_the_same_serial() -> None:
     assert replicas.asked[-1][1] == submission(7, 2, 2), "the first outcome may be forgotten"
 
 
-def test_session_that_ended_is_replaced_if_nothing_can_have_been_done() -> None:
-    """After an attempt whose answer was lost, only the caller can know what to do."""
+def test_expired_session_is_replaced_if_nothing_was_applied() -> None:
+    """After an attempt whose reply was lost, only the caller can decide what to do."""
     later = OPENED[:-8] + (9).to_bytes(8, "little")
     replicas = Replicas(OPENED, EXPIRED, later, DONE)
     assert replicas.write() == b"answer" and replicas.asked[-1][1] == submission(9, 1, 1)
@@ -91,8 +91,8 @@ def test_session_that_ended_is_replaced_if_nothing_can_have_been_done() -> None:
     assert replicas.fails(replicas.write) == ("SESSION_EXPIRED", "unknown")
 
 
-def test_first_command_has_a_name_if_the_replicas_know_names() -> None:
-    """It is the same in every attempt. The second command opens a session."""
+def test_first_command_is_named_if_the_replicas_support_it() -> None:
+    """The name is the same in every attempt. The second command opens a session."""
     told = {"_agreed": "log0:2 kv:3", "_applied": "log0:90 kv:70"}
     knowing = [peer("a", leads=True), peer("b")]
     knowing = [replace(one, labels={**one.labels, **told}) for one in knowing]
@@ -107,8 +107,8 @@ def test_first_command_has_a_name_if_the_replicas_know_names() -> None:
     assert replicas.write() == b"answer" and replicas.asked[-1][1] == submission(7, 1, 1)
 
 
-def test_unknown_once_is_unknown_for_all() -> None:
-    """Though the last attempt certainly did nothing."""
+def test_one_unknown_attempt_makes_the_effect_unknown() -> None:
+    """This holds even if the last attempt certainly had no effect."""
     full = zmesh.error_of("PAYLOAD_TOO_LARGE")
     replicas = Replicas(OPENED, zmesh.error_of("PEER_LOST"), full)
     assert replicas.fails(replicas.write) == ("PAYLOAD_TOO_LARGE", "unknown")
@@ -118,8 +118,8 @@ def test_unknown_once_is_unknown_for_all() -> None:
     assert replicas.fails(lambda: replicas.write(0.3)) == ("REQUEST_TIMEOUT", "unknown")
 
 
-def test_no_number_is_sent_to_another_cluster() -> None:
-    """A session is replaced, unless something sent in it may have been done."""
+def test_no_id_is_sent_to_another_cluster() -> None:
+    """A session is replaced, unless a command sent in it may have been applied."""
     replicas = Replicas(OPENED, DONE, OPENED, DONE)
     replicas.write()
     replicas.known = [peer("a"), peer("c", "two", leads=True, former="one")]

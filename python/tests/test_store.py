@@ -19,7 +19,7 @@ from zmesh._runtime import run
 
 
 def test_values_are_bytes_and_keys_are_text(node: zmesh.Node) -> None:
-    """Also those that are no UTF-8."""
+    """Keys that are not valid UTF-8 work too."""
     store = node.store
     first = store.set("a/grün", "Wert")
     assert store.get("a/grün") == b"Wert"
@@ -33,8 +33,8 @@ def test_values_are_bytes_and_keys_are_text(node: zmesh.Node) -> None:
     assert caught.value.effect == "none"
 
 
-def test_conditional_writes_are_refused_when_somebody_was_first(node: zmesh.Node) -> None:
-    """Nothing is written then; 0 stands for a missing key."""
+def test_conditional_writes_are_refused_on_conflict(node: zmesh.Node) -> None:
+    """Nothing is written on a conflict; revision 0 means a missing key."""
     store = node.store
     revision = store.set("cas", "1", if_revision=0)
     assert store.entry("cas", revision=revision) == store.entry("cas")
@@ -48,7 +48,7 @@ def test_conditional_writes_are_refused_when_somebody_was_first(node: zmesh.Node
 
 
 def test_transaction_does_all_or_nothing(node: zmesh.Node) -> None:
-    """And has a result for each operation."""
+    """It returns one result per operation."""
     store = node.store
     store.set("t/a", "1")
     operations = [
@@ -69,8 +69,8 @@ def test_transaction_does_all_or_nothing(node: zmesh.Node) -> None:
     assert caught.value.code == "NOT_A_NUMBER" and store.get("t/a") is None
 
 
-def test_long_lists_are_as_they_were_at_one_moment(node: zmesh.Node) -> None:
-    """Page by page, in both directions, though keys change meanwhile."""
+def test_long_lists_are_read_at_one_revision(node: zmesh.Node) -> None:
+    """This holds across pages and in both directions, while keys change concurrently."""
     keys = [f"l/{number:04}" for number in range(2_200)]
     for start in range(0, len(keys), 100):
         node.store.transact([txn.set(key, "x") for key in keys[start : start + 100]])
@@ -84,8 +84,8 @@ def test_long_lists_are_as_they_were_at_one_moment(node: zmesh.Node) -> None:
     assert [entry.key for entry in backwards] == keys[::-1][:1_500]
 
 
-def test_watch_begins_where_it_is_told(node: zmesh.Node) -> None:
-    """Now, or behind a revision; a forgotten one is an error."""
+def test_watch_starts_at_the_requested_revision(node: zmesh.Node) -> None:
+    """It starts now or after a revision; a compacted revision is an error."""
     store = node.store
     with store.watch("w/", previous=True, timeout=0.2) as changes:
         first = store.set("w/1", "a")
@@ -94,7 +94,9 @@ def test_watch_begins_where_it_is_told(node: zmesh.Node) -> None:
         seen = list(changes)
     assert [(change.key, change.value) for change in seen] == [("w/1", b"a"), ("w/1", None)]
     assert seen[1].previous and seen[1].previous.value == b"a"
-    assert len(list(store.watch("w/", after=first - 1, timeout=0))) == 2, "what there is, without waiting"
+    assert len(list(store.watch("w/", after=first - 1, timeout=0))) == 2, (
+        "returns past changes without waiting"
+    )
     again = list(store.watch(key="w/1", after=first - 1, timeout=0.2))
     assert [change.revision for change in again] == [change.revision for change in seen]
     elsewhere = zmesh.Revision(first, "00000000-0000-0000-0000-000000000000")
@@ -104,7 +106,7 @@ def test_watch_begins_where_it_is_told(node: zmesh.Node) -> None:
 
 
 def test_revision_is_stored_with_its_cluster(node: zmesh.Node) -> None:
-    """So that another cluster does not take it for its own."""
+    """Another cluster then cannot mistake it for one of its own revisions."""
     revision = node.store.set("r", "1")
     restored = zmesh.Revision.parse(revision.text)
     assert restored == revision and restored.cluster == revision.cluster
@@ -113,7 +115,7 @@ def test_revision_is_stored_with_its_cluster(node: zmesh.Node) -> None:
 
 
 def test_keys_of_a_lease_live_as_long_as_its_holder(cluster: Cluster, node: zmesh.Node) -> None:
-    """It is kept alive beyond its time, and ends with the block."""
+    """The lease is renewed beyond its TTL, and ends with the block."""
     with node.store.lease(ttl=2) as lease:
         node.store.set("alive", "yes", lease=lease)
         time.sleep(3)
@@ -128,7 +130,7 @@ def test_keys_of_a_lease_live_as_long_as_its_holder(cluster: Cluster, node: zmes
 
 
 def test_lock_has_one_holder_and_later_ones_have_higher_tokens(cluster: Cluster) -> None:
-    """Among several programs, in the order in which they came."""
+    """Several clients acquire the lock in arrival order."""
     inside, tokens, failures = [0], [], []
 
     def work() -> None:
@@ -151,7 +153,7 @@ def test_lock_has_one_holder_and_later_ones_have_higher_tokens(cluster: Cluster)
 
 
 def test_lost_lock_writes_nothing_and_is_reported(node: zmesh.Node) -> None:
-    """When somebody took it away."""
+    """Another client breaks the lock."""
     lock = node.store.lock("taken")
     with pytest.raises(zmesh.LockLost, match="lost before it was released"), lock:
         assert lock._inner._lease
@@ -160,21 +162,21 @@ def test_lost_lock_writes_nothing_and_is_reported(node: zmesh.Node) -> None:
             node.store.set("protected", "late", lock=lock)
 
 
-def test_lock_is_that_of_the_binary(cluster: Cluster, node: zmesh.Node) -> None:
-    """`zmesh lock` waits for it, and a program waits for `zmesh lock`."""
+def test_lock_is_compatible_with_the_binary(cluster: Cluster, node: zmesh.Node) -> None:
+    """`zmesh lock` and the Python client wait for each other."""
     words = [BINARY, "lock", "shared", "--cluster", cluster.name, "--connect", cluster.addresses[0]]
     with node.store.lock("shared"):
         waiting = subprocess.Popen([*words, "--", "sleep", "1"])
         _wait_until(lambda: node.store.count("_lock/shared/") == 2)
     _wait_until(lambda: node.store.count("_lock/shared/") == 1)
-    with pytest.raises(zmesh.DeadlineExceeded, match="somebody else"):
+    with pytest.raises(zmesh.DeadlineExceeded, match="another client"):
         node.store.lock("shared", timeout=0.2).acquire()
     with node.store.lock("shared", timeout=20):
         assert waiting.wait(10) == 0
 
 
 def test_writes_wait_for_as_many_copies_as_asked_for(cluster: Cluster) -> None:
-    """With fewer members in sync nothing is written."""
+    """With too few members in sync, nothing is written."""
     with cluster.node(copies=3, timeout=20) as node:
         revision = node.store.set("copies", "3")
     with cluster.node(copies=4, timeout=1) as node:
@@ -186,7 +188,7 @@ def test_writes_wait_for_as_many_copies_as_asked_for(cluster: Cluster) -> None:
 
 
 def test_cancelled_task_harms_no_other(cluster: Cluster) -> None:
-    """Though it was the one that opened the session for all. Nothing is said about it either."""
+    """This holds even for the task that opened the shared session, and nothing is logged."""
     complaints = []
 
     async def scenario() -> None:
@@ -206,8 +208,8 @@ def test_cancelled_task_harms_no_other(cluster: Cluster) -> None:
     assert not complaints
 
 
-def _wait_until(condition: Callable[[], Any], patience: float = 20) -> None:
-    deadline = time.monotonic() + patience
+def _wait_until(condition: Callable[[], Any], timeout: float = 20) -> None:
+    deadline = time.monotonic() + timeout
     while not condition():
-        assert time.monotonic() < deadline, "it does not come to that"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(0.02)

@@ -1,4 +1,4 @@
-"""docs/internals/wire.md is read here, table by table, so that it and the client cannot drift apart."""
+"""Checks the client against the tables in docs/internals/wire.md, so that the two cannot diverge."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ ALPHA, BETA = 0x1111111111111111, 0x2222222222222222
 
 
 def table(heading: str) -> list[list[str]]:
-    """The rows of the first tables under a heading, without backquotes."""
+    """Returns the rows of the first tables under a heading, without backquotes."""
     section = TEXT.split(f"\n## {heading}\n")[1].split("\n## ")[0]
     rows = [line for line in section.splitlines() if line.startswith("|") and not line.startswith("|---")]
     return [[cell.strip().strip("`") for cell in row.strip("|").split("|")] for row in rows]
 
 
 def vectors() -> dict[str, bytes]:
-    """The frames of the document by name."""
+    """Returns the document's test vectors by name."""
     found = re.findall(r"\n```hex (\S+)\n(.*?)\n```", TEXT, re.DOTALL)
     return {
         name: bytes.fromhex("".join(line.split(";")[0] for line in block.split("\n")))
@@ -43,7 +43,7 @@ def vectors() -> dict[str, bytes]:
 
 
 def test_every_vector_is_what_the_client_sends_and_understands() -> None:
-    """Decoded and encoded again, each is the same to the last bit."""
+    """Each vector round-trips bit for bit."""
     assert len(vectors()) == len(Kind) + 1
     for name, frame in vectors().items():
         (envelope,) = decode(frame)
@@ -54,7 +54,7 @@ def test_every_vector_is_what_the_client_sends_and_understands() -> None:
 
 
 def test_vector_with_headers_is_what_the_client_sends_and_understands() -> None:
-    """Its names are in order, and no other bytes mean the same."""
+    """Header names are sorted, and the encoding is canonical."""
     block = TEXT.split("\n```bytes headers\n")[1].split("\n```")[0]
     frame = bytes.fromhex("".join(line.split(";")[0] for line in block.split("\n")))
     (envelope,) = decode(frame)
@@ -66,7 +66,7 @@ def test_vector_with_headers_is_what_the_client_sends_and_understands() -> None:
 
 
 def test_several_envelopes_share_a_frame() -> None:
-    """They are taken in their order, up to the first that is damaged."""
+    """They are decoded in order, up to the first corrupt one."""
     ping, tick = vectors()["ping"], vectors()["tick"]
     assert [envelope.kind for envelope in decode(ping + tick)] == [Kind.PING, Kind.TICK]
     kinds = []
@@ -77,7 +77,7 @@ def test_several_envelopes_share_a_frame() -> None:
 
 
 def test_damaged_frames_are_refused() -> None:
-    """Cut anywhere, or with any bit flipped."""
+    """Covers truncation at every position, and every single-bit flip."""
     frame = vectors()["request"]
     broken = [frame[:end] for end in range(len(frame))]
     broken += [
@@ -89,7 +89,7 @@ def test_damaged_frames_are_refused() -> None:
 
 
 def test_fields_that_a_kind_does_not_have_are_refused() -> None:
-    """A checksum alone makes no valid envelope."""
+    """A correct checksum alone does not make an envelope valid."""
     for wrong in (
         Envelope(Kind.PING, ALPHA, request=1),
         Envelope(Kind.REQUEST, ALPHA, subject="a"),
@@ -104,7 +104,7 @@ def test_fields_that_a_kind_does_not_have_are_refused() -> None:
 
 
 def test_codes_are_those_of_the_document() -> None:
-    """Number, name, effect and whether a retry may help."""
+    """Compares the number, name, effect and retryability."""
     rows = [row[:4] for row in table("Error codes")[1:]]
     known = [
         [str(code.number), name, code.effect, "yes" if code.retry else "no"] for name, code in CODES.items()
@@ -113,7 +113,7 @@ def test_codes_are_those_of_the_document() -> None:
 
 
 def test_checksum_of_long_data_is_that_of_its_bytes() -> None:
-    """What is folded in blocks and what goes byte by byte agree at each length around a block."""
+    """The folded and the bytewise algorithm agree at every length around a block boundary."""
 
     def plainly(data: bytes) -> int:
         crc = 0xFFFFFFFF
@@ -128,7 +128,7 @@ def test_checksum_of_long_data_is_that_of_its_bytes() -> None:
 
 
 def test_lateness_is_what_exceeds_the_least_delay() -> None:
-    """The clocks have nothing in common, and that of the sender wraps."""
+    """The clocks are unsynchronized, and the sender's clock wraps."""
     lateness, behind = Lateness(), (1 << 32) - 500
     sent = [(behind + milliseconds) & 0xFFFFFFFF for milliseconds in (0, 1000, 2000, 130_000)]
     assert lateness.of(sent[0], 10.0) == 0
@@ -138,7 +138,7 @@ def test_lateness_is_what_exceeds_the_least_delay() -> None:
 
 
 class _Recorder:
-    """Stands for a service, and keeps what it is asked."""
+    """A mock service that records its requests."""
 
     def __init__(self, answer: str) -> None:
         self.asked: list[str] = []
@@ -152,14 +152,14 @@ class _Recorder:
 
 
 class _Node:
-    """As much of a node as encoding needs."""
+    """A minimal mock node, sufficient for encoding."""
 
     def _deadline(self, timeout: float | None) -> float:
         return 0.0
 
 
 def _sent(kind: Any, answer: str, call: Callable[[Any], Awaitable[Any]]) -> str:
-    """What a method sends, whatever it makes of the answer."""
+    """Returns the bytes that a method sends, ignoring how it handles the response."""
     service = _Recorder(answer)
     client = kind(_Node())
     client._service = service if kind is Store else lambda group: service
@@ -173,7 +173,7 @@ def _sent(kind: Any, answer: str, call: Callable[[Any], Awaitable[Any]]) -> str:
 
 
 def test_commands_of_the_store_have_the_bytes_of_the_document() -> None:
-    """Row by row, as far as this client sends them."""
+    """Checks every row that this client can send."""
     rows = {row[0]: row[2] for row in table("Commands of the store")}
     done, outcome = "000700000000000000", "07070000000000000000010600"
 
@@ -194,7 +194,7 @@ def test_commands_of_the_store_have_the_bytes_of_the_document() -> None:
 
 
 def test_commands_of_the_log_have_the_bytes_of_the_document() -> None:
-    """Row by row, as far as this client sends them."""
+    """Checks every row that this client can send."""
     rows = {row[0]: row[1:] for row in table("Commands of the log")}
     options = TopicOptions(max_age=3600, max_records=10)
 
@@ -209,11 +209,11 @@ def test_commands_of_the_log_have_the_bytes_of_the_document() -> None:
     assert sent(lambda log: log.clear_cursor("t", "c")) == rows["clear a cursor"][1]
     appended = "01020000000000000009000000000000000a00000000000000"
     append = sent(lambda log: log.append("t", "vx", key="k", expect=9), appended)
-    assert append[:24] + append[40:] == rows["append"][1][:24] + rows["append"][1][40:], "but for the time"
+    assert append[:24] + append[40:] == rows["append"][1][:24] + rows["append"][1][40:], "ignoring the time"
 
 
-def test_commands_of_groups_have_the_bytes_of_the_document() -> None:
-    """They travel inside those of the log, behind the name of the topic."""
+def test_commands_of_consumer_groups_have_the_bytes_of_the_document() -> None:
+    """They are nested in log commands, after the topic name."""
     rows = {row[0]: row[2] for row in table("Groups of consumers")}
     options = GroupOptions(tries=5)
 

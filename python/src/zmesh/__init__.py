@@ -1,11 +1,11 @@
-"""zmesh: messages without a broker, a small key-value store, and a durable log.
+"""zmesh: brokerless messaging, a small key-value store, and a durable log.
 
 >>> import zmesh
 >>> with zmesh.Node(connect="tcp://127.0.0.1:7700") as node:
 ...     total = node.request("adder", "math.sum", [1, 2, 3])
 ...     node.store.set("total", str(total))
 
-`zmesh.aio` has the same for programs with asyncio.
+`zmesh.aio` provides the same API for asyncio.
 """
 
 from . import txn

@@ -6,7 +6,7 @@ from functools import lru_cache
 
 _POLYNOMIAL = 0x82F63B78
 _LANES = 512
-"""Words that are folded at once. Below one block of them, going byte by byte is as fast."""
+"""Number of words folded in parallel. For less than one block, a bytewise loop is as fast."""
 
 
 def _table() -> list[int]:
@@ -22,7 +22,7 @@ _TABLE = _table()
 
 
 def crc32c(data: bytes) -> int:
-    """The checksum of ``data``.
+    """Returns the checksum of ``data``.
 
     >>> hex(crc32c(b"123456789"))
     '0xe3069283'
@@ -39,11 +39,11 @@ def crc32c(data: bytes) -> int:
 
 
 def _fold(data: bytes, block: int) -> tuple[bytes, int]:
-    """Shortens all whole blocks to one with the same checksum from an initial value of 0.
+    """Folds all whole blocks into one block that has the same checksum for an initial value of 0.
 
-    A checksum is linear: the words of a block can be carried over the next block, each for itself,
-    and added (XOR) there. `bytes.translate` carries a byte of all words at once, ten times
-    faster than a loop in Python.
+    A CRC is linear: each word of a block can be advanced over the next block independently, and added (XOR)
+    there. `bytes.translate` advances one byte of every word in a single call, ten times faster than a Python
+    loop.
     """
     tables = _carry(block)
     state = [0, 0, 0, 0]
@@ -56,7 +56,7 @@ def _fold(data: bytes, block: int) -> tuple[bytes, int]:
                 for out, table in enumerate(row):
                     carried[out] ^= int.from_bytes(plane.translate(table), "little")
         else:
-            carried = [0xFF] * 4  # The initial value, which goes into the first four bytes.
+            carried = [0xFF] * 4  # The initial value, XORed into the first four bytes.
         for out in range(4):
             lane = data[start + out : start + block : 4]
             state[out] = carried[out] ^ int.from_bytes(lane, "little")
@@ -68,7 +68,7 @@ def _fold(data: bytes, block: int) -> tuple[bytes, int]:
 
 @lru_cache(maxsize=1)
 def _carry(distance: int) -> list[list[bytes]]:
-    """For each byte of a word and each byte of the result: what a word becomes ``distance`` on."""
+    """Returns tables that advance a word by ``distance`` bytes, indexed by input byte and output byte."""
 
     def carried(word: int) -> int:
         for _ in range(distance):

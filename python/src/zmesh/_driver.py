@@ -1,6 +1,6 @@
-"""Shell: the sockets of a node, and the one thread that owns them and the `Mesh`.
+"""Shell: a node's sockets, and the single thread that owns them and the `Mesh`.
 
-It is a daemon thread: a program ends whether or not its nodes were closed. Everybody else talks to it
+It is a daemon thread, so a program can exit without closing its nodes. Other threads communicate with it
 through `Driver.do`.
 """
 
@@ -34,16 +34,16 @@ _FRAME_BYTES = 16 << 20
 _ANOTHER = "start another node"
 _UP = zmq.EVENT_HANDSHAKE_SUCCEEDED
 _DOWN: dict[int, str] = {
-    zmq.EVENT_DISCONNECTED: "the connection broke",
-    zmq.EVENT_CLOSED: "nobody listens there",
-    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: "it closed the connection during the handshake",
-    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "the handshake failed: is the public key behind # the right one?",
-    zmq.EVENT_HANDSHAKE_FAILED_AUTH: "our key is not allowed there: see `zmesh key allow`",
+    zmq.EVENT_DISCONNECTED: "the connection was lost",
+    zmq.EVENT_CLOSED: "nothing is listening at this address",
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: "the node closed the connection during the handshake",
+    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "the handshake failed: check the public key after #",
+    zmq.EVENT_HANDSHAKE_FAILED_AUTH: "this node's key is not allowed: see `zmesh key allow`",
 }
 
 
 class Driver:
-    """Runs a `Mesh`. All methods but those of `Wire` may be called from any thread."""
+    """Runs a `Mesh`. All methods except those of `Wire` are thread-safe."""
 
     def __init__(
         self,
@@ -86,7 +86,7 @@ class Driver:
                 self.address = advertise or self._bind(bind)
             except zmq.ZMQError as error:
                 self._context.destroy(linger=0)
-                raise error_of("BIND_FAILED", f"{bind} cannot be bound: {error}") from error
+                raise error_of("BIND_FAILED", f"cannot bind {bind}: {error}") from error
         labels = {**labels, **announced(incarnation)}
         me = Identity(mesh, node_id, incarnation, self.address, labels)
         now = time.monotonic()
@@ -107,10 +107,10 @@ class Driver:
         _RUNNING.add(self)
 
     def do(self, action: Callable[[Mesh, float], None]) -> None:
-        """Runs ``action`` in the thread of the node."""
+        """Runs ``action`` on the node's thread."""
         if self._process != os.getpid():
             raise error_of(
-                "SHUTTING_DOWN", "the node belongs to the process before the fork", next_step=_ANOTHER
+                "SHUTTING_DOWN", "the node belongs to the parent process of a fork", next_step=_ANOTHER
             )
         with self._lock:
             if not self.is_open:
@@ -121,11 +121,11 @@ class Driver:
 
     def _ring(self) -> None:
         self._rung = True
-        with contextlib.suppress(OSError):  # Nobody listens any more.
+        with contextlib.suppress(OSError):  # The thread has already exited.
             self._bell.send(b"\0")
 
     def close(self, patience: float = 2.0) -> None:
-        """Says goodbye and ends the thread."""
+        """Sends `Goodbye` to all peers and stops the thread."""
         _RUNNING.discard(self)
         with self._lock:
             self.is_open = False
@@ -134,7 +134,7 @@ class Driver:
             if threading.current_thread() is not self._thread:
                 self._thread.join(patience)
 
-    # The thread
+    # Event loop
 
     def _run(self) -> None:
         mesh = self._mesh
@@ -145,11 +145,11 @@ class Driver:
                 for ready, _ in self._poller.poll(timeout):
                     try:
                         self._serve(ready)
-                    except Exception:  # One message must not end the service of all others.
-                        _LOG.exception("a message was dropped; this is a defect of zmesh")
+                    except Exception:  # One bad message must not stop the node.
+                        _LOG.exception("a message was dropped; this is a bug in zmesh")
                 self._act()
         finally:
-            with self._lock:  # Nothing comes after this that nobody would answer.
+            with self._lock:  # Refuse further actions, which would never run.
                 self.is_open = False
             self._act()
             self.publishing.close()
@@ -164,7 +164,7 @@ class Driver:
             now = time.monotonic()
             return min(self.publishing.tick(now), self._mesh.tick(now))
         except Exception:
-            _LOG.exception("something that was due was not done; this is a defect of zmesh")
+            _LOG.exception("a timer failed; this is a bug in zmesh")
             return time.monotonic() + 1
 
     def _peers_changed(self, peers: dict[str, Peer]) -> None:
@@ -172,7 +172,7 @@ class Driver:
         self._changed(peers)
 
     def deliver(self, message: Message) -> None:
-        """Hands a message to whoever it is for."""
+        """Dispatches a message to pub/sub or to the handlers."""
         if message.subject.startswith("_"):
             self.publishing.deliver(message, time.monotonic())
         else:
@@ -183,13 +183,13 @@ class Driver:
             try:
                 self._actions.popleft()(self._mesh, time.monotonic())
             except Exception:
-                _LOG.exception("an operation was given up; this is a defect of zmesh")
+                _LOG.exception("an operation failed; this is a bug in zmesh")
 
     def _serve(self, ready: Any) -> None:
         if ready == self._ear.fileno():
             with contextlib.suppress(OSError):
                 self._ear.recv(4096)
-            # Behind `recv` and before the actions are done: whoever comes later rings again.
+            # Reset after `recv` and before the actions run, so that a later caller wakes the thread again.
             self._rung = False
         elif ready is self._gate:
             self._admit()
@@ -199,7 +199,7 @@ class Driver:
             self._receive(ready)
 
     def _receive(self, ready: zmq.Socket[bytes]) -> None:
-        for _ in range(100):  # Others want their turn, too.
+        for _ in range(100):  # Bounded, so that other sockets are not starved.
             if ready is not self._listener and ready not in self._sockets:
                 return
             try:
@@ -226,16 +226,16 @@ class Driver:
             if event == _UP:
                 self._mesh.connected(link, now)
             elif event in _DOWN:
-                self._receive(link.key)  # What came before the end counts.
+                self._receive(link.key)  # Process messages received before the disconnect.
                 self._mesh.lost(link, now, _DOWN[event])
 
-    # The listener
+    # Listener
 
     def _bind(self, address: str) -> str:
         listener = self._listener = self._socket(zmq.ROUTER, "[" in address)
         listener.router_mandatory = True
         if self._keys:
-            # libzmq lets in every key, unless the program answers for each (ZeroMQ RFC 27).
+            # libzmq accepts any key unless the program runs a ZAP handler (ZeroMQ RFC 27).
             gate = self._gate = self._context.socket(zmq.REP)
             gate.bind("inproc://zeromq.zap.01")
             self._poller.register(gate, zmq.POLLIN)
@@ -248,7 +248,7 @@ class Driver:
         return f"{bound}#{self._keys.public.hex()}" if self._keys else bound
 
     def _admit(self) -> None:
-        """Learns the key of a connection. Which name it may use is decided when it greets."""
+        """Authenticates a connection's key. The node id that it may use is checked in the handshake."""
         assert self._gate is not None
         request = self._gate.recv_multipart()
         key = request[6].hex().encode() if len(request) > 6 and request[5] == b"CURVE" else b""
@@ -256,7 +256,7 @@ class Driver:
         verdict = [b"200", b"OK", key] if known else [b"400", b"key not allowed", b""]
         self._gate.send_multipart([b"1.0", request[1], *verdict, b""])
 
-    # What the mesh does to the world
+    # The `Wire` implementation
 
     def _socket(self, kind: int, ipv6: bool) -> zmq.Socket[bytes]:
         made = self._context.socket(kind)
@@ -267,9 +267,9 @@ class Driver:
         return made
 
     def dial(self, target: Target, now: float) -> Link:
-        """Opens a socket of its own for the connection, as a routing id is good for one only."""
+        """Opens a new socket for the connection, because a routing id is valid for only one connection."""
         address, _, key = target.address.partition("#")
-        # A host name may have addresses of one kind only, or listen on one: they are tried in turns.
+        # A host name may resolve to, or listen on, only IPv4 or only IPv6, so attempts alternate.
         dealer = self._socket(zmq.DEALER, "[" in address or target.tries % 2 == 1)
         dealer.reconnect_ivl = -1
         dealer.routing_id = self._prefix + next(self._numbers).to_bytes(6, "little")
@@ -289,7 +289,7 @@ class Driver:
         return link
 
     def hang_up(self, link: Link) -> None:
-        """Closes the socket of a link that was dialed."""
+        """Closes the socket of a dialed link."""
         dealer = link.key
         if self._sockets.pop(dealer, None):
             monitor = next(monitor for monitor, of in self._monitors.items() if of is link)

@@ -1,4 +1,4 @@
-"""What the store answers, as values and from bytes."""
+"""Store response types and their decoding."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from ._wire import Fields, name
 from .errors import error_of
 
 _REFUSALS = {
-    1: "a key has 1 to 4096 bytes",
-    2: "a field has the wrong length",
-    3: "the members do not know this command",
-    4: "a value has at most 8 MiB",
-    5: "a transaction has at most 128 conditions and operations",
+    1: "a key must be 1 to 4096 bytes",
+    2: "the command is truncated or has trailing bytes",
+    3: "unknown command number",
+    4: "a value is limited to 8 MiB",
+    5: "a transaction is limited to 128 conditions and operations",
 }
 _FAILURES = {
-    1: ("BEHIND", "the store has only come to revision {}"),
-    2: ("COMPACTED", "the first revision that is kept is {}"),
-    3: ("FENCED", "the lock is not held any more"),
-    4: ("QUOTA_EXCEEDED", "there are too many leases, or too many keys go with one"),
+    1: ("BEHIND", "the store is at revision {}, behind the requested revision"),
+    2: ("COMPACTED", "compacted: the oldest available revision is {}"),
+    3: ("FENCED", "the lock is not held with this token"),
+    4: ("QUOTA_EXCEEDED", "too many leases, or too many keys are attached to the lease"),
     5: ("LEASE_NOT_FOUND", "there is no lease {}"),
-    6: ("NOT_A_NUMBER", "the value is no counter, or the sum does not fit"),
-    7: ("QUOTA_EXCEEDED", "the store may have {} bytes"),
-    8: ("PAYLOAD_TOO_LARGE", "the results of the transaction would be too large"),
+    6: ("NOT_A_NUMBER", "the value is not a counter, or the sum would overflow"),
+    7: ("QUOTA_EXCEEDED", "the store is limited to {} bytes"),
+    8: ("PAYLOAD_TOO_LARGE", "the results of the transaction are too large"),
 }
 
 
 class Revision(int):
-    """The number of a change, which belongs to one cluster.
+    """The revision number of a change, which is valid in only one cluster.
 
-    It is an `int`. As `str(revision.text)` it can be stored with its cluster and read with
-    :meth:`parse`; then it is never mistaken for one of another cluster.
+    It is an `int`. To persist it with its cluster id, store :attr:`text` and read it back with :meth:`parse`.
+    It then cannot be mistaken for a revision of another cluster.
     """
 
     cluster: str | None
@@ -44,12 +44,12 @@ class Revision(int):
 
     @property
     def text(self) -> str:
-        """``REVISION@CLUSTER``."""
+        """The revision as ``REVISION@CLUSTER``."""
         return f"{int(self)}@{self.cluster}" if self.cluster else str(int(self))
 
     @classmethod
     def parse(cls, text: str) -> Revision:
-        """Reads what :attr:`text` has written.
+        """Parses the format of :attr:`text`.
 
         >>> zmesh.Revision.parse("7@b1847635-1c02-9dc0-541f-2e91234098e8")
         7
@@ -60,18 +60,18 @@ class Revision(int):
 
 @dataclass(frozen=True)
 class Entry:
-    """A key with everything that the store keeps about it."""
+    """A key with its value and metadata."""
 
     key: str
     value: bytes
     revision: Revision
-    """When it was changed last."""
+    """The revision of the latest change."""
     created: Revision
-    """When it was created."""
+    """The revision at which the key was created."""
     version: int
-    """How often it was changed since then, and 1."""
+    """Starts at 1 when the key is created, and increases with each change."""
     lease: int
-    """The lease that it goes with, or 0."""
+    """The id of the lease that the key is attached to, or 0."""
 
     @property
     def text(self) -> str:
@@ -81,42 +81,46 @@ class Entry:
 
 @dataclass(frozen=True)
 class Change:
-    """A change of one key."""
+    """A change to one key."""
 
     key: str
     value: bytes | None
-    """The new value; None if the key was cleared."""
+    """The new value; None if the key was deleted."""
     revision: Revision
     entry: Entry | None
     previous: Entry | None
-    """What was there before, if the watch was started with ``previous=True``."""
+    """The previous entry, if the watch was started with ``previous=True``."""
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """What became of a transaction. It is true if the conditions held."""
+    """The result of a transaction. It is truthy if the conditions held."""
 
     ok: bool
     revision: Revision
-    """The revision of the store afterwards."""
+    """The store's revision after the transaction."""
     results: list[Any]
-    """A result for each operation, as the functions of `zmesh.txn` say."""
+    """One result per operation, as documented in `zmesh.txn`."""
     failed: int | None = None
-    """The number of the condition that did not hold, from 0."""
+    """The zero-based index of the condition that did not hold."""
 
     def __bool__(self) -> bool:
         return self.ok
 
 
 def checked(answer: Answer) -> Answer:
-    """Raises what the store has refused."""
+    """Raises an error if the store refused the request; otherwise returns the response."""
     kind = answer.fields.peek()
     if kind == 3:
         answer.fields.number(1)
-        raise error_of("INVALID_PAYLOAD", _REFUSALS.get(answer.fields.number(1), "the store refused this"))
+        raise error_of(
+            "INVALID_PAYLOAD", _REFUSALS.get(answer.fields.number(1), "the store refused the request")
+        )
     if kind == 10:
         answer.fields.number(2)
-        code, text = _FAILURES.get(answer.fields.number(1), ("INVALID_PAYLOAD", "the store refused this"))
+        code, text = _FAILURES.get(
+            answer.fields.number(1), ("INVALID_PAYLOAD", "the store refused the request")
+        )
         detail = answer.fields.number()
         raise error_of(code, text.format(detail), detail=detail)
     return answer

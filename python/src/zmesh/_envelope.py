@@ -1,6 +1,6 @@
-"""Envelopes and frames as bytes, and the payloads in them.
+"""Encoding and decoding of envelopes, frames and payloads.
 
-Pure. `decode` believes nothing: what it returns has kept every rule of docs/internals/wire.md.
+Pure. `decode` treats its input as untrusted: what it returns satisfies every rule in docs/internals/wire.md.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from .errors import Error, error_of
 HEADER = struct.Struct("<2sBBBBHIIQQQIII")
 VERSION = 1
 SHARED_FRAME_BYTES = 8_192
-"""A frame with several envelopes is not longer than this."""
+"""Maximum size of a frame that contains several envelopes."""
 PAYLOAD_BYTES = 8 << 20
 SYSTEM_PAYLOAD_BYTES = 524_288
 REPLICATED_EXTRA_BYTES = 65_536
-"""What payloads under subjects of the system may have beyond `PAYLOAD_BYTES`."""
+"""Additional bytes beyond `PAYLOAD_BYTES` that are allowed for system subjects."""
 
 ENVELOPE_BYTES = HEADER.size + 255 + PAYLOAD_BYTES + REPLICATED_EXTRA_BYTES
 PART_BYTES = 32_768
-"""What one part of a large envelope has of it, at most."""
+"""Maximum number of envelope bytes in one part of a large envelope."""
 PART = b"ZP\x01\0"
-"""How a part of a large envelope begins; what the whole has and where the part belongs follow."""
+"""Prefix of a part of a large envelope. The total length and the part's offset follow it."""
 FEATURES = 1
-"""What this client understands beyond the first release: envelopes with headers."""
+"""Features that this client supports beyond the first release: envelopes with headers."""
 HEADERS_MAX, HEADERS_BYTES_MAX = 64, 8_192
 _RAW, _HEADERS = 1, 2
 _HEADER_NAME = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]{1,255}\Z")
@@ -43,7 +43,7 @@ _SUBJECT = re.compile(rb"[!-)+-\-/-=?-~]+(\.[!-)+-\-/-=?-~]+)*\Z")
 
 
 class Kind(enum.IntEnum):
-    """What an envelope is."""
+    """The type of an envelope."""
 
     HELLO = 1
     WELCOME = 2
@@ -65,7 +65,7 @@ _WITH_SUBJECT = {Kind.REQUEST, Kind.TICK}
 
 
 class Raw(bytes):
-    """Bytes that are sent and received as they are, instead of as MessagePack.
+    """Bytes that are sent and received unchanged, instead of as MessagePack.
 
     >>> import zmesh
     >>> zmesh.Raw(b"\\x00\\x01")
@@ -77,7 +77,7 @@ class Raw(bytes):
 
 
 class Malformed(Exception):
-    """An envelope that is to be dropped, with everything behind it in its frame."""
+    """An invalid envelope. It is dropped together with the rest of its frame."""
 
 
 @dataclass(frozen=True)
@@ -98,10 +98,10 @@ class Envelope:
     payload: bytes = b""
     raw: bool = False
     headers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
-    """By name, in lower case."""
+    """Keyed by lowercase name."""
 
     def encode(self) -> bytes:
-        """The bytes, with their checksum."""
+        """Encodes the envelope, including its checksum."""
         subject, flags, payload = self.subject.encode("ascii"), _RAW if self.raw else 0, self.payload
         if self.headers:
             flags, payload = flags | _HEADERS, _write_headers(self.headers) + payload
@@ -113,7 +113,7 @@ class Envelope:
 
 
 def parts(frame: bytes) -> Iterator[bytes]:
-    """A large envelope in several frames, for a peer that asks for them; a small one as it is."""
+    """Splits a large envelope into parts, for a peer that requests them. A small one is unchanged."""
     if len(frame) <= PART_BYTES:
         yield frame
         return
@@ -122,9 +122,9 @@ def parts(frame: bytes) -> Iterator[bytes]:
 
 
 def decode(frame: bytes) -> Iterator[Envelope]:
-    """The envelopes of a frame in their order.
+    """Yields the envelopes of a frame in order.
 
-    Raises `Malformed` where one breaks a rule; those before it count.
+    Raises `Malformed` at the first invalid envelope; the preceding ones remain valid.
     """
     if len(frame) > SHARED_FRAME_BYTES:
         yield _decode_one(frame)
@@ -146,7 +146,7 @@ def _decode_one(frame: bytes) -> Envelope:
     (magic, version, kind, flags, subject_bytes, code, checksum, sequence, request, sender, to) = fields[:11]
     time_left, payload_bytes, sent_at = fields[11:]
     if magic != b"ZM" or version != VERSION:
-        raise Malformed("not of this protocol")
+        raise Malformed("wrong magic number or protocol version")
     if len(frame) != HEADER.size + subject_bytes + payload_bytes:
         raise Malformed("wrong length")
     if crc32c(frame[:8] + bytes(4) + frame[12:]) != checksum:
@@ -165,7 +165,7 @@ def _decode_one(frame: bytes) -> Envelope:
         and (payload_bytes == 0 or kind not in (Kind.HELLO_AGAIN, Kind.GOODBYE))
     )
     if not allowed or sender == 0:
-        raise Malformed(f"a field that {kind.name} does not have")
+        raise Malformed(f"a field is invalid for {kind.name}")
     payload = frame[HEADER.size + subject_bytes :]
     headers: dict[str, str] = {}
     if flags & _HEADERS:
@@ -177,14 +177,14 @@ def _decode_one(frame: bytes) -> Envelope:
 
 
 def check_headers(headers: Mapping[str, str] | None) -> Mapping[str, str]:
-    """Headers of an application as they are sent: names in lower case."""
+    """Validates application headers, and returns them with lowercase names."""
     checked = {name.lower(): value for name, value in (headers or {}).items()}
     for name, value in checked.items():
         if not _HEADER_NAME.match(name) or _CONTROL.search(value):
-            raise error_of("INVALID_ENVELOPE", f"{name!r}: {value!r} cannot be a header")
+            raise error_of("INVALID_ENVELOPE", f"invalid header {name!r}: {value!r}")
     size = len(_write_headers(checked)) - 2
     if len(checked) > HEADERS_MAX or size > HEADERS_BYTES_MAX:
-        text = f"{len(checked)} headers of {size} bytes; there may be {HEADERS_MAX} of {HEADERS_BYTES_MAX}"
+        text = f"{len(checked)} headers of {size} bytes; the limit is {HEADERS_MAX} of {HEADERS_BYTES_MAX}"
         raise error_of("INVALID_ENVELOPE", text)
     return checked
 
@@ -214,45 +214,45 @@ def _read_headers(payload: bytes) -> tuple[dict[str, str], bytes]:
 
 
 def check_subject(subject: str, *, system: bool = False) -> None:
-    """Refuses a subject that is malformed or, from applications, of the system."""
+    """Rejects a malformed subject and, unless ``system`` is set, a reserved one."""
     data = subject.encode("utf-8", "replace")
     if len(data) > 255 or not _SUBJECT.match(data) or (subject.startswith("_") and not system):
-        raise error_of("INVALID_SUBJECT", f"{subject!r} is no subject of an application")
+        raise error_of("INVALID_SUBJECT", f"subject {subject!r} is malformed or reserved for the system")
 
 
 def check_pattern(pattern: str) -> None:
-    """Refuses what is no subject with ``*`` for some words, and perhaps ``>`` for the last."""
+    """Rejects an invalid pattern. ``*`` may replace any word of a subject, and ``>`` the last word."""
     *words, last = ("x" if word == "*" else word for word in pattern.split("."))
     subject = ".".join([*words, "x" if last == ">" else last])
     if "*" in subject or ">" in subject:
         raise error_of(
-            "INVALID_SUBJECT", f"{pattern[:80]!r}: `*` is a whole word, and `>` the whole last one"
+            "INVALID_SUBJECT", f"{pattern[:80]!r}: `*` must be a whole word, and `>` the whole last word"
         )
     check_subject(subject)
 
 
 def write(value: Any) -> bytes:
-    """A system payload."""
+    """Encodes a system payload."""
     packed: bytes = msgpack.packb(value)
     return packed
 
 
 def read(payload: bytes) -> Any:
-    """The fields of a system payload; `ValueError` if it is no MessagePack."""
+    """Decodes a system payload. Raises `ValueError` if it is not valid MessagePack."""
     try:
         return msgpack.unpackb(payload, strict_map_key=False) if payload else []
-    except Exception as error:  # msgpack has exceptions of many families.
-        raise ValueError(f"no MessagePack: {error}") from error
+    except Exception as error:  # msgpack raises several unrelated exception types.
+        raise ValueError(f"invalid MessagePack: {error}") from error
 
 
 def pack(value: Any) -> tuple[bytes, bool]:
-    """A payload, and whether it is raw. Dataclasses become maps by the names of their fields."""
+    """Encodes a payload, and returns whether it is raw. Dataclasses become maps keyed by field name."""
     if isinstance(value, Raw):
         return bytes(value), True
     try:
         packed: bytes = msgpack.packb(value, default=_plain)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise error_of("INVALID_PAYLOAD", f"the payload cannot be written as MessagePack: {error}") from error
+        raise error_of("INVALID_PAYLOAD", f"the payload cannot be encoded as MessagePack: {error}") from error
     return packed, False
 
 
@@ -261,11 +261,11 @@ def _plain(value: Any) -> Any:
         return asdict(value)
     if isinstance(value, (set, frozenset)):
         return list(value)
-    raise TypeError(f"{type(value).__name__} has no form in MessagePack")
+    raise TypeError(f"{type(value).__name__} has no MessagePack representation")
 
 
 def unpack(payload: bytes, raw: bool) -> Any:
-    """The value of a payload."""
+    """Decodes a payload."""
     if raw:
         return Raw(payload)
     try:
@@ -273,13 +273,13 @@ def unpack(payload: bytes, raw: bool) -> Any:
             return read(payload)
         raise ValueError("it is empty")
     except ValueError as error:
-        raise error_of("INVALID_PAYLOAD", f"the payload cannot be read: {error}") from error
+        raise error_of("INVALID_PAYLOAD", f"the payload cannot be decoded: {error}") from error
 
 
 class Lateness:
-    """How late the envelopes of a link are, from two clocks that have nothing in common.
+    """Estimates the delay of a link's envelopes from two unsynchronized clocks.
 
-    The smallest difference seen in the last one to two minutes is that of an envelope without delay.
+    The smallest clock difference seen in the last one to two minutes is treated as zero delay.
     """
 
     def __init__(self) -> None:
@@ -287,7 +287,7 @@ class Lateness:
         self._turned = float("-inf")
 
     def of(self, sent_at: int, now: float) -> int:
-        """Milliseconds that an envelope spent waiting, if it arrives now."""
+        """Returns the delay, in milliseconds, of an envelope that arrives at ``now``."""
         offset = int(now * 1000) - sent_at
         late = max((_signed(offset - least) for least in self._least), default=0)
         if now - self._turned > 60:
@@ -298,5 +298,5 @@ class Lateness:
 
 
 def _signed(difference: int) -> int:
-    """The clocks wrap at 2^32 ms."""
+    """Returns a clock difference as a signed number; the clocks wrap at 2^32 ms."""
     return (difference + (1 << 31) & 0xFFFFFFFF) - (1 << 31)

@@ -1,4 +1,4 @@
-"""Members of consumer groups, and the records that they are given."""
+"""Consumers in consumer groups, and the records delivered to them."""
 
 from __future__ import annotations
 
@@ -14,42 +14,42 @@ if TYPE_CHECKING:
     from ._log import Log, Record
 
 _REFUSALS = {
-    1: ("GROUP_DIFFERS", "the group exists with other options"),
-    2: ("GROUP_FULL", "too many records of the group are pending"),
-    3: ("INVALID_PAYLOAD", "a name has letters, digits, '.', '_' and '-'"),
-    4: ("INVALID_PAYLOAD", "an option is outside its limits"),
-    5: ("INVALID_PAYLOAD", "the members do not know this command"),
-    6: ("GROUP_NOT_FOUND", "the topic has no such group"),
-    7: ("NOT_IN_GROUP", "the member left the group, or was silent for too long"),
-    8: ("GROUP_LIMIT", "the topic has too many groups"),
-    9: ("GROUP_LIMIT", "the group has too many members"),
+    1: ("GROUP_DIFFERS", "the consumer group exists with different options"),
+    2: ("GROUP_FULL", "the consumer group has too many pending records"),
+    3: ("INVALID_PAYLOAD", "a name must be 1 to 255 ASCII letters, digits, dots, underscores or hyphens"),
+    4: ("INVALID_PAYLOAD", "a consumer group option is out of range"),
+    5: ("INVALID_PAYLOAD", "malformed consumer group operation"),
+    6: ("GROUP_NOT_FOUND", "the topic has no such consumer group"),
+    7: ("NOT_IN_GROUP", "the consumer has left its consumer group or timed out"),
+    8: ("GROUP_LIMIT", "the topic has too many consumer groups"),
+    9: ("GROUP_LIMIT", "the consumer group has too many consumers"),
 }
 _DONE, _FAILED, _BURIED, _MORE_TIME, _UNSEEN = (bytes([verdict]) for verdict in range(5))
 
 
 @dataclass(frozen=True)
 class GroupOptions:
-    """How a group of consumers works."""
+    """The options of a consumer group."""
 
     record_time: float = 30.0
-    """Seconds in which a record is to be settled; after that another member gets it."""
+    """Seconds within which a record must be settled; after that it is redelivered to another consumer."""
     silence: float = 15.0
-    """Seconds of silence after which a member is taken for lost."""
+    """Seconds of silence after which a consumer is considered lost."""
     tries: int = 5
-    """After so many tries a record becomes a dead letter."""
+    """Number of delivery attempts after which a record becomes a dead letter."""
     pending: int = 4096
     pending_of_member: int = 256
     dead_letters: int = 4096
 
     def encode(self) -> bytes:
-        """The bytes of the protocol."""
+        """Encodes the options in the wire format."""
         times = number(int(self.record_time * 1000)) + number(int(self.silence * 1000))
         counts = (self.tries, self.pending, self.pending_of_member, self.dead_letters)
         return times + b"".join(number(count, 4) for count in counts)
 
     @classmethod
     def decode(cls, fields: Fields) -> GroupOptions:
-        """Reads them from an answer."""
+        """Decodes the options from a response."""
         return cls(fields.number() / 1000, fields.number() / 1000, *(fields.number(4) for _ in range(4)))
 
 
@@ -57,15 +57,15 @@ GROUP_DEFAULTS = GroupOptions()
 
 
 class Delivery:
-    """A record that this member has to settle within the time of the group.
+    """A record that this consumer must settle within :attr:`GroupOptions.record_time`.
 
-    Entered, it is done at the end, and tried again after an exception.
+    As a context manager, it acknowledges the record on exit, or schedules a retry after an exception.
     """
 
     def __init__(self, member: Member, record: Record, number_: int, tries: int) -> None:
         self.record = record
         self.tries = tries
-        """How often it was delivered, this time included."""
+        """Number of deliveries of this record, including this one."""
         self._member, self._number = member, number_
         self._holder = member._id
         self._settled = False
@@ -79,34 +79,35 @@ class Delivery:
         if error is None:
             await self.done()
         else:
-            with contextlib.suppress(Error):  # It is delivered again when its time is up.
+            with contextlib.suppress(Error):  # The record is redelivered when it times out.
                 await self.retry()
 
     async def done(self) -> None:
-        """Says that the record is dealt with. :class:`LockLost` if it has gone to another member.
+        """Acknowledges the record. Raises :class:`LockLost` if it was redelivered to another consumer.
 
         >>> await job.done()
         """
         await self._settle(_DONE)
 
     async def retry(self, after: float = 1.0) -> None:
-        """Says that it failed, and is to be tried again after so many seconds.
+        """Reports a failure, and schedules redelivery in ``after`` seconds.
 
-        Time is counted in quarters of :attr:`GroupOptions.record_time`: it takes up to two of them longer.
+        Time is counted in quarters of :attr:`GroupOptions.record_time`, so redelivery can take up to two
+        quarters longer.
 
         >>> await job.retry(after=60)
         """
         await self._settle(_FAILED + number(int(after * 1000)))
 
     async def bury(self) -> None:
-        """Gives it up: it becomes a dead letter.
+        """Makes the record a dead letter, which is not retried.
 
         >>> await job.bury()
         """
         await self._settle(_BURIED)
 
     async def more_time(self) -> None:
-        """Asks for the time of the group once more.
+        """Extends the time to settle the record by restarting :attr:`GroupOptions.record_time`.
 
         >>> await job.more_time()
         """
@@ -116,14 +117,14 @@ class Delivery:
         results = await self._member._settle(verdict, [self])
         self._settled = verdict != _MORE_TIME
         if results[0] == 1:
-            text = f"record {self.record.offset} was given to another member, or is done with"
+            text = f"record {self.record.offset} is already settled, or was delivered to another consumer"
             raise error_of("STALE_DELIVERY", text)
         if results[0] == 2:
-            raise error_of("GROUP_FULL", "the group has as many dead letters as it may have")
+            raise error_of("GROUP_FULL", "the consumer group has too many dead letters")
 
 
 class Member(Stream[Delivery]):
-    """A member of a group of consumers; see :meth:`Log.join`."""
+    """A consumer in a consumer group; see :meth:`Log.join`."""
 
     def __init__(self, log: Log, topic: str, group: str, prefetch: int, timeout: float | None) -> None:
         self._log, self._topic, self._group = log, topic, group
@@ -132,7 +133,7 @@ class Member(Stream[Delivery]):
         self._id, self._cluster = 0, ""
         self._left = log._node._runtime.signal()
         self.options = GROUP_DEFAULTS
-        """Those of the group."""
+        """The options of the consumer group."""
 
     async def __aenter__(self) -> Member:
         await self._join()
@@ -148,7 +149,7 @@ class Member(Stream[Delivery]):
                 await self._settle(_UNSEEN, unseen)
             await self._command(3, number(self._id))
         except Error:
-            pass  # Its silence will tell.
+            pass  # The consumer will time out instead.
 
     async def _join(self) -> None:
         name = sized(encoded(self._log._node.id), 1)
@@ -158,7 +159,7 @@ class Member(Stream[Delivery]):
 
     async def _fetch(self, deadline: float) -> None:
         if not self._id:
-            raise RuntimeError("enter the member first: `with log.join(...) as member`")
+            raise RuntimeError("use the consumer as a context manager: `with log.join(...) as member`")
         try:
             await self._take()
             if not self._ready:
@@ -182,12 +183,12 @@ class Member(Stream[Delivery]):
         self._ready.extend(
             Delivery(self, records[offset], delivery, tries)
             for offset, delivery, tries in given
-            if offset in records  # Otherwise it was trimmed meanwhile, and the group will notice.
+            if offset in records  # Otherwise it was trimmed; the consumer group will detect that.
         )
 
     async def _settle(self, verdict: bytes, deliveries: list[Delivery]) -> bytes:
         named = b"".join(number(item.record.offset) + number(item._number) for item in deliveries)
-        # Who was silent for too long has another id now, but may still settle what it had.
+        # A consumer that timed out has a new id, but may still settle its earlier deliveries.
         holder = number(deliveries[0]._holder)
         fields = await self._command(6, holder + verdict + number(len(deliveries), 4) + named)
         return fields.sized(4)
@@ -196,7 +197,7 @@ class Member(Stream[Delivery]):
         return (await self._log._group(kind, self._topic, self._group, rest, None, self._cluster)).fields
 
     async def _keep(self) -> None:
-        """Runs in the background: signs of life, and more time for records that wait here."""
+        """Background task: sends heartbeats, and extends the time of prefetched records."""
         while not await self._left.wait(min(self.options.silence, self.options.record_time) / 3):
             try:
                 waiting = list(self._ready)
@@ -210,9 +211,11 @@ class Member(Stream[Delivery]):
 
 
 def grouped(fields: Fields) -> Fields:
-    """Raises what a group has refused."""
+    """Raises an error if the consumer group refused the operation; otherwise returns the fields."""
     if fields.number(1) == 1:
         reason = fields.number(1)
-        code, text = _REFUSALS.get(reason, ("INVALID_PAYLOAD", f"the group refused this for reason {reason}"))
+        code, text = _REFUSALS.get(
+            reason, ("INVALID_PAYLOAD", f"the consumer group refused with reason {reason}")
+        )
         raise error_of(code, text)
     return fields

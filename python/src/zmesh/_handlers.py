@@ -1,7 +1,7 @@
-"""Finds the handler of a message, and runs it.
+"""Dispatches messages to their handlers.
 
-The messages of one peer are handled one after the other; those of several peers at the same time. What
-waits has a limit. Beyond it requests are answered with ``BUSY``, and ticks are dropped and counted.
+Messages from one peer are handled sequentially; messages from different peers concurrently. The queue is
+bounded. When it is full, requests fail with ``BUSY``, and ticks are dropped and counted.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ class Handlers:
         self.counters: Counter[str] = Counter()
 
     def add(self, subject: str, is_request: bool, handler: Handler) -> None:
-        """Registers a handler; ``*`` in a subject stands for one word."""
+        """Registers a handler; ``*`` in a subject matches one word."""
         if inspect.iscoroutinefunction(handler) and not self._runtime.is_async:
-            raise TypeError(f"{subject}: an `async` handler needs a node of zmesh.aio")
+            raise TypeError(f"{subject}: an `async` handler requires a zmesh.aio.Node")
         self._known[is_request, tuple(subject.split("."))] = handler
 
     def _find(self, message: Message) -> Handler | None:
@@ -56,7 +56,7 @@ class Handlers:
         return None
 
     def deliver(self, message: Message) -> None:
-        """Takes a message from the thread of the node, and never makes it wait."""
+        """Accepts a message from the node's thread, without blocking that thread."""
         handler = self._find(message)
         if handler is None:
             self._refuse(message, "NO_HANDLER", f"no handler for {message.subject}")
@@ -72,7 +72,7 @@ class Handlers:
                     queue = self._queues[sender] = deque()
                 queue.append((message, handler))
         if full:
-            self._refuse(message, "BUSY", "too many messages wait for handlers")
+            self._refuse(message, "BUSY", "too many messages are queued for handlers")
         elif is_new:
             self._runtime.handle(self._serve(sender))
 
@@ -82,7 +82,7 @@ class Handlers:
             self._reply(message, (number_of(code), text))
 
     async def _serve(self, sender: int) -> None:
-        """Handles what one peer has sent, until nothing is left."""
+        """Handles one peer's messages until its queue is empty."""
         while True:
             with self._lock:
                 queue = self._queues[sender]
@@ -92,7 +92,7 @@ class Handlers:
                 message, handler = queue.popleft()
             try:
                 await self._handle(message, handler)
-            except BaseException:  # The event loop ends. Should it not, later messages are handled.
+            except BaseException:  # The event loop is stopping. If it continues, later messages still run.
                 with self._lock:
                     self._settled(*(waiting for waiting, _ in self._queues.pop(sender)))
                 raise
@@ -106,7 +106,7 @@ class Handlers:
 
     async def _handle(self, message: Message, handler: Handler) -> None:
         if message.deadline is not None and time.monotonic() >= message.deadline:
-            self._refuse(message, "EXPIRED", "the deadline had passed before the handler was started")
+            self._refuse(message, "EXPIRED", "the deadline passed before the handler started")
             return
         answer: Answer
         try:
@@ -122,7 +122,7 @@ class Handlers:
         except HandlerError as error:
             answer = (error.code, str(error))
         except (Exception, SystemExit) as error:
-            _LOG.exception("the handler of %s failed", message.subject)
+            _LOG.exception("the handler for %s failed", message.subject)
             answer = (number_of("HANDLER_ERROR"), f"{type(error).__name__}: {error}")
         if message.request:
             self._reply(message, answer)

@@ -1,4 +1,4 @@
-"""Peers, links, and messages: what the parts of a node tell each other about."""
+"""Peers, links and messages: the types shared by the components of a node."""
 
 from __future__ import annotations
 
@@ -18,31 +18,31 @@ class Peer:
     """A node that has joined."""
 
     id: str
-    """Its name in the mesh."""
+    """The node id, unique in the mesh."""
     incarnation: int
-    """The number of this run of its process."""
+    """A random number that identifies this run of the node."""
     address: str | None = None
-    """Where it can be dialed."""
+    """The address at which the node can be dialed."""
     labels: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
-    """What it says about itself."""
+    """The labels that the node announces."""
     headers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
-    """In a handler: the texts that it has put beside the message, by names in lower case."""
+    """In a handler: the headers of the current message, keyed by lowercase name."""
 
 
 To = Union[str, Mapping[str, str], Peer]
-"""A peer by name, any peer with these labels, or this very run of a peer."""
+"""A destination: a node id, any peer with these labels, or one specific incarnation."""
 
 
 _ADDRESS = re.compile(r"(tcp|ipc)://[^#\s]+(#[0-9a-fA-F]{64})?\Z")
 
 
 def is_address(text: object) -> bool:
-    """Whether this can be dialed, as far as its form tells."""
+    """Whether ``text`` is a syntactically valid address."""
     return isinstance(text, str) and _ADDRESS.match(text) is not None
 
 
 def fits(peer: Peer, to: To) -> bool:
-    """Whether a peer is meant."""
+    """Whether a peer matches a destination."""
     if isinstance(to, Peer):
         return peer.incarnation == to.incarnation
     return peer.id == to if isinstance(to, str) else to.items() <= peer.labels.items()
@@ -53,11 +53,11 @@ class Link:
 
     def __init__(self, target: Target | None, key: Any, now: float) -> None:
         self.target = target
-        """What was dialed; None if the peer dialed us."""
+        """The dialed address; None for an inbound connection."""
         self.key = key
-        """What the sockets know the link by."""
+        """The socket or routing id that identifies the link."""
         self.identity: str | None = None
-        """The public key of the other side, where there are keys."""
+        """The peer's public key, if the link is encrypted."""
         self.peer: Peer | None = None
         self.takes_headers = False
         self.revision = 0
@@ -68,56 +68,56 @@ class Link:
         self.sent = 0
         self.expected: int | None = None
         self.parts: bytearray | None = None
-        """What has come of an envelope that arrives in parts."""
+        """The bytes received so far of an envelope that arrives in parts."""
         self.answered = now
-        """When the sender of these parts was last told that we live."""
+        """When a heartbeat was last sent to the sender of these parts."""
         self.lateness = Lateness()
 
 
 class Target:
-    """An address that is dialed again whenever its link is lost."""
+    """An address that is redialed whenever its link is lost."""
 
     def __init__(self, address: str, given: bool) -> None:
         self.address = address
         self.given = given
-        """Named by the program, not learned from another node."""
+        """Configured by the program, rather than learned from another node."""
         self.link: Link | None = None
         self.tries = 0
         self.due: float | None = 0.0
         self.problem = ""
         self.leads_to = 0
-        """The incarnation that was there last."""
+        """The incarnation last seen at this address."""
 
 
 class Sent(enum.Enum):
-    """What became of a frame."""
+    """The result of sending a frame."""
 
     QUEUED = 1
     FULL = 2
-    """There is no room. It may be tried again."""
+    """The send queue is full. The send can be retried."""
     GONE = 3
-    """There is no such connection any more."""
+    """The connection no longer exists."""
 
 
 class Wire(Protocol):
-    """What the core does to the world."""
+    """The I/O operations that `Mesh` needs."""
 
     def send(self, link: Link, frame: bytes) -> Sent:
         """Queues a frame."""
 
     def dial(self, target: Target, now: float) -> Link:
-        """Begins a connection, and says later that it is up or lost."""
+        """Starts a connection, and reports later whether it was established or lost."""
 
     def hang_up(self, link: Link) -> None:
-        """Ends the connection."""
+        """Closes the connection."""
 
     def deliver(self, message: Message) -> None:
-        """Hands a request or a tick to its handler."""
+        """Passes a request or tick to its handler."""
 
 
 @dataclass
 class Message:
-    """A request or a tick that has arrived."""
+    """An incoming request or tick."""
 
     link: Link
     sender: Peer
@@ -132,7 +132,7 @@ class Message:
 
 @dataclass
 class Call:
-    """A request or a tick to be sent, and who wants to know what becomes of it."""
+    """An outgoing request or tick, with the callback for its result."""
 
     to: To
     subject: str
@@ -142,16 +142,16 @@ class Call:
     done: Callable[[tuple[bytes, bool] | Error], None]
     tick: bool = False
     grace: float = 0.0
-    """Seconds of the time that are for the way back, and that the peer does not get."""
+    """Seconds reserved for the reply, and subtracted from the time that the peer is given."""
     link: Link | None = None
     tried: list[Link] = field(default_factory=list)
-    """Of several peers that are meant, those that could not take it."""
+    """The matching peers that did not accept the call."""
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
 class Identity:
-    """What a node says in its greeting."""
+    """What a node announces in the handshake."""
 
     mesh: str
     id: str
@@ -160,8 +160,8 @@ class Identity:
     labels: Mapping[str, str]
 
     def greeting(self) -> bytes:
-        """The payload of `Hello` and `Welcome`."""
-        # ZeroMQ does not show what has come of an unfinished frame, so large ones have to come in parts.
+        """Encodes the payload of `Hello` and `Welcome`."""
+        # ZeroMQ does not expose partially received frames, so large envelopes must arrive in parts.
         labels = {**self.labels, "_parts": "1"} if len(self.labels) < 64 else dict(self.labels)
         fields = [VERSION, self.mesh, self.id, self.incarnation, self.address, labels, 1, FEATURES]
         return write(fields)

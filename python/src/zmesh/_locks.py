@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def _unless_failed(error: BaseException | None) -> contextlib.AbstractContextManager[None]:
-    """Lets the error of what was tried hide one of cleaning up."""
+    """Suppresses cleanup errors while another exception is propagating."""
     return contextlib.suppress(Error) if error else contextlib.nullcontext()
 
 
@@ -25,7 +25,7 @@ class Lease:
     """A lease that is kept alive in the background; see :meth:`Store.lease`."""
 
     id: Revision
-    """Its number."""
+    """The lease id."""
 
     def __init__(self, store: Store, ttl: float, timeout: float | None) -> None:
         self._store, self._ttl, self._timeout = store, ttl, timeout
@@ -35,7 +35,7 @@ class Lease:
 
     @property
     def alive(self) -> bool:
-        """Whether the lease certainly lives, by the clock of this machine."""
+        """Whether the lease is guaranteed to be alive, according to the local clock."""
         return self._gone is None and time.monotonic() < self._kept + self._ttl
 
     async def __aenter__(self) -> Lease:
@@ -50,7 +50,7 @@ class Lease:
             await self.end()
 
     async def end(self, *, timeout: float | None = None) -> None:
-        """Ends the lease, and clears its keys. :class:`LockLost` if it had ended before.
+        """Revokes the lease and deletes its keys. Raises :class:`LockLost` if it has already ended.
 
         >>> await lease.end()
         """
@@ -61,7 +61,7 @@ class Lease:
         await self._store._command(b"\x06" + number(self.id), timeout, self.id.cluster)
 
     async def _keep(self) -> None:
-        """Runs in the background until the lease ends."""
+        """Background task: renews the lease until it ends."""
         pause = self._ttl / 3
         while not await self._ended.wait(pause):
             began = time.monotonic()
@@ -76,12 +76,12 @@ class Lease:
 
 
 class Lock:
-    """A lock; see :meth:`Store.lock`."""
+    """A distributed lock; see :meth:`Store.lock`."""
 
     key: str
-    """The key in the store that stands for this holder."""
+    """The store key that represents this holder."""
     token: Revision
-    """A number that is higher for each later holder."""
+    """The fencing token, which increases with each holder."""
 
     def __init__(self, store: Store, lock_name: str, ttl: float, timeout: float | None) -> None:
         self.name = lock_name
@@ -90,7 +90,7 @@ class Lock:
 
     @property
     def held(self) -> bool:
-        """Whether the lock is certainly held, by the clock of this machine."""
+        """Whether the lock is guaranteed to be held, according to the local clock."""
         return self._lease is not None and self._lease.alive
 
     async def __aenter__(self) -> Lock:
@@ -102,12 +102,12 @@ class Lock:
             await self.release()
 
     async def acquire(self) -> None:
-        """Waits for the lock; :class:`DeadlineExceeded` if it does not come in time.
+        """Waits for the lock. Raises :class:`DeadlineExceeded` on timeout.
 
         >>> await lock.acquire()
         """
         if self._lease:
-            raise RuntimeError(f"the lock {self.name} is held already")
+            raise RuntimeError(f"the lock {self.name} is already held")
         deadline = self._store._node._deadline(self._timeout)
         lease = await self._store.lease(self._ttl, timeout=self._timeout).__aenter__()
         try:
@@ -116,15 +116,15 @@ class Lock:
             self.token = await self._store.set(self.key, self._store._node.id, lease=lease, timeout=left)
             while await self._is_behind(deadline):
                 if not lease.alive:
-                    raise error_of("LOCK_LOST", f"the place in the queue for the lock {self.name} was lost")
+                    raise error_of("LOCK_LOST", f"lost the queue position for the lock {self.name}")
         except BaseException:
-            with contextlib.suppress(Error):  # It ends by itself.
+            with contextlib.suppress(Error):  # The lease will expire anyway.
                 await lease.end()
             raise
         self._lease = lease
 
     async def _is_behind(self, deadline: float) -> bool:
-        """Waits for the holder before this one, if there is any, to be gone."""
+        """Waits until the predecessor in the queue is gone. Returns False if there is none."""
         before = None
         async for entry in self._store.list(f"_lock/{self.name}/", keys_only=True):
             if entry.created < self.token and (before is None or entry.created > before.created):
@@ -137,12 +137,12 @@ class Lock:
                 if change.value is None:
                     return True
         except Gone:
-            return True  # Too much has changed since: look again.
-        text, step = f"somebody else holds the lock {self.name}", "allow more time, or try again later"
+            return True  # The history was compacted: read the queue again.
+        text, step = f"another client holds the lock {self.name}", "increase the timeout, or try again later"
         raise error_of("REQUEST_TIMEOUT", text, effect="none", next_step=step)
 
     async def release(self) -> None:
-        """Gives the lock back; :class:`LockLost` if it was lost before.
+        """Releases the lock. Raises :class:`LockLost` if it was already lost.
 
         >>> await lock.release()
         """
@@ -159,5 +159,5 @@ def _lease_row(answer: Answer) -> tuple[int, int]:
     answer.fields.number(1)
     answer.fields.number()
     if answer.fields.number(4) != 1:
-        raise error_of("INVALID_PAYLOAD", "the answer names no lease", effect="applied")
+        raise error_of("INVALID_PAYLOAD", "the response contains no lease", effect="applied")
     return answer.fields.number(), answer.fields.number()

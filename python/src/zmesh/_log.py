@@ -18,30 +18,30 @@ if TYPE_CHECKING:
     from ._node import Node
 
 _REFUSALS = {
-    1: ("INVALID_PAYLOAD", "the members do not know this command"),
-    2: ("INVALID_PAYLOAD", "a name has 1 to 255 letters, digits, '.', '_' and '-'"),
-    3: ("INVALID_PAYLOAD", "an option is outside its limits"),
-    4: ("INVALID_PAYLOAD", "there are no records, or more than 65536"),
-    5: ("PAYLOAD_TOO_LARGE", "a record of this topic may have {} bytes"),
+    1: ("INVALID_PAYLOAD", "malformed log command or query"),
+    2: ("INVALID_PAYLOAD", "a name must be 1 to 255 ASCII letters, digits, dots, underscores or hyphens"),
+    3: ("INVALID_PAYLOAD", "a topic option is out of range"),
+    4: ("INVALID_PAYLOAD", "a batch must have 1 to 65536 records"),
+    5: ("PAYLOAD_TOO_LARGE", "records in this topic are limited to {} bytes"),
     6: ("TOPIC_UNKNOWN", "there is no such topic"),
-    7: ("TOPIC_EXISTS", "the topic exists with other options"),
-    8: ("LOG_LIMIT", "there may be {} topics"),
-    9: ("OFFSET_MISMATCH", "the next offset is {}"),
-    10: ("OFFSET_TOO_OLD", "the first offset that is kept is {}"),
-    11: ("CURSOR_MISMATCH", "the cursor is at {}"),
-    12: ("CURSOR_MISMATCH", "there is no such cursor"),
-    13: ("LOG_LIMIT", "there may be {} cursors"),
-    14: ("LOG_BEHIND", "this member lacks a part of the log"),
-    15: ("CORRUPT", "the log of this member cannot be read"),
-    16: ("LOG_LIMIT", "there may be {} groups of consumers"),
-    17: ("INVALID_PAYLOAD", "in a topic that is compacted every record has a key"),
-    18: ("INVALID_PAYLOAD", "this is not the round of compaction that is under way"),
-    19: ("TOPIC_REMADE", "the topic was deleted and made again"),
+    7: ("TOPIC_EXISTS", "the topic exists with different options"),
+    8: ("LOG_LIMIT", "the limit of {} topics in this Raft group is reached"),
+    9: ("OFFSET_MISMATCH", "the next offset is {}, not the expected offset"),
+    10: ("OFFSET_TOO_OLD", "the oldest retained offset is {}"),
+    11: ("CURSOR_MISMATCH", "the cursor is at {}, not at the expected offset"),
+    12: ("CURSOR_MISMATCH", "the expected cursor does not exist"),
+    13: ("LOG_LIMIT", "the limit of {} cursors is reached"),
+    14: ("LOG_BEHIND", "the replica is catching up"),
+    15: ("CORRUPT", "the replica cannot read its WAL"),
+    16: ("LOG_LIMIT", "the limit of {} consumer groups is reached"),
+    17: ("INVALID_PAYLOAD", "records in a compacted topic must have a key"),
+    18: ("INVALID_PAYLOAD", "the step does not match the topic's compaction round"),
+    19: ("TOPIC_REMADE", "the topic was deleted and recreated"),
 }
 _PAGE_BYTES = 1 << 20
 
 Item = Union[Text, "tuple[Text, Text]"]
-"""A record to append: its value, or its key and its value."""
+"""A record to append: a value, or a (key, value) pair."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class Record:
     key: str | None
     value: bytes
     timestamp: float
-    """When it was appended, by the clock of whoever did: seconds since 1970."""
+    """The append time in seconds since the Unix epoch, according to the producer's clock."""
 
     @property
     def text(self) -> str:
@@ -62,23 +62,23 @@ class Record:
 
 @dataclass(frozen=True)
 class TopicOptions:
-    """What a topic keeps. None: without limit."""
+    """Retention and compaction options of a topic. None means unlimited."""
 
     max_age: float | None = None
-    """Seconds."""
+    """Maximum age of a record, in seconds."""
     max_bytes: int | None = None
     max_records: int | None = None
     record_bytes: int = 1 << 20
-    """Bytes that key and value of one record may have."""
+    """Maximum combined size of a record's key and value, in bytes."""
     compact: int | None = None
-    """Keep only the last record of each key: percentage of new records at which a round begins."""
+    """Enables compaction, which keeps each key's last record: percentage of new records that starts it."""
     compact_after: float = 0
-    """Seconds for which every record stays."""
+    """Seconds for which a record is exempt from compaction."""
     keep_tombstones: float = 86_400
-    """Seconds for which records with an empty value stay, which say that their key was deleted."""
+    """Seconds to retain tombstones: records whose empty value marks their key as deleted."""
 
     def encode(self) -> bytes:
-        """The 45 bytes of the protocol."""
+        """Encodes the options in the 45-byte wire format."""
         limits = [int(self.max_age or 0), self.max_bytes or 0, self.max_records or 0]
         head = b"".join(map(number, limits)) + number(self.record_bytes, 4)
         if self.compact is None:
@@ -92,7 +92,7 @@ class TopicOptions:
 
     @classmethod
     def decode(cls, fields: Fields) -> TopicOptions:
-        """Reads them from an answer."""
+        """Decodes the options from a response."""
         age, size, records = fields.number() or None, fields.number() or None, fields.number() or None
         record_bytes, compact = fields.number(4), fields.number(1)
         after, tombstones = fields.number(), fields.number()
@@ -103,23 +103,22 @@ class TopicOptions:
 
 @dataclass(frozen=True)
 class Topic:
-    """A topic and how much is in it."""
+    """A topic's options, offsets and size."""
 
     name: str
     options: TopicOptions
     first: int
-    """The first offset that is kept."""
+    """The oldest retained offset."""
     next: int
-    """The offset that the next record gets."""
+    """The offset of the next record to be appended."""
     bytes: int
     cursors: int
 
 
 class Log:
-    """The ordered, durable log. A record that was acknowledged is on the disks of a majority.
+    """The ordered, durable log. An acknowledged record is on disk on a majority of members.
 
-    An append that gets no answer is sent again, and appended once. All methods take a ``timeout`` in
-    seconds.
+    An unanswered append is retried and deduplicated. All methods accept a ``timeout`` in seconds.
 
     >>> await node.log.append("jobs", "one")
     0
@@ -142,9 +141,9 @@ class Log:
         expect: int | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Appends a record, and returns its offset. A missing topic is created.
+        """Appends a record and returns its offset. Creates the topic if it does not exist.
 
-        :param expect: the offset that it must get, otherwise :class:`Conflict` is raised
+        :param expect: the offset that the record must get; raises :class:`Conflict` otherwise
 
         >>> await log.append("jobs", "one", key="customer-7")
         0
@@ -160,9 +159,9 @@ class Log:
         expect: int | None = None,
         timeout: float | None = None,
     ) -> range:
-        """Appends several records, all or none, and returns their offsets.
+        """Appends several records atomically and returns their offsets.
 
-        :param records: values, or pairs of key and value; up to 8 MiB together
+        :param records: values or (key, value) pairs; up to 8 MiB in total
 
         >>> await log.extend("jobs", ["two", ("customer-7", "three")])
         range(1, 3)
@@ -179,9 +178,9 @@ class Log:
     async def read(
         self, topic: str, offset: int | None = None, *, limit: int = 1_000, timeout: float | None = None
     ) -> list[Record]:
-        """Records from an offset on, or from the first that is kept: as many as fit into 1 MiB.
+        """Reads up to 1 MiB of records, starting at ``offset`` or at the oldest retained record.
 
-        Nothing is returned if there is none at the offset yet.
+        Returns an empty list if there is no record at the offset yet.
 
         >>> [record.text for record in await log.read("jobs", 1)]
         ['two', 'three']
@@ -207,7 +206,7 @@ class Log:
             for record in range(at, at + count):
                 key_bytes, value_bytes = fields.number(2), fields.number(4)
                 key, value = fields.take(key_bytes), fields.take(value_bytes)
-                if record >= offset:  # A batch may begin before what was asked for.
+                if record >= offset:  # A batch may start before the requested offset.
                     records.append(Record(record, name(key) if key else None, value, timestamp / 1000))
         return id, records, cluster
 
@@ -219,10 +218,10 @@ class Log:
         only_new: bool = False,
         timeout: float | None = None,
     ) -> Tail:
-        """Every record from an offset on, or from the first that is kept, and then those to come.
+        """Iterates over the records from ``offset`` or the oldest retained one, then follows new records.
 
-        :param only_new: begin with the next record
-        :param timeout: end the loop when nothing has come for so many seconds
+        :param only_new: start with the next record to be appended
+        :param timeout: stop iterating after this many seconds without a record
 
         >>> async for record in log.tail("jobs"):
         ...     print(record.offset, record.text)
@@ -234,14 +233,14 @@ class Log:
     async def create(
         self, topic: str, options: TopicOptions = TopicOptions(), *, timeout: float | None = None
     ) -> None:
-        """Creates a topic. Nothing happens if it exists with these options.
+        """Creates a topic. Does nothing if it already exists with these options.
 
         >>> await log.create("events", zmesh.TopicOptions(max_age=7 * 86400))
         """
         await self._command(2, topic, options.encode(), timeout)
 
     async def configure(self, topic: str, options: TopicOptions, *, timeout: float | None = None) -> None:
-        """Gives a topic other options.
+        """Replaces a topic's options.
 
         >>> await log.configure("events", zmesh.TopicOptions(max_records=1_000))
         """
@@ -262,7 +261,7 @@ class Log:
         await self._command(5, topic, number(before), timeout)
 
     async def topic(self, topic: str, *, timeout: float | None = None) -> Topic | None:
-        """What is known about a topic, or None if there is none.
+        """Returns information about a topic, or None if it does not exist.
 
         >>> (await log.topic("jobs")).next
         3
@@ -276,7 +275,7 @@ class Log:
         return _topic(topic, fields)
 
     async def topics(self, prefix: str = "", *, timeout: float | None = None) -> list[Topic]:
-        """All topics whose names begin like this.
+        """Lists the topics whose names start with ``prefix``.
 
         >>> [topic.name for topic in await log.topics()]
         ['events', 'jobs']
@@ -294,7 +293,7 @@ class Log:
         return sorted(found, key=lambda topic: topic.name)
 
     async def offset_at(self, topic: str, timestamp: float, *, timeout: float | None = None) -> int:
-        """The offset of the first record that is not older than this time, in seconds since 1970.
+        """Returns the offset of the first record at or after ``timestamp`` (seconds since the epoch).
 
         >>> await log.offset_at("jobs", time.time() - 3600)
         0
@@ -305,7 +304,7 @@ class Log:
     # Cursors
 
     async def cursor(self, topic: str, cursor: str, *, timeout: float | None = None) -> int | None:
-        """The offset that the topic keeps under this name, or None.
+        """Returns the offset of a cursor, or None if the cursor does not exist.
 
         >>> await log.cursor("jobs", "reporting")
         2
@@ -322,9 +321,10 @@ class Log:
         expect: int | Literal["any"] | None = "any",
         timeout: float | None = None,
     ) -> None:
-        """Keeps an offset under a name, so that a reader finds where it was.
+        """Stores an offset under a name, so that a reader can resume from it.
 
-        :param expect: the offset that is there now, None for none; :class:`Conflict` is raised if not
+        :param expect: the cursor's current offset, or None if it must not exist; raises :class:`Conflict` on
+            a mismatch
 
         >>> await log.set_cursor("jobs", "reporting", 2)
         """
@@ -335,13 +335,13 @@ class Log:
         await self._command(6, topic, sized(encoded(cursor), 1) + before + number(offset), timeout)
 
     async def clear_cursor(self, topic: str, cursor: str, *, timeout: float | None = None) -> None:
-        """Forgets a cursor.
+        """Deletes a cursor.
 
         >>> await log.clear_cursor("jobs", "reporting")
         """
         await self._command(7, topic, sized(encoded(cursor), 1), timeout)
 
-    # Groups of consumers
+    # Consumer groups
 
     async def create_group(
         self,
@@ -352,7 +352,7 @@ class Log:
         start: int | Literal["first", "next"] = "first",
         timeout: float | None = None,
     ) -> None:
-        """Creates a group of consumers. Not needed where the defaults do: joining creates it, too.
+        """Creates a consumer group. Only needed for non-default options: joining also creates it.
 
         >>> await log.create_group("jobs", "mailers", zmesh.GroupOptions(tries=3), start="next")
         """
@@ -362,30 +362,30 @@ class Log:
         await self._group(0, topic, group, begin + options.encode(), timeout)
 
     async def delete_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
-        """Deletes a group of consumers. The records stay.
+        """Deletes a consumer group. The topic keeps its records.
 
         >>> await log.delete_group("jobs", "mailers")
         """
         await self._group(1, topic, group, b"", timeout)
 
     def join(self, topic: str, group: str, *, prefetch: int = 16, timeout: float | None = None) -> Member:
-        """Shares the records of a topic with the other members of a group, to be entered.
+        """Returns a context manager that joins a consumer group, whose consumers share a topic's records.
 
-        A record is with one member at a time. If it is not settled in time, or the member dies, another
-        one gets it.
+        A record is delivered to one consumer at a time. If it is not settled in time, or the consumer dies,
+        it is redelivered to another one.
 
-        :param prefetch: records to fetch at once
-        :param timeout: end the loop when nothing has come for so many seconds
+        :param prefetch: number of records to fetch per request
+        :param timeout: stop iterating after this many seconds without a record
 
         >>> async with log.join("jobs", "mailers") as member:
         ...     async for job in member:
-        ...         async with job:  # done at the end; tried again after an exception
+        ...         async with job:  # acknowledged on exit; retried after an exception
         ...             print(job.record.text, job.tries)
         """
         return Member(self, topic, group, prefetch, timeout)
 
     async def dead_letters(self, topic: str, group: str, *, timeout: float | None = None) -> list[int]:
-        """Offsets of records that a group has given up after too many tries, 1,000 at most.
+        """Returns the offsets of up to 1,000 dead letters: records that are no longer retried.
 
         >>> await log.dead_letters("jobs", "mailers")
         [7]
@@ -401,7 +401,7 @@ class Log:
     async def retry_dead_letters(
         self, topic: str, group: str, offsets: Iterable[int], *, timeout: float | None = None
     ) -> None:
-        """Has a group try dead letters again.
+        """Requeues dead letters for delivery.
 
         >>> await log.retry_dead_letters("jobs", "mailers", [7])
         """
@@ -410,13 +410,13 @@ class Log:
     async def drop_dead_letters(
         self, topic: str, group: str, offsets: Iterable[int], *, timeout: float | None = None
     ) -> None:
-        """Has a group forget dead letters. The records stay.
+        """Discards dead letters from a consumer group. The topic keeps the records.
 
         >>> await log.drop_dead_letters("jobs", "mailers", [7])
         """
         await self._group(8, topic, group, _offsets(offsets), timeout)
 
-    # Where a topic is
+    # Routing a topic to its Raft group
 
     async def _groups(self, deadline: float) -> int:
         while True:
@@ -473,7 +473,7 @@ class Log:
 
 
 class Tail(Stream[Record]):
-    """Records as they come; see :meth:`Log.tail`."""
+    """An iterator that follows a topic; see :meth:`Log.tail`."""
 
     def __init__(
         self, log: Log, topic: str, offset: int | None, only_new: bool, timeout: float | None
@@ -505,11 +505,11 @@ class Tail(Stream[Record]):
 
 
 def checked(answer: Answer) -> Answer:
-    """Raises what the log has refused."""
+    """Raises an error if the log refused the request; otherwise returns the response."""
     kind = answer.fields.number(1)
     if kind == 0xFF:
         reason, detail = answer.fields.number(1), answer.fields.number()
-        code, text = _REFUSALS.get(reason, ("INVALID_PAYLOAD", f"the log refused this for reason {reason}"))
+        code, text = _REFUSALS.get(reason, ("INVALID_PAYLOAD", f"the log refused with reason {reason}"))
         raise error_of(code, text.format(detail), detail=detail)
     return answer
 

@@ -1,9 +1,9 @@
-"""Who is connected, what is under way, and what every envelope means: the node without its sockets.
+"""The I/O-free core of a node: peers, in-flight requests and envelope handling.
 
 Pure: time enters as ``now``, and effects leave through `Wire`. Used by one thread only.
 
-A *link* is one connection: dialed by us, or to our listener. A peer can be reached from the moment its
-link has greeted until the link is lost, which ends all requests on it with ``PEER_LOST``.
+A *link* is one connection, outbound or inbound. A peer is reachable from the end of the handshake until its
+link is lost, which fails all requests on the link with ``PEER_LOST``.
 """
 
 from __future__ import annotations
@@ -39,22 +39,22 @@ IN_FLIGHT_MAX = 10_000
 _REDIAL_AFTER = (0.05, 2.0)
 _GREETING_TIMEOUT = 5.0
 _STARTING = 1.0
-"""So long after the start a request waits for a peer that has not joined yet."""
+"""Seconds after startup during which a request waits for a peer that has not joined yet."""
 _OTHERS_MAY_TAKE = {"BUSY", "NO_HANDLER", "PROTOCOL_NOT_READY", "SHUTTING_DOWN", "WOULD_BLOCK"}
-"""Errors without an effect, for reasons that other peers need not have."""
+"""Errors that had no effect and are specific to one peer, so another peer can be tried."""
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}\Z")
 _REFUSALS = {
-    "Capacity": (30.0, "it takes no more peers"),
-    "Cluster": (None, "it belongs to another mesh: give its name as `mesh`"),
-    "DuplicateId": (0.3, "another node with this name has joined: choose another name"),
-    "Key": (30.0, "our key is not allowed under this name: see `zmesh key allow`"),
-    "Itself": (None, "it is this node"),
-    "Malformed": (None, "it did not understand the greeting"),
-    "Stale": (30.0, "a newer process with this name has joined"),
-    "Stopping": (1.0, "it is stopping"),
-    "Version": (None, "it speaks another version of the protocol"),
+    "Capacity": (30.0, "the node accepts no more peers"),
+    "Cluster": (None, "the node belongs to another mesh: pass its name as `mesh`"),
+    "DuplicateId": (0.3, "another node with this id has joined: choose another name"),
+    "Key": (30.0, "the key is not allowed under this name: see `zmesh key allow`"),
+    "Itself": (None, "the node dialed itself"),
+    "Malformed": (None, "the handshake is malformed"),
+    "Stale": (30.0, "a newer incarnation of this node has joined"),
+    "Stopping": (1.0, "the node is stopping"),
+    "Version": (None, "the node speaks another version of the protocol"),
 }
-"""When to greet again after a refusal, if ever, and what it means."""
+"""For each refusal: the seconds until the handshake is retried (None: never), and the message."""
 
 
 class Mesh:
@@ -89,31 +89,31 @@ class Mesh:
     # Peers
 
     def peers(self) -> dict[str, Peer]:
-        """Who has joined, by name."""
+        """Returns the joined peers by node id."""
         return {link.peer.id: link.peer for link in self.links.values() if link.peer}
 
     def _route(self, to: To, tried: Sequence[Link] = ()) -> Link | None:
         known = [link for link in self.links.values() if link not in tried]
         found = [link for link in known if link.peer and fits(link.peer, to)]
         if isinstance(to, (str, Peer)) or not found:
-            return found[-1] if found else None  # The latest one, if the node was restarted.
+            return found[-1] if found else None  # The newest link, if the node was restarted.
         self._turn += 1
         return found[self._turn % len(found)]
 
     def is_starting(self, now: float) -> bool:
-        """Whether the node has just begun, and is dialing some address for the first time."""
+        """Whether the node has just started and is still dialing an address for the first time."""
         untried = any(not target.problem and not target.leads_to for target in self.targets.values())
         return untried and now < self._started + _STARTING
 
     def problems(self) -> str:
-        """Why addresses are not connected, for people."""
+        """Describes why configured addresses are not connected."""
         given = [target for target in self.targets.values() if target.given and target.problem]
         return "; ".join(f"{target.address.partition('#')[0]}: {target.problem}" for target in given)
 
     # Calls
 
     def call(self, call: Call, now: float) -> None:
-        """Sends a request or a tick. Whatever becomes of it, `call.done` is called once."""
+        """Sends a request or tick. `call.done` is called exactly once, whatever the outcome."""
         link = self._route(call.to, call.tried)
         if link is None:
             starting = now < min(call.deadline, self._started + _STARTING) and self.targets
@@ -126,12 +126,12 @@ class Mesh:
         limit = _payload_max(call.subject)
         left = call.deadline - now
         if len(call.payload) > limit:
-            text = f"the payload has {len(call.payload)} bytes, and may have {limit}"
+            text = f"payload of {len(call.payload)} bytes is over the limit of {limit}"
             call.done(error_of("PAYLOAD_TOO_LARGE", text))
         elif left <= 0:
-            call.done(error_of("EXPIRED", "the time was up before anything was sent"))
+            call.done(error_of("EXPIRED", "the deadline passed before anything was sent"))
         elif len(self.calls) >= IN_FLIGHT_MAX:
-            call.done(error_of("WOULD_BLOCK", f"{IN_FLIGHT_MAX} requests are under way"))
+            call.done(error_of("WOULD_BLOCK", f"{IN_FLIGHT_MAX} requests are already in flight"))
         else:
             self._send_call(call, link, left, now)
 
@@ -146,20 +146,20 @@ class Mesh:
             fields["headers"] = call.headers
         if not self._send(link, now, kind, request=request, time_left=time_left, **fields):
             if self.links.get(link.key) is link:
-                call.done(error_of("WOULD_BLOCK", "the queue to the peer is full"))
-            else:  # That link is gone, and nothing was sent: others may match.
+                call.done(error_of("WOULD_BLOCK", "the send queue for the peer is full"))
+            else:  # The link is gone and nothing was sent; another peer may match.
                 self.call(call, now)
         elif call.tick:
             call.done((b"", True))
         else:
             call.link = link
-            if not isinstance(call.to, Mapping):  # Nobody else will get it.
+            if not isinstance(call.to, Mapping):  # It will not be retried on another peer.
                 call.payload = b""
             self.calls[request] = call
             self._soonest = min(self._soonest, call.deadline)
 
     def missing(self, to: To) -> Error:
-        """Why a message cannot be sent."""
+        """Returns the error for a destination that matches no peer."""
         problems = self.problems()
         because = f" ({problems})" if problems else ""
         if isinstance(to, (str, Peer)):
@@ -168,7 +168,7 @@ class Mesh:
         return error_of("NO_NODES_MATCH_FILTER", f"no joined peer has the labels {dict(to)}{because}")
 
     def reply(self, message: Message, answer: tuple[bytes, bool] | tuple[int, str], now: float) -> None:
-        """Answers a request: with a payload, or with a code and a text."""
+        """Replies to a request with a payload, or with an error code and message."""
         head, tail = answer
         if isinstance(head, bytes):
             sent = self._send(
@@ -191,23 +191,23 @@ class Mesh:
         sent = Sent.QUEUED
         for part in parts(frame) if link.peer and "_parts" in link.peer.labels else [frame]:
             sent = self.wire.send(link, part)
-            if sent is not Sent.QUEUED:  # Without its end, nothing of the envelope counts.
+            if sent is not Sent.QUEUED:  # The receiver discards an incomplete envelope.
                 break
         if sent is Sent.GONE:
-            self.lost(link, now, "its connection is gone")
+            self.lost(link, now, "the connection was lost")
         if sent is not Sent.QUEUED:
             return False
         link.sent = link.sent + 1 & 0xFFFFFFFF
         return True
 
-    # Time
+    # Timers
 
     def tick(self, now: float) -> float:
-        """Does what is due, and says when it wants to be called next."""
+        """Runs due timers, and returns when to call it next."""
         paused = now - self._ticked - 2 * self._ping_interval
         self._ticked = now
         for link in list(self.links.values()):
-            if paused > 0:  # We did not run, so their silence proves nothing.
+            if paused > 0:  # This process was paused, so the peer's silence proves nothing.
                 link.heard = min(now, link.heard + paused + self._ping_interval)
             self._tend(link, now)
         for target in list(self.targets.values()):
@@ -222,7 +222,7 @@ class Mesh:
 
     def _tend(self, link: Link, now: float) -> None:
         if now - link.heard > (self._silence if link.peer else _GREETING_TIMEOUT):
-            self.lost(link, now, "it has been silent for too long" if link.peer else "no answer")
+            self.lost(link, now, "heartbeat timed out" if link.peer else "the handshake timed out")
         elif link.target and link.peer and now - link.pinged >= self._ping_interval:
             link.pinged, link.pings = now, link.pings + 1
             self._send(link, now, Kind.PING, payload=write([link.pings, 1]))
@@ -236,10 +236,10 @@ class Mesh:
             known = link.peer and (
                 link.peer.incarnation == target.leads_to or link.peer.address == target.address
             )
-            if known:  # A listener has one link to each incarnation: a second one would end the first.
+            if known:  # A listener keeps one link per incarnation; a second one would close the first.
                 target.due = now + _REDIAL_AFTER[1]
                 return
-        if not target.given and target.tries > 8:  # Whoever told us tells us again if it comes back.
+        if not target.given and target.tries > 8:  # Gossip announces the address again if it returns.
             del self.targets[target.address]
             return
         target.link = self.wire.dial(target, now)
@@ -252,7 +252,7 @@ class Mesh:
         for request, call in list(self.calls.items()):
             if now >= call.deadline:
                 del self.calls[request]
-                call.done(error_of("REQUEST_TIMEOUT", f"no reply to {call.subject} in time"))
+                call.done(error_of("REQUEST_TIMEOUT", f"no reply to {call.subject} before the deadline"))
         waiting = [call.deadline for call in self.calls.values()]
         if self.early:
             waiting.append(self._started + _STARTING)
@@ -261,7 +261,7 @@ class Mesh:
     # Connections
 
     def connected(self, link: Link, now: float) -> None:
-        """The connection that was dialed is up."""
+        """Handles an established outbound connection."""
         if self.links.get(link.key) is link:
             self._greet(link, now)
 
@@ -270,7 +270,7 @@ class Mesh:
         self._send(link, now, Kind.HELLO, payload=self.me.greeting())
 
     def lost(self, link: Link, now: float, why: str, again: float | None = 0.0) -> None:
-        """The connection is gone, or given up. ``again``: how long to wait at least, None for ever."""
+        """Closes a lost or abandoned link. ``again`` is the minimum redial delay; None means never."""
         if self.links.pop(link.key, None) is not link:
             return
         self.wire.hang_up(link)
@@ -290,7 +290,7 @@ class Mesh:
             self._changed(self.peers())
 
     def close(self, now: float) -> None:
-        """Says goodbye to everybody, and ends what is under way."""
+        """Sends `Goodbye` to all peers, and fails the pending requests."""
         for link in list(self.links.values()):
             if link.peer:
                 self._send(link, now, Kind.GOODBYE)
@@ -298,10 +298,10 @@ class Mesh:
         for call in self.early:
             call.done(error_of("SHUTTING_DOWN", "this node was closed"))
 
-    # What arrives
+    # Incoming frames
 
     def received(self, link: Link, frame: bytes, now: float) -> None:
-        """A frame has come on a link that is known."""
+        """Handles a frame received on a known link."""
         if frame.startswith(PART):
             whole = self._accept_part(link, frame, now)
             if whole is None:
@@ -315,13 +315,13 @@ class Mesh:
             self.counters["malformed"] += 1
 
     def _accept_part(self, link: Link, frame: bytes, now: float) -> bytes | None:
-        """Takes a part of a large envelope, a sign of life. Returns the envelope when it is complete."""
+        """Buffers a part of a large envelope, and counts it as activity. Returns the completed envelope."""
         total, at = int.from_bytes(frame[4:8], "little"), int.from_bytes(frame[8:12], "little")
         part = frame[12:]
         if at == 0 and link.peer:
             link.parts, link.answered = bytearray(), now
         if link.parts is None:
-            # The rest of one that was refused.
+            # A later part of a rejected envelope.
             self.counters["malformed"] += at == 0
             return None
         if len(link.parts) != at or not part or not at + len(part) <= total <= ENVELOPE_BYTES:
@@ -334,13 +334,13 @@ class Mesh:
             whole, link.parts = bytes(link.parts), None
             return whole
         if link.target is None and now - link.answered >= 0.5:
-            # The pings of the dialer wait behind the envelope, so this answers none of them.
+            # The dialer's pings are queued behind the envelope, so this pong is unsolicited.
             link.answered = now
             self._send(link, now, Kind.PONG, payload=write([0, 1]))
         return None
 
     def received_by_listener(self, key: Any, identity: str | None, frame: bytes, now: float) -> None:
-        """A frame has come to our listener, from this connection and the owner of this key."""
+        """Handles a frame received by the listener on connection ``key``, from public key ``identity``."""
         link = self.links.get(key)
         if link:
             if link.identity == identity and self.admits(link.peer.id if link.peer else None, identity):
@@ -437,7 +437,7 @@ class Mesh:
     def _accept_system(self, link: Link, envelope: Envelope, fields: Any, now: float) -> None:
         kind = envelope.kind
         if kind is Kind.GOODBYE:
-            self.lost(link, now, "it left")
+            self.lost(link, now, "the node left")
         elif kind is Kind.LABELS:
             revision, labels = _whole(fields[0]), fields[1]
             if revision > link.revision and link.peer:
@@ -467,7 +467,7 @@ class Mesh:
             link.takes_headers = _takes_headers(fields)
             self._join(link, peer, _revision(fields))
         elif kind is Kind.REFUSE:
-            again, text = _REFUSALS.get(str(fields[0]), (30.0, f"it refused: {fields[0]}"))
+            again, text = _REFUSALS.get(str(fields[0]), (30.0, f"the node refused: {fields[0]}"))
             self.lost(link, now, text, again)
         elif kind is Kind.HELLO_AGAIN or (
             kind is Kind.PONG and len(fields) > 1 and _whole(fields[1]) > link.revision
@@ -496,10 +496,10 @@ class Mesh:
             if ("#" in address) == with_keys:
                 self.targets[address] = Target(address, given=False)
 
-    # The listener
+    # Listener
 
     def admits(self, name: str | None, key: str | None) -> bool:
-        """Whether the owner of this key may come in, under this name. Names that are not listed are free."""
+        """Whether this key may connect under this node id. Any allowed key may use an unlisted id."""
         if self._allow is None:
             return True
         return key is not None and self._allow.get(name or "", key) == key and key in self._allow.values()
@@ -530,7 +530,7 @@ class Mesh:
             self._refuse(link, envelope, refusal, now)
             return
         for other in namesakes:
-            self.lost(other, now, "a newer process took its name")
+            self.lost(other, now, "a newer incarnation replaced it")
         known = link.peer is not None
         link.peer, link.revision = peer, _revision(fields)
         link.takes_headers = _takes_headers(fields)
@@ -548,7 +548,7 @@ def _payload_max(subject: str) -> int:
 
 def _whole(value: Any) -> int:
     if not isinstance(value, int) or value < 0:
-        raise ValueError("not a whole number")
+        raise ValueError("not a non-negative integer")
     return value
 
 
@@ -556,7 +556,7 @@ def _labels(value: Any) -> Mapping[str, str]:
     if not isinstance(value, dict) or not all(
         isinstance(text, str) for pair in value.items() for text in pair
     ):
-        raise ValueError("no labels")
+        raise ValueError("invalid labels")
     return MappingProxyType(dict(list(value.items())[:64]))
 
 
@@ -572,7 +572,7 @@ def _greeted(fields: Any, mesh: str | None, sender: int) -> Peer:
     _version, cluster, name, incarnation, address, labels = fields[:6]
     named = isinstance(name, str) and _NAME.match(name)
     if not named or incarnation != sender or not isinstance(address, (str, type(None))):
-        raise ValueError("no greeting")
+        raise ValueError("invalid handshake")
     if mesh is not None and cluster != mesh:
-        raise ValueError("of another mesh")
+        raise ValueError("the node belongs to another mesh")
     return Peer(name, incarnation, address, _labels(labels))

@@ -35,29 +35,28 @@ T = TypeVar("T")
 
 
 class Node:
-    """A node of the mesh: it sends requests and ticks, and answers those of others.
+    """A node of the mesh, which sends and handles requests and ticks.
 
-    ``connect`` has the addresses of one or several nodes; the others are learned from them. With
-    ``bind`` others can connect to this node, too. Links are made, kept and made again by a thread of
-    the node's own, which does not keep the program from ending.
+    ``connect`` lists the addresses of one or more nodes; the rest are discovered through them. With ``bind``,
+    other nodes can also connect to this one. A background daemon thread establishes links and reconnects
+    them.
 
-    :param name: its name, unique in the mesh; one at random if it is missing
-    :param connect: addresses such as ``tcp://10.0.0.1:7700``, with ``#KEY`` behind it if that node has
-        keys. Without ``connect`` and ``bind`` these are ports 7700 to 7702 of this machine
+    :param name: the node id, unique in the mesh; random by default
+    :param connect: addresses such as ``tcp://10.0.0.1:7700``, followed by ``#KEY`` if that node uses keys.
+        Without ``connect`` and ``bind``, defaults to ports 7700 to 7702 on localhost
     :param bind: address to listen on, such as ``tcp://127.0.0.1:0``
-    :param advertise: where others reach it, if that is not the address of ``bind``
-    :param labels: what the node says about itself, such as ``{"role": "math"}``
-    :param mesh: name of the mesh; nodes of another one are refused
-    :param keys: its key pair; needed where others have keys
-    :param allow: who may connect: public keys in hexadecimal by the name of the node. May be changed
-        while the node runs
-    :param timeout: seconds that an operation may take if it does not say so itself
-    :param copies: a write counts as done when all members that are in sync have it on disk, and so many
-        at least; without it, when a majority has
-    :param workers: threads that handlers run in; with asyncio they run in its event loop
-    :param ping_interval: seconds between two signs of life; a third of the time after which the other
-        nodes take one for lost, or less
-    :param silence: seconds of silence after which a peer is taken for lost
+    :param advertise: address that other nodes should dial, if it differs from ``bind``
+    :param labels: labels to announce to peers, such as ``{"role": "math"}``
+    :param mesh: name of the mesh; nodes of other meshes are refused
+    :param keys: this node's key pair; required to connect to nodes that use keys
+    :param allow: the allow-list, which maps node ids to hexadecimal public keys. May be modified while the
+        node runs
+    :param timeout: default timeout of operations, in seconds
+    :param copies: acknowledge a write once it is on disk on all in-sync members, and on at least this many.
+        By default, a majority is enough
+    :param workers: number of handler threads; with asyncio, handlers run on the event loop instead
+    :param ping_interval: seconds between heartbeats; at most a third of the other nodes' ghost timeout
+    :param silence: the ghost timeout: seconds of silence after which a peer is considered lost
 
     >>> async with zmesh.aio.Node("adder", bind="tcp://127.0.0.1:0") as adder:
     ...     @adder.on_request("math.sum")
@@ -90,7 +89,7 @@ class Node:
         if not addresses and not bind:
             addresses = list(DEFAULT_ADDRESSES)
         self.id = name or f"py-{secrets.token_hex(8)}"
-        """Its name in the mesh."""
+        """The node id, unique in the mesh."""
         self.timeout, self.copies = timeout, copies
         _check_settings(self.id, addresses, keys, allow, bind)
         self._runtime = self._new_runtime(workers)
@@ -124,9 +123,9 @@ class Node:
 
     @property
     def address(self) -> str:
-        """Where others can connect, with the public key if there are keys."""
+        """The address that other nodes can dial, including the public key if the node uses keys."""
         if self._driver.address is None:
-            raise error_of("INVALID_ADDRESS", "this node does not listen: start it with `bind`")
+            raise error_of("INVALID_ADDRESS", "this node is not listening: start it with `bind`")
         return self._driver.address
 
     async def __aenter__(self) -> Node:
@@ -141,9 +140,9 @@ class Node:
         await self.close()
 
     async def close(self) -> None:
-        """Leaves the mesh. Requests that are under way end with an error."""
+        """Leaves the mesh. In-flight requests fail with an error."""
         for service in self._services():
-            with contextlib.suppress(Error):  # It was closed before, or belongs to the process before a fork.
+            with contextlib.suppress(Error):  # Already closed, or inherited through a fork.
                 service.end_session()
         await self._runtime.call(self._driver.close)
         self._runtime.close()
@@ -164,13 +163,13 @@ class Node:
     ) -> Any:
         """Sends a request to a node and returns its reply.
 
-        It is sent at most once. In the first second after the start it waits for the node to join;
-        after that a missing node is an error at once.
+        The request is sent at most once. During the first second after startup it waits for the destination
+        to join; after that, it fails immediately if the destination is missing.
 
-        :param to: the name of a node, or labels: any node that has them, in turn
-        :param payload: anything that MessagePack can write, a dataclass, or :class:`Raw` bytes
-        :param headers: texts beside the payload, which a handler finds in ``sender.headers``. Nodes of
-            earlier releases get the request without them
+        :param to: a node id, or labels, which select among the matching nodes round-robin
+        :param payload: any value that MessagePack can encode, a dataclass, or :class:`Raw` bytes
+        :param headers: string headers, which the handler finds in ``sender.headers``. Nodes of earlier
+            releases receive the request without them
 
         >>> await node.request("adder", "math.sum", [1, 2, 3], timeout=2)
         6
@@ -185,7 +184,7 @@ class Node:
     async def tick(
         self, to: To, subject: str, payload: Any = None, *, headers: Mapping[str, str] | None = None
     ) -> None:
-        """Sends a one-way message. That it has left is all one knows.
+        """Sends a one-way message. Delivery is not confirmed.
 
         >>> await node.tick("cache", "cache.flush")
         """
@@ -201,9 +200,9 @@ class Node:
         *,
         headers: Mapping[str, str] | None = None,
     ) -> int:
-        """Sends a one-way message to every node with these labels, and returns how many there were.
+        """Sends a one-way message to every node with these labels, and returns the number sent.
 
-        Those whose queue is full are left out.
+        Nodes whose send queue is full are skipped.
 
         >>> await node.tick_all({"role": "cache"}, "cache.flush")
         3
@@ -220,10 +219,10 @@ class Node:
         return sent
 
     def on_request(self, subject: str) -> Callable[[H], H]:
-        """Registers a handler; what it returns is the reply. ``*`` in a subject stands for one word.
+        """Registers a request handler, which returns the reply. ``*`` in a subject matches one word.
 
-        It gets the sender and the payload. To refuse with a code of your own raise
-        :class:`HandlerError`; any other exception is answered with ``HANDLER_ERROR``.
+        The handler receives the sender and the payload. Raise :class:`HandlerError` to reply with an
+        application error code; any other exception is reported as ``HANDLER_ERROR``.
 
         >>> @node.on_request("math.sum")
         ... async def total(sender, numbers):
@@ -232,7 +231,7 @@ class Node:
         return self._registers(subject, True)
 
     def on_tick(self, subject: str) -> Callable[[H], H]:
-        """Registers a handler of one-way messages.
+        """Registers a handler for one-way messages.
 
         >>> @node.on_tick("metrics.*")
         ... async def record(sender, value):
@@ -259,9 +258,10 @@ class Node:
         headers: Mapping[str, str] | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Sends a message to whoever has subscribed to its subject, and returns how many there were.
+        """Publishes a message to the subscribers of its subject, and returns their number.
 
-        A node without ``bind`` has one of its peers publish for it, and so reaches others without ``bind``.
+        A node without ``bind`` relays through one of its peers, so it also reaches other nodes without
+        ``bind``.
 
         >>> await node.publish("orders.eu.created", {"id": 7})
         2
@@ -269,7 +269,7 @@ class Node:
         check_subject(subject)
         packed, raw = pack(payload)
         if len(packed) > PAYLOAD_BYTES:
-            text = f"the payload has {len(packed)} bytes, and may have {PAYLOAD_BYTES}"
+            text = f"payload of {len(packed)} bytes is over the limit of {PAYLOAD_BYTES}"
             raise error_of("PAYLOAD_TOO_LARGE", text)
         content, deadline = Content(raw, subject, packed, check_headers(headers)), self._deadline(timeout)
         await self._started(deadline)
@@ -295,14 +295,14 @@ class Node:
         wait: float = 1.0,
         timeout: float | None = None,
     ) -> Subscription:
-        """The messages whose subject fits: ``*`` stands for one word, and a last ``>`` for one or more.
+        """Subscribes to a pattern, in which ``*`` matches one word and a final ``>`` one or more.
 
-        :param group: the subscriptions of a group share the messages
-        :param echo: also what this node publishes itself
-        :param on_slow: what happens when ``limit`` messages, or 64 MiB, wait for the program:
-            ``drop_oldest``; ``keep_latest`` of each subject; ``fail`` with `Gone`; or ``block`` each
-            publisher for up to ``wait`` seconds
-        :param timeout: the loop ends after so many seconds without a message
+        :param group: a queue group; each message goes to one of its subscriptions
+        :param echo: also receive the messages that this node publishes
+        :param on_slow: what happens when ``limit`` messages, or 64 MiB, are queued: ``drop_oldest``;
+            ``keep_latest`` per subject; ``fail`` with `Gone`; or ``block`` each publisher for up to ``wait``
+            seconds
+        :param timeout: stop iterating after this many seconds without a message
 
         >>> async with node.subscribe("orders.>") as orders:
         ...     async for order in orders:
@@ -310,23 +310,23 @@ class Node:
         """
         check_pattern(pattern)
         if on_slow not in get_args(OnSlow):
-            raise ValueError(f"on_slow is one of {get_args(OnSlow)}, not {on_slow!r}")
+            raise ValueError(f"on_slow must be one of {get_args(OnSlow)}, not {on_slow!r}")
         if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
-            raise ValueError("limit is 1 or more, wait from 0 to a day, and group up to 255 bytes")
+            raise ValueError("limit must be at least 1, wait 0 to 86400 seconds, and group at most 255 bytes")
         return Subscription(self, Inbox(pattern, group, echo, on_slow, wait, int(limit)), timeout)
 
     async def _relaying_peer(self) -> str:
-        """The peer that publishes for this node: the same one as long as it is there, to keep the order."""
+        """Returns the relay peer. It stays the same while it is connected, to preserve message order."""
         able = [peer.id for peer in self.peers() if LABEL in peer.labels]
         if not able:
-            problems = await self._look(Mesh.problems) or "its peers are of an earlier release"
+            problems = await self._look(Mesh.problems) or "its peers run an earlier release"
             raise error_of("NODE_NOT_FOUND", f"no peer can publish for this node ({problems})")
         if self._relay not in able:
             self._relay = able[0]
         return self._relay
 
     async def _started(self, deadline: float) -> None:
-        """Waits for the first links, so that the first messages are not for nobody."""
+        """Waits for the initial links, so that the first messages can reach their subscribers."""
         while self._is_starting and time.monotonic() < deadline:
             await self._runtime.signal().wait(0.005)
             self._is_starting = await self._look(lambda mesh: mesh.is_starting(time.monotonic()))
@@ -334,7 +334,7 @@ class Node:
     # Peers
 
     def peers(self) -> list[Peer]:
-        """The nodes that have joined.
+        """Returns the nodes that have joined.
 
         >>> [peer.id for peer in node.peers()]
         ['n1', 'n2', 'n3']
@@ -342,7 +342,7 @@ class Node:
         return list(self._peers.values())
 
     async def wait_for(self, to: To, *, timeout: float | None = None) -> Peer:
-        """Waits until a node with this name, or with these labels, has joined.
+        """Waits until a node with this id, or with these labels, has joined.
 
         >>> (await node.wait_for({"role": "math"}, timeout=10)).id
         'adder'
@@ -366,11 +366,11 @@ class Node:
             changed.set()
 
     async def counters(self) -> dict[str, int]:
-        """What was dropped, refused or lost, by reason."""
+        """Returns the number of dropped, refused and lost messages, by cause."""
         dropped = Counter(publications_dropped=self._driver.publishing.publisher.dropped)
         return dict(await self._look(lambda mesh: mesh.counters + self._handlers.counters + dropped))
 
-    # What the store and the log are built on
+    # Internals used by the store and the log
 
     def _deadline(self, timeout: float | None) -> float:
         return time.monotonic() + (self.timeout if timeout is None else timeout)
@@ -404,13 +404,13 @@ class Node:
         self._driver.do(lambda mesh, now: mesh.call(call, now))
 
     async def _look(self, at: Callable[[Mesh], Any]) -> Any:
-        """The result of a function that looks at the state of the node, in its thread."""
+        """Calls ``at`` with the node's state on the node's thread, and returns its result."""
         future: Future[Any] = Future()
         self._driver.do(lambda mesh, now: _settle(future, at(mesh)))
         return await self._runtime.wait(future)
 
     def _reply(self, message: Message, answer: Answer) -> None:
-        with contextlib.suppress(Error):  # The node was closed meanwhile, and the peer knows.
+        with contextlib.suppress(Error):  # The node was closed, which the peer detects.
             self._driver.do(lambda mesh, now: mesh.reply(message, answer, now))
 
 
@@ -421,7 +421,7 @@ def _settle(future: Future[T], result: T | Error) -> None:
         else:
             future.set_result(result)
     except InvalidStateError:
-        pass  # Whoever asked was cancelled.
+        pass  # The caller was cancelled.
 
 
 def _check_settings(
@@ -434,16 +434,14 @@ def _check_settings(
     if not 1 <= len(name) <= 64 or not all(
         char.isascii() and (char.isalnum() or char in "-_.") for char in name
     ):
-        raise ValueError(f"{name!r} is no name of a node: it has 1 to 64 letters, digits, '-', '_' and '.'")
+        raise ValueError(f"invalid node name {name!r}: use 1 to 64 letters, digits, '-', '_' or '.'")
     for address in addresses:
         place, _, key = address.partition("#")
         if not is_address(address):
-            raise error_of("INVALID_ADDRESS", f"{address!r} is no address")
+            raise error_of("INVALID_ADDRESS", f"invalid address {address!r}")
         if key and keys is None:
             raise error_of("INVALID_ADDRESS", f"{place} has a key, so this node needs `keys` as well")
         if keys and not key:
-            raise error_of("INVALID_ADDRESS", f"{place} lacks its public key: write it as {place}#KEY")
+            raise error_of("INVALID_ADDRESS", f"{place} has no public key: use the form {place}#KEY")
     if bind and keys and allow is None:
-        raise ValueError(
-            "a node that listens with keys needs `allow`: the public keys of those who may connect"
-        )
+        raise ValueError("a node that listens with keys needs `allow`: the public keys that may connect")

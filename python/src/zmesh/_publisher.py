@@ -1,6 +1,6 @@
-"""Who wants which subjects, and what each subscriber has been sent: the publisher of docs/internals/publish.md.
+"""The publisher of docs/internals/publish.md: tracks subscriptions and what each has been sent.
 
-Pure: time enters as ``now``. Used by the thread of the node only.
+Pure: time enters as ``now``. Used by the node's thread only.
 """
 
 from __future__ import annotations
@@ -20,26 +20,26 @@ _SERVED_MAX = 250_000
 _WAITING_MAX = 1_024
 _TARGETS_MAX = 1_000
 _REMEMBERED = 300.0
-"""Seconds for which the losses of a subscriber without a link are counted."""
+"""Seconds for which losses are still counted for a disconnected subscriber."""
 _EXPECTED = 1.0
-"""Seconds for which the subscriptions of a node that has joined are waited for."""
+"""Seconds to wait for the subscriptions of a newly joined node."""
 
 
 def matches(pattern: str, subject: str) -> bool:
-    """Whether a subject fits a pattern, in which ``*`` is one word and a last ``>`` one or more."""
+    """Whether a subject matches a pattern, in which ``*`` is one word and a final ``>`` one or more."""
     wanted, words = pattern.split("."), subject.split(".")
     fits = len(words) >= len(wanted) if wanted[-1] == ">" else len(words) == len(wanted)
     return fits and all(one in ("*", ">", word) for one, word in zip(wanted, words))
 
 
 def listed(items: list[bytes]) -> bytes:
-    """A list on the wire."""
+    """Encodes a list with its length prefix."""
     return number(len(items), 4) + b"".join(items)
 
 
 @dataclass(frozen=True)
 class Content:
-    """What is published."""
+    """The content of a published message."""
 
     raw: bool
     subject: str
@@ -56,7 +56,7 @@ class Content:
 
 @dataclass(eq=False)
 class _Served:
-    """A subscription of some node."""
+    """A subscription that this publisher serves."""
 
     incarnation: int
     id: int
@@ -69,11 +69,11 @@ class _Served:
     sent: int
     dropped: int
     untaken: deque[int] = field(default_factory=deque)
-    """The sizes of what it has not taken, if it is waited for."""
+    """Sizes of the messages that a blocking subscription has not consumed yet."""
     untaken_bytes: int = 0
     turn: int = 0
     stalled: bool = False
-    """It was waited for in vain, and has taken nothing since."""
+    """Whether a wait for this subscription timed out, and it has consumed nothing since."""
 
     def has_room(self, size: int) -> bool:
         fits = len(self.untaken) < self.messages_max and self.untaken_bytes + size <= self.bytes_max
@@ -105,7 +105,7 @@ class _Node:
 
 @dataclass
 class Offer:
-    """A message on its way out. ``done`` hears to how many subscribers it was sent."""
+    """A message being published. ``done`` receives the number of subscribers it was sent to."""
 
     sender: str
     content: Content
@@ -113,12 +113,12 @@ class Offer:
     deadline: float
     done: Callable[[int | Error], None]
     open: list[list[_Served]] | None = None
-    """Those who have not got it: one subscription of each list is to."""
+    """The remaining recipients: one subscription from each list must receive the message."""
     sent: int = 0
 
 
 class Publisher:
-    """``send`` sends the payload of a ``_publish.message``, and says whether it has left."""
+    """A node's publisher. ``send`` sends a ``_publish.message``, and returns whether it was queued."""
 
     def __init__(self, incarnation: int, send: Callable[[Peer, bytes, Mapping[str, str]], bool]) -> None:
         self._incarnation, self._send = incarnation, send
@@ -128,7 +128,7 @@ class Publisher:
         self.dropped = 0
 
     def linked(self, peers: Mapping[int, Peer], now: float) -> None:
-        """These nodes take part now, by incarnation."""
+        """Updates the nodes that support pub/sub, keyed by incarnation."""
         for incarnation, node in list(self._nodes.items()):
             if incarnation not in peers:
                 node.left = now if node.left is None else node.left
@@ -139,10 +139,10 @@ class Publisher:
             self._nodes.setdefault(incarnation, _Node(peer, until)).left = None
 
     def interest(self, incarnation: int, fields: Fields) -> bytes:
-        """The reply to a ``_publish.interest``. After an error nothing was taken in."""
+        """Applies a ``_publish.interest`` and returns the reply. On an error, nothing is applied."""
         node = self._nodes.get(incarnation)
         if node is None:
-            raise error_of("BUSY", f"its label {LABEL} has not arrived yet")
+            raise error_of("BUSY", f"the subscriber's {LABEL} label has not arrived yet")
         base, revision = fields.number(), fields.number()
         if base not in (0, node.revision):
             return b"\x01"
@@ -166,14 +166,14 @@ class Publisher:
         return b"\x00" + listed([one.counts() for one in added])
 
     def publish(self, offer: Offer) -> None:
-        """Takes a message, which the next `tick` sends."""
+        """Queues a message for the next `tick`."""
         if len(self._offers) < _WAITING_MAX:
             self._offers.append(offer)
         else:
-            offer.done(error_of("WOULD_BLOCK", f"{_WAITING_MAX} messages wait for slow subscribers"))
+            offer.done(error_of("WOULD_BLOCK", f"{_WAITING_MAX} messages are waiting for slow subscribers"))
 
     def tick(self, now: float) -> bool:
-        """Sends what there is room for, and says whether something still waits."""
+        """Sends messages to subscribers with capacity, and returns whether any are still pending."""
         expected = any(now < node.expected_until for node in self._nodes.values())
         offers, self._offers = self._offers, []
         blocked: set[_Served] = set()
@@ -187,7 +187,7 @@ class Publisher:
         return bool(self._offers)
 
     def close(self) -> None:
-        """Gives up what waits."""
+        """Fails the pending messages."""
         for offer in self._offers:
             offer.done(error_of("SHUTTING_DOWN", "this node was closed", effect="unknown"))
 
@@ -197,7 +197,7 @@ class Publisher:
             for one in node.served.values():
                 if (one.echo or node.peer.id != offer.sender) and matches(one.pattern, offer.content.subject):
                     groups.setdefault(one.group or one, []).append(one)
-        # The member that has waited longest comes first.
+        # Within a queue group, the least recently served subscription is first.
         return [sorted(members, key=lambda one: one.turn) for members in groups.values()]
 
     def _is_there(self, one: _Served) -> bool:
@@ -205,7 +205,7 @@ class Publisher:
         return node is not None and node.left is None and one.id in node.served
 
     def _serve(self, offer: Offer, blocked: set[_Served], now: float) -> None:
-        """``blocked``: those that an earlier message waits for, which this one must not overtake."""
+        """Sends an offer, except to ``blocked`` subscriptions, which have an earlier message pending."""
         size = len(offer.content.payload)
         wanting = self._wanting(offer) if offer.open is None else offer.open
         offer.open = []

@@ -1,6 +1,6 @@
-"""Connects the publisher and the subscriber of a node to its peers, and to each other.
+"""Connects a node's publisher and subscriber to its peers and to each other.
 
-Pure: time enters as ``now``. Used by the thread of the node only.
+Pure: time enters as ``now``. Used by the node's thread only.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _LOOK_AGAIN = 0.02
 
 
 def announced(incarnation: int) -> dict[str, str]:
-    """The labels of a node that takes part."""
+    """Returns the labels that announce pub/sub support."""
     return {LABEL: f"{incarnation:016x}", SUBSCRIBES: "1"}
 
 
@@ -36,24 +36,24 @@ class Publishing:
         self.linked({}, now)
 
     def linked(self, peers: Mapping[str, Peer], now: float) -> None:
-        """Who has joined has changed."""
+        """Updates the set of joined peers."""
         taking_part = {peer.incarnation: peer for peer in [self._me, *peers.values()] if LABEL in peer.labels}
         self.publisher.linked(taking_part, now)
         self.subscriber.linked(taking_part, now)
 
     def tick(self, now: float) -> float:
-        """Does what is due, and says when it wants to be called next."""
+        """Runs due work, and returns when to call it next."""
         self._now = now
         waits = [self.subscriber.tick(now), self.publisher.tick(now)]
         return now + (_LOOK_AGAIN if any(waits) else 3600)
 
     def close(self) -> None:
-        """Ends what waits."""
+        """Fails pending publishes, and wakes waiting subscribers."""
         self.publisher.close()
         self.subscriber.close()
 
     def deliver(self, message: Message, now: float) -> None:
-        """Takes a message whose subject begins with ``_publish.``."""
+        """Handles a message whose subject starts with ``_publish.``."""
 
         def reply(result: bytes | int | Error) -> None:
             if not message.request:

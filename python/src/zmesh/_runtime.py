@@ -1,8 +1,8 @@
-"""One body of code for programs with and without asyncio.
+"""Lets one implementation serve both the blocking and the asyncio API.
 
-Everything above the sockets is written once, as coroutines that wait only through a `Runtime`. With
-`Loop` they are ordinary coroutines of asyncio. With `Threads` every wait blocks, so a coroutine runs
-from its first step to its end without being suspended, and `run` returns its result: a plain function.
+Everything above the sockets is written once, as coroutines that wait only through a `Runtime`. With `Loop`
+they are ordinary asyncio coroutines. With `Threads` every wait blocks, so a coroutine runs to completion
+without suspending, and `run` returns its result like a plain function.
 """
 
 from __future__ import annotations
@@ -27,41 +27,41 @@ Job = Coroutine[Any, Any, None]
 
 
 class Signal(Protocol):
-    """Something that happens, sooner or later. `set` may be called from any thread."""
+    """A one-time event. `set` may be called from any thread."""
 
     def set(self) -> None:
-        """It has happened."""
+        """Sets the event."""
 
     async def wait(self, timeout: float) -> bool:
-        """Whether it has happened, after so many seconds at most."""
+        """Waits up to ``timeout`` seconds, and returns whether the event is set."""
 
 
 class Runtime(Protocol):
-    """How to wait, and where handlers run."""
+    """Defines how to wait and where handlers run."""
 
     is_async: bool
 
     async def wait(self, future: Future[T]) -> T:
-        """The result of ``future``, which has a deadline of its own."""
+        """Waits for the result of ``future``, which must enforce its own deadline."""
 
     async def call(self, function: Callable[[], None]) -> None:
-        """Runs a function that may block for a while."""
+        """Runs a function that may block."""
 
     def signal(self) -> Signal:
-        """Something to wait for."""
+        """Creates an event."""
 
     def spawn(self, job: Job) -> None:
-        """Runs a job that may take as long as it likes. May be called from any thread."""
+        """Runs a long-lived background job. May be called from any thread."""
 
     def handle(self, job: Job) -> None:
         """Runs the handlers of one peer. May be called from any thread."""
 
     def close(self) -> None:
-        """Lets workers end when they have nothing to do."""
+        """Stops the workers once they are idle."""
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine of a node with `Threads`, which is never suspended."""
+    """Runs a coroutine that uses `Threads`, and therefore never suspends."""
     try:
         coroutine.send(None)
     except StopIteration as end:
@@ -81,7 +81,7 @@ class _Event:
 
 
 class Threads:
-    """For programs without asyncio."""
+    """The runtime of the blocking API."""
 
     is_async = False
 
@@ -96,19 +96,19 @@ class Threads:
         return future.result()
 
     async def call(self, function: Callable[[], None]) -> None:
-        """Runs it here."""
+        """Runs the function on the calling thread."""
         function()
 
     def signal(self) -> Signal:
-        """A `threading.Event`."""
+        """Creates an event backed by `threading.Event`."""
         return _Event()
 
     def spawn(self, job: Job) -> None:
-        """Gives the job a thread of its own, which does not keep the program from ending."""
+        """Runs the job on a new daemon thread."""
         threading.Thread(target=run, args=(job,), name="zmesh background", daemon=True).start()
 
     def handle(self, job: Job) -> None:
-        """Hands the job to one of the workers."""
+        """Queues the job for a worker thread."""
         self._jobs.put(job)
         if not self._idle.acquire(blocking=False) and self._started < self._workers:
             self._started += 1
@@ -123,7 +123,7 @@ class Threads:
             self._idle.release()
 
     def close(self) -> None:
-        """Ends the workers behind the jobs that wait."""
+        """Stops the workers after the queued jobs have run."""
         for _ in range(self._started):
             self._jobs.put(None)
 
@@ -133,7 +133,7 @@ class _LoopEvent:
         self._event, self._loop = asyncio.Event(), loop
 
     def set(self) -> None:
-        with contextlib.suppress(RuntimeError):  # The loop is closed, and nobody waits any more.
+        with contextlib.suppress(RuntimeError):  # The loop is closed, so there is no waiter.
             self._loop.call_soon_threadsafe(self._event.set)
 
     async def wait(self, timeout: float) -> bool:
@@ -144,7 +144,7 @@ class _LoopEvent:
 
 
 class Loop:
-    """For programs with asyncio. Made inside a running event loop."""
+    """The runtime of the asyncio API. Must be created inside a running event loop."""
 
     is_async = True
 
@@ -152,26 +152,26 @@ class Loop:
         try:
             self._loop = asyncio.get_running_loop()
         except RuntimeError:
-            raise RuntimeError("make a zmesh.aio.Node inside a coroutine, or use zmesh.Node") from None
+            raise RuntimeError("create a zmesh.aio.Node inside a coroutine, or use zmesh.Node") from None
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def wait(self, future: Future[T]) -> T:
-        """Lets other tasks run. Others may wait for the same future: it is not cancelled with a task."""
+        """Awaits the future. It may be shared, so cancelling this task does not cancel it."""
         wrapped = asyncio.wrap_future(future)
-        # If this task is cancelled nobody looks at an error that comes later, and that is fine.
+        # Retrieve a late exception, so that asyncio does not warn if this task was cancelled.
         wrapped.add_done_callback(lambda done: done.cancelled() or done.exception())
         return await asyncio.shield(wrapped)
 
     async def call(self, function: Callable[[], None]) -> None:
-        """Runs it in a thread."""
+        """Runs the function on an executor thread."""
         await self._loop.run_in_executor(None, function)
 
     def signal(self) -> Signal:
-        """An `asyncio.Event`."""
+        """Creates an event backed by `asyncio.Event`."""
         return _LoopEvent(self._loop)
 
     def spawn(self, job: Job) -> None:
-        """Makes a task of the job."""
+        """Runs the job as a task."""
         try:
             self._loop.call_soon_threadsafe(self._start, job)
         except RuntimeError:
@@ -185,13 +185,13 @@ class Loop:
         task.add_done_callback(self._tasks.discard)
 
     def close(self) -> None:
-        """Nothing: tasks end by themselves."""
+        """Does nothing: tasks finish on their own."""
 
 
 def blocking(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
-    """The same method for programs without asyncio, on an object that has the other one as ``_inner``."""
+    """Returns a blocking version of ``method``, for an object whose ``_inner`` is the asyncio object."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return run(method(self._inner, *args, **kwargs))
@@ -202,7 +202,7 @@ def blocking(
 def wrapping(
     method: Callable[Concatenate[Any, P], Any], kind: Callable[[Any], T]
 ) -> Callable[Concatenate[Any, P], T]:
-    """The same method, whose result is wrapped in its counterpart without asyncio."""
+    """Returns a version of ``method`` that wraps its result in the blocking counterpart ``kind``."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return kind(method(self._inner, *args, **kwargs))
@@ -216,7 +216,7 @@ def wrapping(
 def arguments_of(
     method: Callable[Concatenate[Any, P], Any],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
-    """A decorator: the function takes what ``method`` takes."""
+    """Returns a decorator that gives a function the signature of ``method``."""
 
     def decorate(function: Callable[..., None]) -> Callable[Concatenate[Any, P], None]:
         return _described(function, method)
@@ -236,6 +236,6 @@ def _described(call: F, method: Any) -> F:
 
 
 def plain(text: str | None) -> str:
-    """Documentation of asyncio code, for programs without it."""
+    """Converts a docstring of the asyncio API for the blocking API."""
     text = re.sub(r"\(await ((?:[^()]|\([^()]*\))*)\)\.", r"\1.", text or "")
     return text.replace("async ", "").replace("await ", "").replace("zmesh.aio.", "zmesh.")

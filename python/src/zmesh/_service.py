@@ -1,8 +1,8 @@
-"""A client of one replicated service: the store, or one group of the log.
+"""A client of one Raft group: the store, or one shard of the log.
 
-A command travels in a *session* under a *serial*, so that it can be sent again until somebody answers,
-and is applied once. The first one of a program has a *name* instead, and costs one entry of the log. Ids of
-sessions and names, like revisions, belong to one cluster and are never sent to another one.
+A command is sent in a *session* with a *sequence number*, so it can be retried until a replica answers and is
+still applied once. A program's first command is a *named command* instead, which costs only one Raft log
+entry. Session ids and names, like revisions, belong to one cluster and are never sent to another.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from ._node import Node
 
 _ATTEMPT = 2.0
-"""After so many seconds without an answer another replica is asked."""
+"""Seconds without a reply after which another replica is tried."""
 _AVOIDED = 10.0
-"""For so long a replica that did not answer is asked only if there is no other."""
+"""Seconds for which an unresponsive replica is used only as a last resort."""
 _PAUSES = (0.01, 0.25)
 _IDLE_MS = 600_000
 _NAMES_LEVEL = 3
-"""The feature level from which on commands may have a name."""
+"""The lowest feature level that supports named commands."""
 _OUTCOMES = {
     1: "SESSION_EXPIRED",
     2: "SESSION_FULL",
@@ -45,15 +45,15 @@ _ELSEWHERE = {
     "IO_ERROR",
     "CORRUPT",
 }
-"""After these it is better to ask another replica."""
+"""Errors after which another replica is preferred."""
 
 
 class Answer(NamedTuple):
-    """What a service has answered."""
+    """A response from a Raft group."""
 
     fields: Fields
     cluster: str
-    """The cluster to which the numbers in it belong."""
+    """The cluster that the revisions, offsets and ids in the response belong to."""
 
 
 class _Reply(NamedTuple):
@@ -64,7 +64,7 @@ class _Reply(NamedTuple):
 
 
 class _Session:
-    """Serials of one session. What is below the lowest one in use is forgotten by the replicas."""
+    """The sequence numbers of one session. Replicas discard outcomes below the lowest one in use."""
 
     def __init__(self, id: int, cluster: str) -> None:
         self.id, self.cluster = id, cluster
@@ -73,35 +73,35 @@ class _Session:
         self._lock = threading.Lock()
 
     def begin(self) -> tuple[int, int]:
-        """A serial, and the lowest one in use."""
+        """Returns a new sequence number, and the lowest one in use."""
         with self._lock:
             serial, self._next = self._next, self._next + 1
             self._in_use.add(serial)
             return serial, min(self._in_use)
 
     def end(self, serial: int) -> None:
-        """The outcome of this serial is not wanted any more."""
+        """Releases the outcome of this sequence number."""
         with self._lock:
             self._in_use.discard(serial)
 
 
 class _Name:
-    """Stands in the place of a session for one command."""
+    """Replaces the session for one named command."""
 
     def __init__(self, began: int, cluster: str) -> None:
         self.id, self.cluster = 1 << 63 | secrets.randbits(63), cluster
         self._began = began
 
     def begin(self) -> tuple[int, int]:
-        """The other half of the name, and an entry of the log that was applied before."""
+        """Returns the second half of the name, and the index of an already applied Raft log entry."""
         return 1 << 63 | secrets.randbits(63), self._began
 
     def end(self, serial: int) -> None:
-        """The replicas forget it by themselves."""
+        """Does nothing: replicas expire names automatically."""
 
 
 class Service:
-    """Asks replicas until one answers or the time is up."""
+    """Retries on the replicas until one answers or the deadline passes."""
 
     def __init__(self, node: Node, name: str) -> None:
         self.node, self.name = node, name
@@ -112,7 +112,7 @@ class Service:
     async def query(
         self, query: bytes, deadline: float, *, how: str = "query", cluster: str | None = None
     ) -> Answer:
-        """The answer to a query. ``cluster``: the one to which numbers in it belong."""
+        """Runs a query. ``cluster`` is the cluster that its revisions, offsets and ids belong to."""
         try:
             reply = await self._ask(how, query, deadline, cluster)
         except Error as error:
@@ -121,7 +121,7 @@ class Service:
         return Answer(Fields(reply.data), reply.cluster)
 
     async def command(self, command: bytes, deadline: float, *, cluster: str | None = None) -> Answer:
-        """The answer to a command, which is applied once however often it has to be sent."""
+        """Runs a command, which is applied once regardless of retries."""
         while True:
             session = await self._first(deadline, cluster) or await self._open(deadline, cluster)
             serial, lowest = session.begin()
@@ -142,14 +142,14 @@ class Service:
             if code == "SESSION_EXPIRED":
                 self._forget(session)
                 if not reply.in_doubt:
-                    continue  # Nothing was done with it: it is sent anew in another session.
+                    continue  # The command was not applied: resend it in a new session.
             elif code == "SESSION_FULL" and time.monotonic() < deadline:
                 await self.node._runtime.signal().wait(_PAUSES[0])
-                continue  # Others of this program wait for large results.
+                continue  # Other calls in this session have large results pending.
             raise error_of(code, effect="unknown" if reply.in_doubt else "none")
 
     def end_session(self) -> None:
-        """Tells the replicas that the session is not needed any more, without waiting for an answer."""
+        """Closes the session on the replicas, without waiting for a reply."""
         session = self._session
         if session and session.done() and not session.exception():
             replica = self._choose(None, False)
@@ -162,7 +162,7 @@ class Service:
     # Sessions
 
     async def _first(self, deadline: float, cluster: str | None) -> _Name | None:
-        """The name of the first command, if the replicas have agreed on names."""
+        """Returns a name for the first command, if the feature level supports named commands."""
         with self._lock:
             if self._has_written or self._session:
                 return None
@@ -178,12 +178,12 @@ class Service:
         return _Name(max(self._number("_applied", peer) for peer in fellows or [replica]), home)
 
     def _number(self, label: str, peer: Peer) -> int:
-        """What a label such as ``kv:2 log0:3`` says about this service."""
+        """Returns this Raft group's number from a label such as ``kv:2 log0:3``."""
         pairs = (pair.partition(":") for pair in peer.labels.get(label, "").split())
         return next((int(text) for name, _, text in pairs if name == self.name and text.isdecimal()), 0)
 
     async def _open(self, deadline: float, cluster: str | None) -> _Session:
-        """The session, which whoever comes first opens for all."""
+        """Returns the shared session, which the first caller opens."""
         while True:
             with self._lock:
                 opening = self._session
@@ -200,7 +200,7 @@ class Service:
                     self._session = None
                     opening.set_exception(error_of("NO_QUORUM", "no session could be opened"))
                     if isinstance(error, Error):
-                        error.known("none")  # Of the command, which was not sent.
+                        error.known("none")  # The command itself was not sent.
                     raise
             try:
                 session = await self.node._runtime.wait(opening)
@@ -209,7 +209,9 @@ class Service:
                     continue
                 raise
             if cluster and session.cluster != cluster:
-                raise error_of("OTHER_CLUSTER", "this belongs to another cluster than the present one")
+                raise error_of(
+                    "OTHER_CLUSTER", "the revision, lease or offset belongs to a different cluster"
+                )
             return session
 
     def _forget(self, session: _Session | _Name) -> None:
@@ -228,7 +230,7 @@ class Service:
             if left <= 0:
                 raise await self._out_of_time(problem, in_doubt)
             if replica:
-                # A query that waits is answered when its time is up, and that answer may take its time.
+                # A long poll is answered at its deadline, so allow extra time for the reply.
                 grace = _ATTEMPT if how == "query.wait" else 0.0
                 until = deadline + grace if grace else min(deadline, time.monotonic() + _ATTEMPT)
                 try:
@@ -254,15 +256,15 @@ class Service:
         effect: Effect = "unknown" if in_doubt else "none"
         if problem is None and not any(f"_{self.name}.raft" in peer.labels for peer in self.node.peers()):
             why = await self.node._look(lambda mesh: mesh.problems())
-            text = f"no member with the service {self.name} has joined" + (f" ({why})" if why else "")
+            text = f"no peer runs a replica of {self.name}" + (f" ({why})" if why else "")
             return error_of("NODE_NOT_FOUND", text, effect=effect)
         if problem is None or problem.code in ("REQUEST_TIMEOUT", "PEER_LOST"):
-            last = f"; at last: {problem.args[0]}" if problem else ""
-            return error_of("REQUEST_TIMEOUT", f"no member has answered in time{last}", effect=effect)
+            last = f"; last error: {problem.args[0]}" if problem else ""
+            return error_of("REQUEST_TIMEOUT", f"no member replied before the deadline{last}", effect=effect)
         return problem.known("applied" if problem.code == "NOT_ON_ALL" else effect)
 
     def _choose(self, cluster: str | None, in_doubt: bool) -> Peer | None:
-        """The leader if it is known, otherwise any replica; one that answers, if there is any."""
+        """Picks the leader if it is known, otherwise any replica. Prefers responsive replicas."""
         peers = self.node.peers()
         label = f"_{self.name}.cluster"
         former = {id for peer in peers for id in peer.labels.get(f"_{self.name}.former", "").split()}
@@ -270,7 +272,7 @@ class Service:
         fit = [peer for peer in begun if cluster in (None, peer.labels[label])]
         if begun and not fit:
             effect: Effect = "unknown" if in_doubt else "none"
-            text = "the present cluster is another one than that to which this belongs"
+            text = "the session, revision, lease or offset belongs to a different cluster"
             raise error_of("OTHER_CLUSTER", text, effect=effect)
         fit = [peer for peer in fit if not self.node._avoids(peer)] or fit
         leaders = [peer for peer in fit if peer.labels.get(f"_{self.name}.role") == "leader"]

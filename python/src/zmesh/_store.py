@@ -22,10 +22,10 @@ _Part = tuple[Union[txn.Condition, txn.Operation], ...]
 
 
 class Store:
-    """The key-value store. Every read sees every write that was acknowledged before.
+    """The linearizable key-value store: a read sees every write acknowledged before it.
 
-    Keys are text. Values are bytes; text is stored as UTF-8. A write that gets no answer is sent again,
-    and applied once. All methods take a ``timeout`` in seconds.
+    Keys are text. Values are bytes; text is stored as UTF-8. An unanswered write is retried and deduplicated.
+    All methods accept a ``timeout`` in seconds.
 
     >>> await node.store.set("colour", "green")
     5
@@ -38,7 +38,7 @@ class Store:
         self._service = Service(node, "kv")
 
     async def get(self, key: Text, *, timeout: float | None = None) -> bytes | None:
-        """The value of a key, or None.
+        """Returns the value of a key, or None if the key does not exist.
 
         >>> await store.get("colour")
         b'green'
@@ -52,7 +52,7 @@ class Store:
     async def entry(
         self, key: Text, *, revision: int | None = None, timeout: float | None = None
     ) -> Entry | None:
-        """A key with its revision and so on, or None; with ``revision`` as it was then.
+        """Returns a key's value and metadata, or None. With ``revision``, reads as of that revision.
 
         >>> (await store.entry("colour")).revision
         5
@@ -75,10 +75,10 @@ class Store:
     ) -> Revision:
         """Sets a key, and returns the revision of the change.
 
-        :param if_revision: only if this was the last change of the key, otherwise :class:`Conflict` is
-            raised; 0: only if there is no such key
-        :param lease: the key is cleared when this lease ends
-        :param lock: only while this lock is held, otherwise :class:`LockLost` is raised
+        :param if_revision: write only if the key is at this revision (0: only if it does not exist); raises
+            :class:`Conflict` otherwise
+        :param lease: delete the key when this lease ends
+        :param lock: write only while this lock is held; raises :class:`LockLost` otherwise
 
         >>> entry = await store.entry("colour")
         >>> await store.set("colour", "blue", if_revision=entry.revision)
@@ -100,7 +100,7 @@ class Store:
         lock: txn.HeldLock | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Clears a key, and says whether it was there. The conditions are those of :meth:`set`.
+        """Deletes a key, and returns whether it existed. The conditions work as in :meth:`set`.
 
         >>> await store.clear("colour")
         True
@@ -109,7 +109,7 @@ class Store:
         return bool(outcome.results[0])
 
     async def add(self, key: Text, amount: int = 1, *, timeout: float | None = None) -> int:
-        """Adds to a counter and returns the new number. A missing key counts as 0.
+        """Adds to a counter and returns the new value. A missing key counts as 0.
 
         >>> await store.add("visits")
         1
@@ -140,7 +140,7 @@ class Store:
         otherwise: Iterable[txn.Operation] = (),
         timeout: float | None = None,
     ) -> Outcome:
-        """Does all operations in one step if all conditions hold, and ``otherwise`` if not.
+        """Atomically runs ``do`` if all conditions in ``when`` hold, and ``otherwise`` if not.
 
         >>> from zmesh import txn
         >>> outcome = await store.transact(
@@ -157,7 +157,7 @@ class Store:
             command += number(len(part), 1) + b"".join(item.data for item in part)
             clusters |= {item.cluster for item in part if item.cluster}
         if len(clusters) > 1:
-            raise error_of("OTHER_CLUSTER", "revisions, leases or locks of several clusters are mixed")
+            raise error_of("OTHER_CLUSTER", "the revisions, leases or locks belong to different clusters")
         fields, cluster = await self._command(command, timeout, clusters.pop() if clusters else None)
         fields.number(1)
         revision = Revision(fields.number(), cluster)
@@ -178,7 +178,7 @@ class Store:
         revision: int | None = None,
         timeout: float | None = None,
     ) -> AsyncIterator[Entry]:
-        """All entries whose keys begin like this, in their order, as they were at one moment.
+        """Iterates over the entries with this prefix, in key order and at a single revision.
 
         >>> async for entry in store.list("user/"):
         ...     print(entry.key, entry.text)
@@ -209,13 +209,13 @@ class Store:
                 return
             if limit is not None:
                 limit -= len(entries)
-            if flags & 2:  # Backwards the next page ends with this key.
+            if flags & 2:  # In reverse order, the next page ends with this key.
                 behind = further + b"\0"
             else:
                 first = further
 
     async def count(self, prefix: Text = "", *, timeout: float | None = None) -> int:
-        """How many keys begin like this.
+        """Returns the number of keys with this prefix.
 
         >>> await store.count("user/")
         2
@@ -234,13 +234,14 @@ class Store:
         previous: bool = False,
         timeout: float | None = None,
     ) -> Watch:
-        """Every change of the keys that begin like this, in order and once, whatever members die.
+        """Watches the keys with this prefix. Delivers each change once and in order, across failovers.
 
-        It begins when it is entered, or at the first step of a loop.
+        The watch starts when it is entered, or on the first iteration.
 
-        :param key: this key only, instead of a prefix
-        :param after: begin behind this revision instead of now; :class:`Gone` if it is not kept any more
-        :param timeout: end the loop when nothing has changed for so many seconds
+        :param key: watch only this key, instead of a prefix
+        :param after: start after this revision instead of now; raises :class:`Gone` if it is no longer in the
+            history
+        :param timeout: stop iterating after this many seconds without a change
 
         >>> async with store.watch("user/") as changes:
         ...     async for change in changes:
@@ -250,9 +251,11 @@ class Store:
         return Watch(self, only or txn.range_of(prefix), after, previous, timeout)
 
     def lease(self, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
-        """A lease, to be entered: keys that are set with it go when it ends. It is kept alive until then.
+        """Returns a lease as a context manager. Keys attached to the lease are deleted when it ends.
 
-        :param ttl: seconds that it lives on when this program is gone
+        The lease is renewed in the background until the block exits.
+
+        :param ttl: seconds after which the lease expires if this program dies
 
         >>> async with store.lease(ttl=10) as lease:
         ...     await store.set("workers/7", "here", lease=lease)
@@ -260,13 +263,13 @@ class Store:
         return Lease(self, ttl, timeout)
 
     def lock(self, lock_name: str, *, ttl: float = 10.0, timeout: float | None = None) -> Lock:
-        """A lock that one holder has at a time, to be entered.
+        """Returns a distributed lock as a context manager.
 
-        The store refuses writes with ``lock=`` once the lock has gone to somebody else. What is outside
-        the store is not protected: give it :attr:`Lock.token` if it can compare numbers.
+        The store refuses writes with ``lock=`` once the lock has passed to another holder. External resources
+        are not protected unless they check the fencing token, :attr:`Lock.token`.
 
-        :param ttl: seconds after which others get the lock if this program dies
-        :param timeout: seconds to wait for it
+        :param ttl: seconds after which the lock is released if this program dies
+        :param timeout: seconds to wait for the lock
 
         >>> async with store.lock("nightly", timeout=60) as lock:
         ...     await store.set("last-run", "today", lock=lock)
@@ -282,7 +285,7 @@ class Store:
 
 
 class Watch(Stream[Change]):
-    """Changes as they happen; see :meth:`Store.watch`."""
+    """An iterator over changes to keys; see :meth:`Store.watch`."""
 
     def __init__(
         self, store: Store, keys: bytes, after: int | None, previous: bool, timeout: float | None
@@ -308,7 +311,7 @@ class Watch(Stream[Change]):
 
     async def _fetch(self, deadline: float) -> None:
         await self._begin(deadline - time.monotonic())
-        assert self._position is not None, "it has begun"
+        assert self._position is not None, "`_begin` sets the position"
         query = b"\x05" + number(self._previous, 1) + self._position + number(_PAGE, 4) + number(1 << 20, 4)
         service = self._store._service
         answer = checked(

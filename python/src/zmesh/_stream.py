@@ -1,4 +1,4 @@
-"""What watches, tails and members of groups have in common: a loop that waits for more."""
+"""The long-polling loop shared by watches, tails and consumers."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ T = TypeVar("T")
 S = TypeVar("S")
 
 _WAIT = 5.0
-"""Seconds of one question; replicas answer sooner if there is something."""
+"""Duration of one long poll, in seconds. Replicas answer sooner if data is available."""
 _LEAST = 0.05
-"""Seconds of the first question, however short the time is."""
+"""Minimum duration of a poll in seconds, however short the timeout is."""
 _PATIENCE = 30.0
-"""After so many seconds without any answer the loop ends with the error."""
+"""Seconds without any reply after which the iterator raises the error."""
 
 
 class Stream(Generic[T]):
-    """An asynchronous iterator that fetches several items at once."""
+    """An asynchronous iterator that fetches items in batches."""
 
     def __init__(self, timeout: float | None) -> None:
         self._timeout = timeout
@@ -37,7 +37,7 @@ class Stream(Generic[T]):
             left = _WAIT if self._timeout is None else began + self._timeout - now
             if left <= 0 and asked:
                 if answered == began and problem:
-                    raise problem  # Nobody has said that there is nothing.
+                    raise problem  # No replica has confirmed that there are no items.
                 raise StopAsyncIteration
             try:
                 await self._fetch(now + min(max(left, _LEAST), _WAIT))
@@ -50,5 +50,5 @@ class Stream(Generic[T]):
         return self._ready.popleft()
 
     async def _fetch(self, deadline: float) -> None:
-        """Adds to ``_ready`` what there is, or comes before the deadline."""
+        """Adds to ``_ready`` the items that are available, or that arrive before the deadline."""
         raise NotImplementedError

@@ -1,6 +1,6 @@
-"""What a node has subscribed to, what its publishers know of that, and what waits for the program.
+"""The subscriber of docs/internals/publish.md: subscriptions, their queues, and each publisher's view.
 
-Pure: the subscriber of docs/internals/publish.md. Used by the thread of the node only.
+Pure. Used by the node's thread only.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ OnSlow = Literal["block", "drop_oldest", "fail", "keep_latest"]
 _BYTES_MAX = 64 << 20
 _ASK_AGAIN = 0.1
 _REMEMBERED = 600.0
-"""Seconds for which the counts of a publisher without a link are kept: longer than it keeps its own."""
+"""Seconds to keep the counts for a disconnected publisher; longer than the publisher keeps its own."""
 
 
 @dataclass
 class Counts:
-    """Of the messages of one publisher for one subscription."""
+    """Message counts for one publisher and one subscription."""
 
     sent: int = 0
     dropped: int = 0
@@ -35,7 +35,7 @@ class Counts:
 
 @dataclass
 class Waiting:
-    """A message that the program has not taken, and how many are missing before it."""
+    """A queued message, and the number of messages lost before it."""
 
     sender: str
     content: Content
@@ -45,7 +45,7 @@ class Waiting:
 
 @dataclass(eq=False)
 class Inbox:
-    """One subscription."""
+    """The options and message queue of one subscription."""
 
     pattern: str
     group: str
@@ -54,10 +54,10 @@ class Inbox:
     wait: float
     limit: int
     wake: Callable[[], None] = lambda: None
-    """Called when there is news for the program."""
+    """Called when the subscription's state changes."""
     id: int = 0
     missed: int = 0
-    """All messages that were lost."""
+    """Total number of lost messages."""
     error: Error | None = None
     _waiting: OrderedDict[object, Waiting] = field(default_factory=OrderedDict)
     _bytes: int = 0
@@ -70,7 +70,7 @@ class Inbox:
         return number(self.id) + names + limits + number(counts.sent) + number(counts.dropped)
 
     def catch_up(self, counts: Counts, sent: int, dropped: int) -> None:
-        """Whatever a publisher has counted beyond what has come is lost."""
+        """Counts as lost the messages that the publisher has counted but that have not arrived."""
         on_the_way, there = max(0, sent - counts.sent), max(0, dropped - counts.dropped)
         counts.sent += on_the_way
         counts.taken += on_the_way
@@ -90,7 +90,9 @@ class Inbox:
         while self._is_over(counts):
             if self.on_slow == "fail":
                 self.error = error_of(
-                    "TOO_SLOW", f"{len(self._waiting)} messages waited", next_step="subscribe again"
+                    "TOO_SLOW",
+                    f"the subscriber is too slow: {len(self._waiting)} messages were queued",
+                    next_step="subscribe again",
                 )
                 break
             missed = self._lose(next(iter(self._waiting)))
@@ -101,7 +103,7 @@ class Inbox:
         return self._remove(next(iter(self._waiting))) if self._waiting else self.error
 
     def _is_over(self, counts: Counts) -> bool:
-        if self.on_slow == "block":  # Each publisher keeps to the limits by itself.
+        if self.on_slow == "block":  # Each publisher enforces the limits itself.
             return counts.sent - counts.taken > self.limit
         return len(self._waiting) > self.limit or (self._bytes > _BYTES_MAX and len(self._waiting) > 1)
 
@@ -120,7 +122,7 @@ class Inbox:
 
 @dataclass
 class _Origin:
-    """A publisher."""
+    """The state kept for one publisher."""
 
     peer: Peer
     left: float | None = None
@@ -135,7 +137,7 @@ class _Origin:
 
 
 class Subscriber:
-    """``ask`` sends a ``_publish.interest``, and calls back with the reply, or None."""
+    """A node's subscriber. ``ask`` sends a ``_publish.interest``, and calls back with the reply or None."""
 
     def __init__(self, ask: Callable[[Peer, bytes, Callable[[bytes | None], None]], None]) -> None:
         self._ask = ask
@@ -144,7 +146,7 @@ class Subscriber:
         self._revision = 1
 
     def linked(self, peers: Mapping[int, Peer], now: float) -> None:
-        """These nodes take part now, by incarnation."""
+        """Updates the nodes that support pub/sub, keyed by incarnation."""
         for incarnation, origin in list(self._origins.items()):
             if incarnation not in peers:
                 origin.forget()
@@ -170,15 +172,15 @@ class Subscriber:
         inbox.wake()
 
     def unaware(self, inbox: Inbox) -> list[str]:
-        """The linked publishers that do not know of a subscription."""
+        """Returns the linked publishers that have not confirmed a subscription."""
         linked = (origin for origin in self._origins.values() if origin.left is None)
         return [origin.peer.id for origin in linked if inbox.id not in origin.known]
 
     def receive(self, incarnation: int, fields: Fields, headers: Mapping[str, str]) -> None:
-        """Takes a ``_publish.message``."""
+        """Handles a ``_publish.message``."""
         origin = self._origins.get(incarnation)
         if origin is None or fields.number() != incarnation:
-            raise error_of("INVALID_PAYLOAD", "its origin is no publisher")
+            raise error_of("INVALID_PAYLOAD", "the message's origin is not a publisher")
         targets = _counts(fields)
         sender, content = name(fields.sized(1)) or origin.peer.id, Content.decode(fields, headers)
         for which, sent, dropped in targets:
@@ -191,7 +193,7 @@ class Subscriber:
                     self.remove(inbox)
 
     def tick(self, now: float) -> bool:
-        """Tells publishers what they do not know, and says whether something has to wait for later."""
+        """Sends updates to out-of-date publishers, and returns whether any update is deferred."""
         later = False
         for origin in list(self._origins.values()):
             if origin.left is not None or origin.is_asked:
@@ -203,7 +205,7 @@ class Subscriber:
         return later
 
     def close(self) -> None:
-        """Lets whoever waits find that the node is closed."""
+        """Wakes all waiters, so that they see that the node is closed."""
         self._wake_all()
 
     def _wake_all(self) -> None:
@@ -211,7 +213,7 @@ class Subscriber:
             inbox.wake()
 
     def _progress(self, origin: _Origin) -> list[int]:
-        """The subscriptions that have lost messages, or made room that the publisher may wait for."""
+        """Returns the subscriptions that lost messages, or freed capacity that the publisher may need."""
         return [
             which
             for which, counts in origin.counts.items()

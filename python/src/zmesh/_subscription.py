@@ -1,4 +1,4 @@
-"""`zmesh.aio.Subscription`: published messages, one after the other."""
+"""`zmesh.aio.Subscription`: an iterator over published messages."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Publication:
-    """A message that was published. ``missed``: how many were lost just before it."""
+    """A published message. ``missed`` is the number of messages lost immediately before it."""
 
     subject: str
     payload: Any
@@ -31,7 +31,7 @@ class Publication:
 
 
 class Subscription(Stream[Publication]):
-    """The messages of some subjects. Once it is entered, every linked publisher knows of it.
+    """A subscription to a pattern. Once it is entered, every linked publisher has confirmed it.
 
     >>> async with node.subscribe("orders.*.created") as orders:
     ...     async for order in orders:
@@ -47,7 +47,7 @@ class Subscription(Stream[Publication]):
 
     @property
     def missed(self) -> int:
-        """How many messages were lost so far: dropped here, at their publisher, or on the way."""
+        """Number of messages lost so far: dropped locally, at the publisher, or in transit."""
         return self._inbox.missed
 
     async def __aenter__(self) -> Subscription:
@@ -58,9 +58,9 @@ class Subscription(Stream[Publication]):
         await self.close()
 
     async def close(self) -> None:
-        """Ends the subscription, and the loop over it."""
+        """Closes the subscription and ends iteration."""
         self._closed = True
-        with contextlib.suppress(Error):  # It has ended with its node.
+        with contextlib.suppress(Error):  # The node is closed, and the subscription with it.
             self._node._driver.do(lambda mesh, now: self._subscriber.remove(self._inbox))
 
     async def _begin(self) -> None:
@@ -97,14 +97,14 @@ class Subscription(Stream[Publication]):
             )
 
     def _take(self, inbox: Inbox) -> Waiting | Error | None:
-        """Keeps the next message here, so that it survives a caller that is cancelled."""
+        """Moves the next message to ``_taken``, so that it is not lost if the caller is cancelled."""
         taken = inbox.take()
         if isinstance(taken, Waiting):
             self._taken.append(taken)
         return taken
 
     async def _wait_if(self, must: Callable[[T], bool], look: Callable[[Inbox], T], deadline: float) -> T:
-        """Looks at the inbox in the thread of the node, and then waits for news if it must."""
+        """Calls ``look`` on the node's thread, then waits for an inbox update if ``must`` returns True."""
         news = self._node._runtime.signal()
         self._inbox.wake = news.set
         found: T = await self._node._look(lambda mesh: look(self._inbox))

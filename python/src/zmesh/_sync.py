@@ -1,6 +1,7 @@
-"""The classes for programs without asyncio, made of those in `zmesh.aio`.
+"""The blocking API, built from the classes in `zmesh.aio`.
 
-Each has its counterpart as ``_inner``, whose coroutines never wait but block, see `_runtime`.
+Each class wraps its asyncio counterpart as ``_inner``, whose coroutines block instead of suspending; see
+`_runtime`.
 """
 
 from __future__ import annotations
@@ -30,14 +31,14 @@ C = TypeVar("C", bound=_CanEnter)
 
 
 class _Counterpart(Generic[A]):
-    """Something of `zmesh.aio`, for programs without asyncio."""
+    """A blocking wrapper around a `zmesh.aio` object."""
 
     def __init__(self, inner: A) -> None:
         self._inner = inner
 
 
 class Steps(Generic[T]):
-    """An iterator over what an asynchronous one yields."""
+    """A blocking iterator over an asynchronous one."""
 
     def __init__(self, steps: AsyncIterator[T]) -> None:
         self._steps = steps
@@ -53,7 +54,7 @@ class Steps(Generic[T]):
 
 
 class _Entered(_Counterpart[C]):
-    """The same, to be entered."""
+    """A blocking wrapper that is also a context manager."""
 
     def __enter__(self: S) -> S:
         run(self._inner.__aenter__())  # type: ignore[attr-defined]
@@ -68,7 +69,7 @@ class Subscription(_Entered[aio.Subscription]):
 
     def __init__(self, inner: aio.Subscription) -> None:
         super().__init__(inner)
-        run(inner._begin())  # So that a message right after this line is not missed.
+        run(inner._begin())  # Subscribe now, so that a message published right afterwards is not missed.
 
     def __iter__(self) -> Subscription:
         return self
@@ -78,7 +79,7 @@ class Subscription(_Entered[aio.Subscription]):
 
     @property
     def missed(self) -> int:
-        """How many messages were lost so far: dropped here, at their publisher, or on the way."""
+        """Number of messages lost so far: dropped locally, at the publisher, or in transit."""
         return self._inner.missed
 
     close = blocking(aio.Subscription.close)
@@ -102,12 +103,12 @@ class Node(_Entered[aio.Node]):
 
     @property
     def id(self) -> str:
-        """Its name in the mesh."""
+        """The node id, unique in the mesh."""
         return self._inner.id
 
     @property
     def address(self) -> str:
-        """Where others can connect, with the public key if there are keys."""
+        """The address that other nodes can dial, including the public key if the node uses keys."""
         return self._inner.address
 
     def peers(self) -> list[Peer]:
@@ -138,7 +139,7 @@ class Watch(_Entered[aio.Watch]):
 
     def __init__(self, inner: aio.Watch) -> None:
         super().__init__(inner)
-        run(inner._begin())  # So that a change right after this line is not missed.
+        run(inner._begin())  # Start now, so that a change made right afterwards is not missed.
         self._steps = Steps(inner)
 
     def __iter__(self) -> Watch:
@@ -153,12 +154,12 @@ class Lease(_Entered[aio.Lease]):
 
     @property
     def id(self) -> Revision:
-        """Its number."""
+        """The lease id."""
         return self._inner.id
 
     @property
     def alive(self) -> bool:
-        """Whether the lease certainly lives, by the clock of this machine."""
+        """Whether the lease is guaranteed to be alive, according to the local clock."""
         return self._inner.alive
 
     end = blocking(aio.Lease.end)
@@ -169,17 +170,17 @@ class Lock(_Entered[aio.Lock]):
 
     @property
     def key(self) -> str:
-        """The key in the store that stands for this holder."""
+        """The store key that represents this holder."""
         return self._inner.key
 
     @property
     def token(self) -> Revision:
-        """A number that is higher for each later holder."""
+        """The fencing token, which increases with each holder."""
         return self._inner.token
 
     @property
     def held(self) -> bool:
-        """Whether the lock is certainly held, by the clock of this machine."""
+        """Whether the lock is guaranteed to be held, according to the local clock."""
         return self._inner.held
 
     acquire = blocking(aio.Lock.acquire)
@@ -207,12 +208,12 @@ class Delivery(_Entered[aio.Delivery]):
 
     @property
     def record(self) -> Record:
-        """What was appended."""
+        """The delivered record."""
         return self._inner.record
 
     @property
     def tries(self) -> int:
-        """How often it was delivered, this time included."""
+        """Number of deliveries of this record, including this one."""
         return self._inner.tries
 
     bury = blocking(aio.Delivery.bury)

@@ -1,4 +1,4 @@
-"""The binary fields of commands, queries and answers: little-endian numbers, and bytes with their length."""
+"""Binary fields of commands, queries and responses: little-endian integers and length-prefixed bytes."""
 
 from __future__ import annotations
 
@@ -10,61 +10,61 @@ Text = Union[str, bytes]
 
 
 def encoded(value: Text) -> bytes:
-    """Bytes as they are, and text as UTF-8."""
+    """Encodes text as UTF-8; returns bytes unchanged."""
     return value.encode("utf-8", "surrogateescape") if isinstance(value, str) else bytes(value)
 
 
 def name(value: bytes) -> str:
-    """The text of a key or a name. Bytes that are no UTF-8 survive, as in names of files (PEP 383)."""
+    """Decodes a key or name. Invalid UTF-8 round-trips, as it does in file names (PEP 383)."""
     return value.decode("utf-8", "surrogateescape")
 
 
 def number(value: int, size: int = 8) -> bytes:
-    """A number of ``size`` bytes."""
+    """Encodes an unsigned integer in ``size`` bytes."""
     try:
         return value.to_bytes(size, "little")
     except OverflowError:
-        raise error_of("INVALID_PAYLOAD", f"{value} is not from 0 to {(1 << 8 * size) - 1}") from None
+        raise error_of("INVALID_PAYLOAD", f"{value} is not in the range 0 to {(1 << 8 * size) - 1}") from None
 
 
 def sized(value: bytes, size: int) -> bytes:
-    """Bytes, with their length in ``size`` bytes in front."""
+    """Encodes bytes with a length prefix of ``size`` bytes."""
     return number(len(value), size) + value
 
 
 class Fields:
-    """Reads an answer from its beginning to its end. ``effect``: that of what was asked."""
+    """Reads a response sequentially. ``effect`` is the effect to report if it is truncated."""
 
     def __init__(self, data: bytes, effect: Effect = "none") -> None:
         self._data, self._at = data, 0
         self._effect = effect
 
     def take(self, size: int) -> bytes:
-        """The next bytes."""
+        """Reads ``size`` bytes."""
         taken = self._data[self._at : self._at + size]
         if len(taken) != size:
-            raise error_of("INVALID_PAYLOAD", "the answer ends too early", effect=self._effect)
+            raise error_of("INVALID_PAYLOAD", "the response is truncated", effect=self._effect)
         self._at += size
         return taken
 
     def peek(self) -> int:
-        """The next byte, which is still to be read."""
+        """Returns the next byte without consuming it, or -1 at the end."""
         return self._data[self._at] if self else -1
 
     def number(self, size: int = 8) -> int:
-        """The next number."""
+        """Reads an unsigned integer."""
         return int.from_bytes(self.take(size), "little")
 
     def signed(self) -> int:
-        """The next signed number of 64 bits."""
+        """Reads a signed 64-bit integer."""
         return int.from_bytes(self.take(8), "little", signed=True)
 
     def sized(self, size: int) -> bytes:
-        """The next bytes, whose length is in front of them."""
+        """Reads length-prefixed bytes."""
         return self.take(self.number(size))
 
     def rest(self) -> bytes:
-        """Everything that is left."""
+        """Reads the remaining bytes."""
         return self.take(len(self._data) - self._at)
 
     def __bool__(self) -> bool:

@@ -1,6 +1,6 @@
-"""zmesh for programs with asyncio.
+"""The asyncio API of zmesh.
 
-The same names as in `zmesh`, with coroutines instead of functions:
+It has the same names as `zmesh`, with coroutines instead of blocking functions:
 
 >>> async with zmesh.aio.Node(connect="tcp://127.0.0.1:7700") as node:
 ...     total = await node.request("adder", "math.sum", [1, 2, 3])

@@ -1,4 +1,4 @@
-"""Key pairs for encrypted links (CURVE), in the files of `zmesh key new`."""
+"""Key pairs for encrypted links (CURVE), in the file format of `zmesh key new`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import zmq
 
 @dataclass(frozen=True)
 class Keys:
-    """A key pair. The public key is what others allow; the secret one never leaves the program.
+    """A key pair. Other nodes allow the public key; the secret key never leaves the program.
 
     >>> import zmesh
     >>> keys = zmesh.Keys.new()
@@ -27,7 +27,7 @@ class Keys:
 
     @classmethod
     def new(cls) -> Keys:
-        """A new pair."""
+        """Generates a key pair."""
         from zmq.utils import z85
 
         public, secret = zmq.curve_keypair()
@@ -35,7 +35,7 @@ class Keys:
 
     @classmethod
     def load(cls, path: str | os.PathLike[str]) -> Keys:
-        """Reads a file that `zmesh key new FILE` or :meth:`save` has made."""
+        """Reads a key file written by `zmesh key new FILE` or :meth:`save`."""
         lines = Path(path).read_text("utf-8-sig").split("\n")
         found = dict(line.split()[:2] for line in lines if len(line.split()) >= 2)
         try:
@@ -44,12 +44,12 @@ class Keys:
             keys = cls(b"", b"")
         if len(keys.public) != 32 or len(keys.secret) != 32:
             raise ValueError(
-                f"{path} has no line `public` and no line `secret` with 64 hexadecimal digits each"
+                f"{path} needs a `public` line and a `secret` line with 64 hexadecimal digits each"
             )
         return keys
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Writes a new file that only its owner can read. An existing one is not touched."""
+        """Writes a key file that only its owner can read. Never overwrites an existing file."""
         handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(handle, "w", encoding="ascii") as file:
             file.write(f"public {self.public.hex()}\nsecret {self.secret.hex()}\n")

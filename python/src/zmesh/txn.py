@@ -1,4 +1,4 @@
-"""Conditions and operations of transactions, see :meth:`zmesh.Store.transact`.
+"""Conditions and operations for transactions; see :meth:`zmesh.Store.transact`.
 
 >>> from zmesh import txn
 >>> store.transact(
@@ -21,23 +21,23 @@ if TYPE_CHECKING:
 
 
 class HeldLease(Protocol):
-    """A lease of `zmesh` or `zmesh.aio`."""
+    """A lease from `zmesh` or `zmesh.aio`."""
 
     @property
     def id(self) -> Revision:
-        """Its number."""
+        """The lease id."""
 
 
 class HeldLock(Protocol):
-    """A lock of `zmesh` or `zmesh.aio`."""
+    """A lock from `zmesh` or `zmesh.aio`."""
 
     @property
     def key(self) -> str:
-        """The key that stands for its holder."""
+        """The store key that represents the holder."""
 
     @property
     def token(self) -> Revision:
-        """The revision at which it was created."""
+        """The fencing token: the revision at which the key was created."""
 
 
 Number = Literal["created", "lease", "revision", "version"]
@@ -46,16 +46,16 @@ Comparison = Literal["==", "!=", "<", ">"]
 
 @dataclass(frozen=True)
 class Condition:
-    """What has to hold."""
+    """A condition of a transaction."""
 
     data: bytes
     cluster: str | None = None
-    """The cluster to which a number in it belongs, if that is known."""
+    """The cluster that its revision or token belongs to, if known."""
 
 
 @dataclass(frozen=True)
 class Operation:
-    """What is done."""
+    """An operation of a transaction."""
 
     data: bytes
     cluster: str | None = None
@@ -66,32 +66,32 @@ def _key(key: Text) -> bytes:
 
 
 def exists(key: Text) -> Condition:
-    """The key exists."""
+    """Requires that the key exists."""
     return Condition(b"\x01" + _key(key))
 
 
 def absent(key: Text) -> Condition:
-    """The key does not exist."""
+    """Requires that the key does not exist."""
     return Condition(b"\x02" + _key(key))
 
 
 def held(lock: HeldLock) -> Condition:
-    """The lock is still held. Otherwise the transaction fails with :class:`zmesh.LockLost`."""
+    """Requires that the lock is still held; otherwise the transaction raises :class:`zmesh.LockLost`."""
     return Condition(b"\x03" + _key(lock.key) + number(lock.token), lock.token.cluster)
 
 
 def compare(key: Text, field: Number | Literal["value"], how: Comparison, value: int | Text) -> Condition:
-    """A number or the value of the key compares like this. The numbers of a missing key are 0.
+    """Compares a key's value or one of its numeric fields. The numeric fields of a missing key are 0.
 
     >>> txn.compare("colour", "revision", "==", 7)
     >>> txn.compare("colour", "value", "!=", "blue")
     """
     if field == "value":
         if isinstance(value, int) or how not in ("==", "!="):
-            raise TypeError("a value is text or bytes, and is compared with == or !=")
+            raise TypeError("a value must be text or bytes, and can only be compared with == or !=")
         return Condition(b"\x05" + _key(key) + number(how == "==", 1) + sized(encoded(value), 4))
     if not isinstance(value, int):
-        raise TypeError(f"the {field} of a key is a number")
+        raise TypeError(f"the {field} field of a key must be compared with an integer")
     which = {"created": 1, "lease": 2, "revision": 3, "version": 4}[field]
     comparison = {"==": 1, ">": 2, "<": 3, "!=": 4}[how]
     head = b"\x04" + _key(key) + number(which, 1) + number(comparison, 1)
@@ -99,27 +99,27 @@ def compare(key: Text, field: Number | Literal["value"], how: Comparison, value:
 
 
 def set(key: Text, value: Text, *, lease: HeldLease | None = None, previous: bool = False) -> Operation:
-    """Sets a key. The result is None, or with ``previous`` the entry that was there."""
+    """Sets a key. The result is None or, with ``previous``, the previous entry."""
     head = b"\x01" + number(previous, 1) + number(lease.id if lease else 0)
     return Operation(head + _key(key) + sized(encoded(value), 4), lease.id.cluster if lease else None)
 
 
 def clear(key: Text, *, previous: bool = False) -> Operation:
-    """Clears a key. The result says whether it was there, or with ``previous`` has the entry."""
+    """Deletes a key. The result is whether it existed or, with ``previous``, the previous entry."""
     return Operation(b"\x02" + number(previous, 1) + _key(key))
 
 
 def clear_all(prefix: Text) -> Operation:
-    """Clears up to 4,096 keys that begin like this. The result is their number."""
+    """Deletes up to 4,096 keys with this prefix. The result is the number of deleted keys."""
     return Operation(b"\x03" + range_of(prefix))
 
 
 def add(key: Text, amount: int = 1) -> Operation:
-    """Adds to a counter, a value that is a decimal number. The result is the new number."""
+    """Adds to a counter, which is stored as a decimal number. The result is the new value."""
     try:
         return Operation(b"\x04" + amount.to_bytes(8, "little", signed=True) + _key(key))
     except OverflowError:
-        raise ValueError(f"{amount} is no number of 64 bits") from None
+        raise ValueError(f"{amount} does not fit in a signed 64-bit integer") from None
 
 
 def get(key: Text) -> Operation:
@@ -128,7 +128,7 @@ def get(key: Text) -> Operation:
 
 
 def range_of(prefix: Text) -> bytes:
-    """The range of all keys with this prefix."""
+    """Encodes the range of all keys with this prefix."""
     first = encoded(prefix)
     end = first.rstrip(b"\xff")
     behind = end[:-1] + builtins.bytes([end[-1] + 1]) if end else b""
