@@ -1,4 +1,4 @@
-"""Processes of the binary that serve HTTP. The environment names it: ZMESH=path/to/zmesh."""
+"""Fixtures for zmesh processes that serve HTTP. Set ZMESH=path/to/zmesh to select the binary."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The server does what its OpenAPI document says, for requests that schemathesis makes up."""
+"""The server conforms to its OpenAPI document, for requests that schemathesis generates."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import subprocess
 
 from conftest import Mesh
 
-# The document cannot say all rules of names and times, so a request that fits it may be refused.
+# The document cannot express every rule for names and times, so a conforming request may be refused.
 CHECKS = "status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance,unsupported_method,not_a_server_error"
-# 503 is the answer for a revision that the store has not reached.
+# 503 is the response for a revision that the store has not reached.
 SETTINGS = """
 [checks.not_a_server_error]
 expected-statuses = ["2xx", "3xx", "4xx", "503"]

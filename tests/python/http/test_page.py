@@ -1,4 +1,4 @@
-"""The page of the gateway, in Chromium."""
+"""Tests the web console in Chromium."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ expect.set_options(timeout=30_000)
 
 @pytest.fixture
 def page() -> Iterator[Page]:
-    # Two names for this machine, and none for any other.
+    # Only other.test and 127.0.0.1 resolve, both to loopback.
     names = "--host-resolver-rules=MAP other.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
     with sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[names]).new_page()
@@ -42,7 +42,7 @@ def test_killed_leader_is_seen_within_a_second(mesh: Mesh, page: Page) -> None:
         expect(page.locator("#nodes")).to_contain_text("kv")
         return took
 
-    # A busy machine may spoil an attempt.
+    # An attempt may be too slow on a busy machine.
     assert any(seconds(attempt) < 1 for attempt in range(4))
 
 

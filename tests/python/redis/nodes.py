@@ -1,4 +1,4 @@
-"""Processes of the binary with a port for Redis. The environment names it: ZMESH=path/to/zmesh."""
+"""Runs zmesh processes with a Redis port. Set ZMESH=path/to/zmesh to select the binary."""
 
 from __future__ import annotations
 
@@ -56,5 +56,5 @@ class Cluster:
             process.kill()
 
     def run(self, *words: str) -> bytes:
-        """The output of a command of the binary."""
+        """Runs a CLI command and returns its output."""
         return subprocess.check_output([ZMESH, *words, *self.peers("connect")], timeout=120)

@@ -1,4 +1,4 @@
-"""Random commands get the same replies as from Valkey. commands.txt has their forms."""
+"""Random commands get the same replies as from Valkey. commands.txt contains their templates."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def valkey(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 def commands(rng: random.Random) -> Iterator[str]:
-    """Mostly those of one type, or nearly all would be refused."""
+    """Yields commands mostly for one data type; otherwise nearly all would be refused."""
     letter = rng.choice("sbhlzx")
     for form in rng.choices(FORMS, [20 if form[0] == letter else 1 for form in FORMS], k=150):
         words = re.sub(r"\[(.*?)\]", lambda option: rng.choice(["", option[1]]), form).split()
@@ -54,7 +54,7 @@ def reply(stream: BufferedIOBase) -> Any:
         return [line, *(reply(stream) for _ in range(int(line[1:]) * (2 if line[0] in b"%" else 1)))]
     if line[0] in b"$" and line != b"$-1":
         return stream.read(int(line[1:]) + 2)
-    # A command may have two faults, of which either is told.
+    # A command may have two errors, and either may be reported.
     return b"error" if line[0] in b"-" else line
 
 
@@ -67,7 +67,7 @@ def test_replies_are_the_same(cluster: Cluster, valkey: Path, protocol: int) -> 
         theirs.connect(str(valkey))
         streams, differences = [it.makefile("rwb") for it in (ours, theirs)], []
         for seed in range(int(os.environ.get("ZMESH_SEEDS", "150"))):
-            # A command for the port ends a batch, so that some data are committed and some are not.
+            # A command that the port handles itself ends a batch, so only part of the data is committed.
             lines = ["flushall", *commands(random.Random(seed))]
             lines[20::40] = ["ping"] * len(lines[20::40])
             for stream in streams:

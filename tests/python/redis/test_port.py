@@ -1,4 +1,4 @@
-"""What the port has of its own: the rest of zmesh behind it, failures, passwords and limits."""
+"""Behavior specific to the Redis port: integration with zmesh, failures, passwords and limits."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_kills_lose_nothing_and_repeat_nothing(tmp_path: Path) -> None:
     with Cluster(tmp_path, ["n1", "n2", "n3"]) as cluster, ThreadPoolExecutor(6) as pool:
         writers = pool.map(write, list(cluster.ports) * 2)
         try:
-            # One of them leads.
+            # Every member is killed in turn, so the leader is too.
             for name, step in itertools.product(list(cluster.ports), [cluster.kill, cluster.start]):
                 enough = len(done) + 50
                 until(lambda enough=enough: len(done) > enough)
@@ -156,7 +156,7 @@ def test_large_values_and_long_pipelines(cluster: Cluster, one: Redis) -> None:
     ]
     with pytest.raises(ResponseError, match="8 MiB"):
         one.mget("k", "k")
-    # More in both directions than the buffers of the system hold, and nothing is read until all is sent.
+    # Exceeds the socket buffers in both directions, and nothing is read until everything is sent.
     pipeline = one.pipeline(transaction=False)
     for _ in range(400):
         pipeline.echo(largest[:50_000])

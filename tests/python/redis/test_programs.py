@@ -1,4 +1,4 @@
-"""Libraries that were written for Redis, unchanged."""
+"""Unmodified Redis libraries work against the port."""
 
 from __future__ import annotations
 

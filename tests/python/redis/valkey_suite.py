@@ -2,8 +2,8 @@
 
     ZMESH=target/release/zmesh python3 tests/python/redis/valkey_suite.py SOURCES [UNIT...]
 
-SOURCES is an unpacked release of Valkey. The runner needs tclsh, and valkey-server in VALKEY_BIN_DIR, although
-it starts none. What it prints for each unit is kept in SOURCES, as UNIT.log.
+SOURCES is an unpacked Valkey release. The runner needs tclsh, and valkey-server in VALKEY_BIN_DIR, although
+it does not start a server. The output for each unit is saved as SOURCES/UNIT.log.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ UNITS = (
     "type/string type/incr bitops bitfield expire keyspace scan multi type/hash type/set type/zset type/list "
     "type/stream type/stream-cgroups pubsub"
 )
-# Tests of Valkey's insides, as its own tags name them.
+# Skips tests of Valkey's internals, selected by its own tags.
 TAGS = "-slow -needs:debug -needs:repl -needs:config-maxmemory -needs:config-resetstat -needs:save -needs:latency"
 HERE = Path(__file__).resolve().parent
 
 
 def run(sources: Path, unit: str) -> str:
-    """What the runner says about one unit."""
+    """Returns the runner's output for one unit."""
     with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), ["n1"], "--sync=never") as cluster:
         command = ["./runtest", "--host", "127.0.0.1", "--port", str(cluster.ports["n1"]), "--singledb"]
         command += ["--single", f"unit/{unit}", "--ignore-encoding", "--ignore-digest", "--durable"]
