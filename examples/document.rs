@@ -1,5 +1,5 @@
-//! Two editors of one document: each sees what the other changes, and nobody his own changes. Who comes second
-//! to the same part is told what he lost to. The death of the host loses nothing.
+//! Two editors share a document, and each is notified of the other's changes. A conflicting edit
+//! fails with an error that names the earlier change. No change is lost when the leader fails.
 //!
 //! ```text
 //! ada wrote version 1
@@ -7,8 +7,8 @@
 //! ada sees bob's version 2: [{"op":"add","path":"/tasks/-","value":"buy tea"}]
 //! both change the title of version 2
 //! bob wrote version 3
-//! ada is told: bob has changed /title first, in version 3
-//! the host is gone
+//! ada gets a conflict: bob has changed /title first, in version 3
+//! the leader is gone
 //! ada wrote version 4
 //! a late joiner has {"tasks":["buy tea","boil water"],"title":"Plan B"}
 //! ```
@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut cluster = TestCluster::start(3).await?;
     let open = async |name: &str| {
         let node = (0..3).fold(Node::builder(name), |node, member| {
-            node.connect(cluster.node(member).address().expect("it listens").clone())
+            node.connect(cluster.node(member).address().expect("members are bound").clone())
         });
         let documents = Documents::new(&node.start()?).with_timeout(Duration::from_secs(30));
         Ok::<_, Box<dyn std::error::Error>>(documents.open("plan").await?)
@@ -52,12 +52,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let title = |title: &str| json!([{ "op": "replace", "path": "/title", "value": title }]);
     println!("bob wrote version {}", bob.patch(title("Plan B")).on(on).await?);
     if let Err(Error::Conflict(conflict)) = ada.patch(title("Plan C")).on(on).await {
-        println!("ada is told: {conflict}");
+        println!("ada gets a conflict: {conflict}");
     }
 
-    let host = cluster.leader().await?;
-    cluster.kill(host);
-    println!("the host is gone");
+    let leader = cluster.leader().await?;
+    cluster.kill(leader);
+    println!("the leader is gone");
     let version = ada
         .change(|plan: &mut serde_json::Value| {
             if let Some(tasks) = plan["tasks"].as_array_mut() {

@@ -1,4 +1,4 @@
-//! Handlers: patterns, typed payloads, refusals, middleware.
+//! Handlers: subject patterns, typed payloads, error replies and middleware.
 //!
 //! ```text
 //! order 7: 3 x tea for ada
@@ -32,7 +32,7 @@ async fn order(from: Peer, order: Order) -> Result<String, HandlerError> {
     }
 }
 
-/// `weather.*.*` matched two words; the subject tells which.
+/// `weather.*.*` matches any two words; the handler reads them from the subject.
 async fn weather(from: Peer, degrees: i32) -> Result<String, HandlerError> {
     let place = from.subject().trim_start_matches("weather.").to_owned();
     Ok(format!("{place} reports {degrees} degrees"))
@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let shop = Node::builder("shop").bind("tcp://127.0.0.1:0").start()?;
     shop.serve("shop.order", order)?;
     shop.serve("weather.*.*", weather)?;
-    // Everything nobody else handles: `>` stands for one or more words.
+    // A catch-all for `audit`: `>` matches one or more words.
     shop.serve("audit.>", |_from: Peer, (): ()| async { Ok::<_, HandlerError>(()) })?;
 
     let calls = Arc::new(AtomicU32::new(0));
@@ -67,13 +67,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{}", ada.request::<_, String>("shop", "shop.order", &tea).await?);
     let coffee = Order { item: "coffee".into(), count: 1 };
     let refused = ada.request::<_, String>("shop", "shop.order", &coffee).await;
-    println!("{}", code(refused.expect_err("it is out")));
+    println!("{}", code(refused.expect_err("coffee is out")));
     let wrong = ada.request::<_, String>("shop", "shop.order", &"tea, please").await;
     let wrong = code(wrong.expect_err("not an order"));
     println!("{}", wrong.split(':').next().unwrap_or_default());
     println!("{}", ada.request::<_, String>("shop", "weather.eu.west", &21).await?);
     let unknown = ada.request::<_, String>("shop", "shop.unknown", &()).await;
-    println!("{}", code(unknown.expect_err("nobody handles it")));
+    println!("{}", code(unknown.expect_err("no handler")));
     ada.request::<_, ()>("shop", "audit.stock.shelf", &()).await?;
     println!("the middleware saw {} calls", calls.load(Ordering::Relaxed));
     Ok(())

@@ -1,8 +1,8 @@
-//! Three replicas in one process: a write is acknowledged by a quorum, the leader is lost, and the
-//! store goes on without losing the write.
+//! Three replicas in one process: a quorum acknowledges a write, the leader fails, and the store
+//! stays available without losing the write.
 //!
 //! ```text
-//! formed: 3 members, one leads
+//! formed: 3 members, one leader
 //! colour is green
 //! the leader is gone
 //! colour is still green
@@ -18,15 +18,15 @@ use zmesh::replica::{Replica, ReplicaSettings};
 use zmesh::route::Filter;
 use zmesh::{Node, NodeId};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let members: Vec<NodeId> =
         ["a", "b", "c"].into_iter().map(str::parse).collect::<Result<_, _>>()?;
 
-    // Gossip: everybody is told one address and finds the others.
+    // Gossip: each node is given one seed address and discovers the others.
     let first = Node::builder("a").bind("tcp://127.0.0.1:0").start()?;
     let seed = first.address().ok_or("not bound")?.clone();
     let mut nodes = vec![first];
@@ -35,32 +35,31 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let mut replicas = Vec::new();
     for node in nodes {
-        let settings =
-            ReplicaSettings::new(folder.path().join(node.id().as_str()), members.clone());
+        let settings = ReplicaSettings::new(dir.path().join(node.id().as_str()), members.clone());
         let replica = Replica::start(&node, SERVICE, settings, KvMachine::new());
         replicas.push((node, replica));
     }
-    let leader = replicas[0].1.ready(PATIENCE).await?;
-    println!("formed: {} members, one leads", members.len());
+    let leader = replicas[0].1.ready(TIMEOUT).await?;
+    println!("formed: {} members, one leader", members.len());
 
-    // A client is a node like any other; it needs no address of its own.
+    // A client is an ordinary node; it does not need to bind an address.
     let client = Node::builder("client").connect(&seed).start()?;
-    client.wait_for_peers(&Filter::any(), 3, PATIENCE).await?;
-    let kv = Kv::new(&client).with_timeout(PATIENCE);
+    client.wait_for_peers(&Filter::any(), 3, TIMEOUT).await?;
+    let kv = Kv::new(&client).with_timeout(TIMEOUT);
     kv.set("colour", "green").await?;
-    let green = kv.get("colour").await?.ok_or("it was written")?;
+    let green = kv.get("colour").await?.ok_or("the key is missing")?;
     println!("colour is {}", String::from_utf8_lossy(&green.value));
 
-    let at = replicas.iter().position(|(node, _)| *node.id() == leader).ok_or("a member")?;
+    let at = replicas.iter().position(|(node, _)| *node.id() == leader).ok_or("no leader")?;
     let (node, replica) = replicas.remove(at);
     replica.stop();
     node.stop().await;
     println!("the leader is gone");
 
-    let still = kv.get("colour").await?.ok_or("it was acknowledged")?;
+    let still = kv.get("colour").await?.ok_or("the write was lost")?;
     println!("colour is still {}", String::from_utf8_lossy(&still.value));
     kv.set("colour", "blue").await?;
-    let blue = kv.get("colour").await?.ok_or("it was written")?;
+    let blue = kv.get("colour").await?.ok_or("the key is missing")?;
     let later = if blue.revision > green.revision { "a later" } else { "the same" };
     println!("colour is {}, at {later} revision", String::from_utf8_lossy(&blue.value));
     Ok(())

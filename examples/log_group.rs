@@ -1,13 +1,13 @@
-//! A replicated log whose records several workers share: each is done by one of them, what fails is
-//! tried again, what fails too often is put aside. An auditor follows the same topic on its own.
+//! A consumer group on the replicated log. Each record is processed by one worker; a failed record
+//! is retried, and eventually becomes a dead letter. An auditor tails the topic independently.
 //!
 //! ```text
 //! six jobs at offsets 0 to 5
 //! the auditor saw: wash, dry, iron, burn, fold, store
-//! two workers did: wash, dry, iron, fold, store
+//! two workers completed: wash, dry, iron, fold, store
 //! dead letter: burn, tried 2 times
-//! tried again after the leader was lost: burn
-//! left to do: 0
+//! retried after the leader was lost: burn
+//! remaining jobs: 0
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows its result")]
@@ -19,9 +19,9 @@ use zmesh::log::groups::{Group, GroupError, GroupOptions};
 use zmesh::log::{Record, Start};
 use zmesh::testing::TestCluster;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Works until there is nothing left to do; nobody can do `burn`.
+/// Processes records until the consumer group has no lag. The job `burn` always fails.
 async fn work(group: Group, name: &str) -> Result<BTreeMap<u64, String>, GroupError> {
     let (mut member, mut done) = (group.member(name).join().await?, BTreeMap::new());
     while group.status().await?.lag > 0 {
@@ -47,7 +47,7 @@ fn list(jobs: &BTreeMap<u64, String>) -> String {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut cluster = TestCluster::builder(3).log_groups(1).start().await?;
-    let topic = cluster.log().with_timeout(PATIENCE).topic("jobs");
+    let topic = cluster.log().with_timeout(TIMEOUT).topic("jobs");
     let jobs = ["wash", "dry", "iron", "burn", "fold", "store"].map(Record::new);
     let appended = topic.append_batch(jobs.to_vec()).await?;
     println!("six jobs at offsets {} to {}", appended.first, appended.first + appended.count - 1);
@@ -64,7 +64,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (ada, bob) = (work(group.clone(), "ada"), work(group.clone(), "bob"));
     let (mut done, others) = tokio::try_join!(ada, bob)?;
     done.extend(others);
-    println!("two workers did: {}", list(&done));
+    println!("two workers completed: {}", list(&done));
     for letter in group.dead_letters(0).await? {
         println!("dead letter: {}, tried {} times", seen[&letter.offset], letter.tries);
         group.requeue(&[letter.offset]).await?;
@@ -74,9 +74,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     cluster.kill(leader);
     let mut eve = group.member("eve").join().await?;
     let again = eve.next().await?;
-    println!("tried again after the leader was lost: {}", seen[&again.offset]);
+    println!("retried after the leader was lost: {}", seen[&again.offset]);
     again.ack().await?;
     eve.leave().await?;
-    println!("left to do: {}", group.status().await?.lag);
+    println!("remaining jobs: {}", group.status().await?.lag);
     Ok(())
 }

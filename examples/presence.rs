@@ -1,7 +1,7 @@
-//! Presence: who joins, who says goodbye, and who falls silent.
+//! Presence: events for peers that join, leave gracefully or time out.
 //!
-//! A ghost is a peer whose process is gone or stuck without a goodbye. Here a thread that stops
-//! running its node plays that part.
+//! A ghost is a peer whose process died or hung without sending a goodbye. This example simulates
+//! one by blocking the thread that runs its node.
 //!
 //! ```text
 //! joined: polite (downstream), role=guest
@@ -18,10 +18,10 @@ use zmesh::link::greeting::Heartbeat;
 use zmesh::{Address, Direction, Event, Events, Node};
 
 fn guest(id: &str, host: &Address) -> Node {
-    Node::builder(id).label("role", "guest").connect(host).start().expect("a valid description")
+    Node::builder(id).label("role", "guest").connect(host).start().expect("valid settings")
 }
 
-/// Prints what the host sees until a peer has left.
+/// Prints the host's events until a peer leaves.
 async fn watch(events: &mut Events) -> Result<(), Box<dyn std::error::Error>> {
     while let Some(event) = events.next().await? {
         if let Event::PeerJoined { peer, direction: Direction::Downstream } = &event {
@@ -37,7 +37,7 @@ async fn watch(events: &mut Events) -> Result<(), Box<dyn std::error::Error>> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Quick for an example: ping every 100 ms, a ghost after 500 ms of silence.
+    // Short timings for the example: a ping every 100 ms, and a ghost timeout of 500 ms.
     let heartbeat = Heartbeat {
         ping_interval: Duration::from_millis(100),
         health_check_interval: Duration::from_millis(100),
@@ -54,7 +54,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     polite.stop().await;
     watch(&mut events).await?;
 
-    // A runtime of its own that stops being run: its sockets stay open, and nobody answers.
+    // A separate runtime that gets blocked: its sockets stay open, but the node stops responding.
     let (joined, mut has_joined) = tokio::sync::mpsc::channel::<()>(1);
     let (_release, released) = std::sync::mpsc::channel::<()>();
     std::thread::spawn(move || {

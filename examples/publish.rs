@@ -1,4 +1,5 @@
-//! A chat without a server: everybody hears everybody else, and a slow reader is told what it missed.
+//! A brokerless chat with publish and subscribe. Each node receives the others' messages, and a
+//! slow subscriber is notified of the messages that it missed.
 //!
 //! ```text
 //! ada spoke to 2 others
@@ -7,9 +8,9 @@
 //! bob spoke to 2 others
 //! ada heard bob in chat.tea: me!
 //! cy heard bob in chat.tea: me!
-//! nobody listens to chat.coffee.beans: 0
-//! the slow one: 2 messages of ada are missing
-//! the slow one: 3
+//! subscribers of chat.coffee.beans: 0
+//! slow subscriber: 2 messages of ada are missing
+//! slow subscriber: 3
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows its result")]
@@ -43,17 +44,17 @@ async fn main() -> Result<(), Error> {
         rooms.push(node.subscribe("chat.*").await?);
     }
 
-    // Nobody hears himself.
+    // By default, a node does not receive its own messages.
     println!("ada spoke to {} others", ada.publish("chat.tea", "who wants some?").await?);
     hear(&bob, &mut rooms[1]).await?;
     hear(&cy, &mut rooms[2]).await?;
     println!("bob spoke to {} others", bob.publish("chat.tea", "me!").await?);
     hear(&ada, &mut rooms[0]).await?;
     hear(&cy, &mut rooms[2]).await?;
-    let nobody = ada.publish("chat.coffee.beans", "hello?").await?;
-    println!("nobody listens to chat.coffee.beans: {nobody}");
+    let subscribers = ada.publish("chat.coffee.beans", "hello?").await?;
+    println!("subscribers of chat.coffee.beans: {subscribers}");
 
-    // A queue for one message, and three that come before the first is read.
+    // The queue holds one message, and three arrive before the first is read.
     let mut slow = bob.subscribe("numbers").queue(1, 1024).await?;
     for number in 1..=3 {
         ada.publish("numbers", &number).await?;
@@ -62,9 +63,9 @@ async fn main() -> Result<(), Error> {
     rooms[1].next().await?;
     while let Err(loss) = slow.next().await.map(|last| {
         let last: Option<u32> = last.and_then(|message| message.decode().ok());
-        println!("the slow one: {}", last.unwrap_or_default());
+        println!("slow subscriber: {}", last.unwrap_or_default());
     }) {
-        println!("the slow one: {loss}");
+        println!("slow subscriber: {loss}");
     }
     Ok(())
 }

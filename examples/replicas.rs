@@ -1,6 +1,6 @@
-//! A store inside a program: three nodes keep it on disk, and it goes on when the leading one is gone.
+//! An embedded store: three nodes replicate it on disk, and it survives the loss of the leader.
 //!
-//! Here they are in one process; as a rule each is in a service of its own.
+//! The nodes share one process here; in production, each runs in a separate one.
 //!
 //! ```text
 //! wrote colour=green with three replicas
@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             node = node.connect(other.address().ok_or("not bound")?);
         }
         let node = node.start()?;
-        // One group of the log beside the store.
+        // The store, plus one Raft group for the log.
         let settings = ReplicaSettings::new(dir.path().join(name), members.clone());
         let host = Host::start(&node, &settings, 1)?;
         replicas.push((node, host));

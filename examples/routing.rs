@@ -1,10 +1,10 @@
-//! By id, to any, to all: who gets a message is decided by the labels that peers announce.
+//! Routing by id, to any matching peer, and to all matching peers. Filters match peers' labels.
 //!
 //! ```text
 //! by id: math-2 in zone b
 //! any two with role math: math-1, math-2
 //! all with 8 cores or more: math-2, store-1
-//! nobody matches: no joined peer matches the filter (two nodes that only dial cannot reach each other: one must listen, with bind)
+//! no match: no joined peer matches the filter (two nodes that only dial cannot reach each other: one must listen, with bind)
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows its result")]
@@ -44,7 +44,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let one: String = asker.request("math-2", "whoami", &()).await?;
     println!("by id: {one}");
 
-    // Whoever has the fewest unanswered requests; Request::choose has other choices.
+    // Picks the peer with the fewest requests in flight; `Request::choose` sets another strategy.
     let math = Filter::label("role", "math");
     let first: String = asker.request_any(&math, "whoami", &()).await?;
     let second: String = asker.request_any(&math, "whoami", &()).await?;
@@ -56,8 +56,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let names: Vec<_> = replies.iter().map(|(node, _)| node.to_string()).collect();
     println!("all with 8 cores or more: {}", names.join(", "));
 
-    let nobody: Result<String, RequestError> =
+    let unmatched: Result<String, RequestError> =
         asker.request_any(&Filter::label("role", "queen"), "whoami", &()).await;
-    println!("nobody matches: {}", nobody.expect_err("there is no queen"));
+    println!("no match: {}", unmatched.expect_err("there is no queen"));
     Ok(())
 }

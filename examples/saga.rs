@@ -1,13 +1,13 @@
-//! A saga: steps that each have a step which undoes them, instead of one transaction over all.
+//! A saga: a sequence of steps with compensating actions, instead of one transaction.
 //!
-//! What happened stands in the log, and what happens next follows from it alone; so whoever reads
-//! the log can go on where another was lost, and does again at most one step, which must not matter.
-//! Nobody else goes on at the same time: an entry is only appended where its writer expects it.
+//! Progress is recorded in a topic, and the next step depends only on those records. A new
+//! coordinator can therefore resume after a crash. It repeats at most one step, so steps must be
+//! idempotent. Every append states its expected offset, which fences off a concurrent coordinator.
 //!
 //! ```text
 //! flight: booked
 //! hotel: booked
-//! the coordinator is lost before it could write that down, and the leader of the log as well
+//! the coordinator crashes before recording that, and so does the log's leader
 //! hotel: booked already
 //! car: none left
 //! hotel: cancelled
@@ -26,23 +26,23 @@ use std::time::Duration;
 use zmesh::log::{ReadLimits, Record, Topic};
 use zmesh::testing::TestCluster;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const STEPS: [&str; 3] = ["flight", "hotel", "car"];
 
-/// What others did for us. Asking twice is the same as asking once.
+/// The bookings held by external services. Booking and cancelling are idempotent.
 #[derive(Default)]
-struct World(BTreeSet<&'static str>);
+struct Bookings(BTreeSet<&'static str>);
 
-impl World {
+impl Bookings {
     fn book(&mut self, step: &'static str) -> bool {
-        let (is_there, is_new) = (step != "car", step != "car" && self.0.insert(step));
-        let said = match (is_there, is_new) {
+        let (is_available, is_new) = (step != "car", step != "car" && self.0.insert(step));
+        let outcome = match (is_available, is_new) {
             (true, true) => "booked",
             (true, false) => "booked already",
             (false, _) => "none left",
         };
-        println!("{step}: {said}");
-        is_there
+        println!("{step}: {outcome}");
+        is_available
     }
 
     fn cancel(&mut self, step: &'static str) {
@@ -50,7 +50,7 @@ impl World {
     }
 }
 
-/// What is to be done after these entries; nothing at the end.
+/// The next action, derived from the recorded entries.
 enum Next {
     Do(&'static str),
     Undo(&'static str),
@@ -61,22 +61,26 @@ fn next(entries: &[String]) -> Next {
     let has =
         |verb: &str, step: &str| entries.iter().any(|entry| *entry == format!("{verb} {step}"));
     if STEPS.iter().any(|step| has("failed", step)) {
-        // In reverse order, and only what was done.
+        // Compensate the completed steps in reverse order.
         let done = STEPS.into_iter().rev().filter(|step| has("did", step));
         return done.into_iter().find(|step| !has("undid", step)).map_or(Next::Nothing, Next::Undo);
     }
     STEPS.into_iter().find(|step| !has("did", step)).map_or(Next::Nothing, Next::Do)
 }
 
-/// Goes on with the saga until its end, or until `steps` were taken and the last is not written down.
-async fn coordinate(saga: &Topic, world: &mut World, steps: usize) -> Result<(), Box<dyn Error>> {
+/// Runs the saga to its end, or simulates a crash after `steps` steps, before recording the last.
+async fn coordinate(
+    saga: &Topic,
+    bookings: &mut Bookings,
+    steps: usize,
+) -> Result<(), Box<dyn Error>> {
     for step in 1.. {
         let entries = entries(saga).await?;
         let entry = match next(&entries) {
-            Next::Do(what) if world.book(what) => format!("did {what}"),
+            Next::Do(what) if bookings.book(what) => format!("did {what}"),
             Next::Do(what) => format!("failed {what}"),
             Next::Undo(what) => {
-                world.cancel(what);
+                bookings.cancel(what);
                 format!("undid {what}")
             }
             Next::Nothing => break,
@@ -98,23 +102,21 @@ async fn entries(saga: &Topic) -> Result<Vec<String>, zmesh::log::Error> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut cluster = TestCluster::builder(3).log_groups(1).start().await?;
-    let saga = cluster.log().with_timeout(PATIENCE).topic("trip-17");
+    let saga = cluster.log().with_timeout(TIMEOUT).topic("trip-17");
     saga.create(Default::default()).await?;
-    let mut world = World::default();
+    let mut bookings = Bookings::default();
 
-    coordinate(&saga, &mut world, 2).await?;
-    println!(
-        "the coordinator is lost before it could write that down, and the leader of the log as well"
-    );
+    coordinate(&saga, &mut bookings, 2).await?;
+    println!("the coordinator crashes before recording that, and so does the log's leader");
     let leader = cluster.log_leader(0).await?;
     cluster.kill(leader);
-    coordinate(&saga, &mut world, usize::MAX).await?;
+    coordinate(&saga, &mut bookings, usize::MAX).await?;
 
-    let left: Vec<_> = world.0.into_iter().collect();
+    let left: Vec<_> = bookings.0.into_iter().collect();
     println!("left over: {}", if left.is_empty() { "nothing".into() } else { left.join(", ") });
     println!("log: {}", entries(&saga).await?.join(", "));
     let late = saga.append_at(1, &[Record::new("did hotel")]).await;
-    let refused = late.err().ok_or("two wrote the same entry")?;
+    let refused = late.err().ok_or("a stale append was accepted")?;
     println!("the first coordinator comes back and is refused with {}", refused.code());
     Ok(())
 }

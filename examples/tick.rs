@@ -34,7 +34,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let (node, percent) = received.recv().await.ok_or("the collector is gone")?;
         println!("cpu of {node}: {percent} %");
     }
-    // A tick has no reply, but it is never silently sent to nowhere.
+    // A tick has no reply, but sending one to an unknown peer returns an error.
     if let Err(error) = web.tick("nobody", "metrics.cpu", &0) {
         println!("a tick to nobody: {error}");
     }

@@ -1,12 +1,12 @@
-//! A configuration that is watched: the present keys are read at one revision, and every later change
-//! comes in order, also over the loss of the leader. Nothing is polled and nothing is missed.
+//! Watching a configuration: read the current keys at one revision, then receive every later change
+//! in order, even across a leader failure. There is no polling, and no change is missed.
 //!
 //! ```text
-//! at first: mode = dark, size = 10
-//! mode became light, and was dark
+//! initially: mode = dark, size = 10
+//! mode became light, previously dark
 //! the leader is gone
-//! size became 12, and was 10
-//! mode was cleared, and size became 14, in one step
+//! size became 12, previously 10
+//! mode was cleared, and size became 14, in one revision
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows its result")]
@@ -17,20 +17,20 @@ use bytes::Bytes;
 use zmesh::kv::{Event, KeyRange, Operation, Watch};
 use zmesh::testing::TestCluster;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut cluster = TestCluster::start(3).await?;
-    let kv = cluster.kv().with_timeout(PATIENCE);
+    let kv = cluster.kv().with_timeout(TIMEOUT);
     kv.set("config/mode", "dark").await?;
     kv.set("config/size", "10").await?;
 
-    // The list says at which revision it is true; the watch begins right there.
+    // The list reports the revision at which it was read; the watch starts right after it.
     let config = || KeyRange::prefix("config/");
     let page = kv.list(config()).await?;
     let texts = page.entries.iter().map(|it| format!("{} = {}", name(&it.key), text(&it.value)));
-    println!("at first: {}", texts.collect::<Vec<_>>().join(", "));
+    println!("initially: {}", texts.collect::<Vec<_>>().join(", "));
     let mut watch = kv.watch(config()).after(page.revision).with_previous().await?;
 
     kv.set("config/mode", "light").await?;
@@ -43,17 +43,17 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     kv.set("config/size", "12").await?;
     print_change(&next(&mut watch).await?);
 
-    // What belongs together has one revision.
+    // The changes of one transaction share a revision.
     let size = Operation::set("config/size", "14");
     kv.txn().then(Operation::clear("config/mode")).then(size).await?;
     let (cleared, set) = (next(&mut watch).await?, next(&mut watch).await?);
-    let together = if cleared.revision == set.revision { "one step" } else { "two steps" };
+    let together = if cleared.revision == set.revision { "one revision" } else { "two revisions" };
     let size = set.entry.map(|entry| text(&entry.value)).unwrap_or_default();
     println!("{} was cleared, and size became {size}, in {together}", name(&cleared.key));
     Ok(())
 }
 
-/// The next change; as long as no replica answers, the watch is asked again and goes on.
+/// Returns the next change. Retries while no replica answers; the watch resumes where it stopped.
 async fn next(watch: &mut Watch) -> Result<Event, zmesh::kv::Error> {
     loop {
         match watch.next().await {
@@ -67,7 +67,7 @@ fn print_change(event: &Event) {
     let value = |entry: &Option<zmesh::kv::Entry>| entry.as_ref().map(|it| text(&it.value));
     let (now, before) = (value(&event.entry), value(&event.previous));
     let (now, before) = (now.unwrap_or_default(), before.unwrap_or_default());
-    println!("{} became {now}, and was {before}", name(&event.key));
+    println!("{} became {now}, previously {before}", name(&event.key));
 }
 
 fn name(key: &Bytes) -> String {
