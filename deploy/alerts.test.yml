@@ -10,22 +10,22 @@ tests:
       - {series: 'zmesh_replica_has_room{job="zmesh", instance="a", service="kv"}', values: '1 1 1 1 1 0'}
       - {series: 'zmesh_replica_damaged{job="zmesh", instance="a", service="kv"}', values: '0x5'}
     alert_rule_test:
-      # One replica without a leader is no emergency.
+      # One replica without a leader does not fire the alert.
       - {eval_time: 1m, alertname: ZmeshNoLeader, exp_alerts: []}
       - eval_time: 3m
         alertname: ZmeshNoLeader
         exp_alerts:
           - exp_labels: {severity: critical, job: zmesh, service: kv}
             exp_annotations:
-              summary: "kv has no leader: nothing can be written"
-              next: "More than half of the members must be up and reach each other: zmesh status --all."
+              summary: "kv has no leader: writes are unavailable"
+              next: "A majority of members must be up and able to reach each other: zmesh status --all."
       - eval_time: 4m
         alertname: ZmeshNodeDown
         exp_alerts:
           - exp_labels: {severity: critical, job: zmesh, instance: a}
             exp_annotations:
-              summary: "a does not answer"
-              next: "See whether its process runs, and what its log says: journalctl -u zmesh."
+              summary: "a is down"
+              next: "Check that the process is running, and read its log output: journalctl -u zmesh."
       - {eval_time: 4m, alertname: ZmeshDiskFull, exp_alerts: []}
       - eval_time: 5m
         alertname: ZmeshDiskFull
@@ -33,7 +33,7 @@ tests:
           - exp_labels: {severity: critical, job: zmesh, instance: a, service: kv}
             exp_annotations:
               summary: "The disk of a is full: writes are refused"
-              next: "Free space there, or delete topics and keys that nobody needs."
+              next: "Free disk space on that node, or delete unused topics and keys."
       - {eval_time: 5m, alertname: ZmeshDamaged, exp_alerts: []}
   - interval: 1m
     input_series:
@@ -54,27 +54,27 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zmesh, instance: a}
             exp_annotations:
-              summary: "The disk of a is slow: 1 of 100 syncs takes 475ms"
-              next: "Every write waits for the disks of a majority: see what else uses this one."
+              summary: "The disk of a is slow: p99 sync latency is 475ms"
+              next: "Every write waits for a majority of members to sync: check for other load on this disk."
       - {eval_time: 15m, alertname: ZmeshElections, exp_alerts: []}
       - eval_time: 30m
         alertname: ZmeshElections
         exp_alerts:
           - exp_labels: {severity: warning, job: zmesh, service: kv}
             exp_annotations:
-              summary: "The leader of kv changes again and again"
-              next: "A disk or a machine is too slow for --election-timeout, or the network drops messages."
+              summary: "The leader of kv changes frequently"
+              next: "A disk or a machine is too slow for --election-timeout, or the network is dropping messages."
       - eval_time: 20m
         alertname: ZmeshLosses
         exp_alerts:
           - exp_labels: {severity: warning, job: zmesh, instance: a, cause: dropped_full}
             exp_annotations:
-              summary: "a loses messages: dropped_full"
-              next: "The page of the node says what the cause means."
+              summary: "a is losing messages: dropped_full"
+              next: "The node's web console explains the cause."
       - eval_time: 35m
         alertname: ZmeshGroupBehind
         exp_alerts:
           - exp_labels: {severity: warning, job: zmesh, instance: a, topic: t, group: g}
             exp_annotations:
-              summary: "g falls behind in t"
-              next: "Add members to the group, or see why they are slow: zmesh log groups."
+              summary: "Consumer group g is falling behind on t"
+              next: "Add consumers, or find out why they are slow: zmesh log groups."

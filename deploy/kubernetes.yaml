@@ -1,6 +1,6 @@
-# Three nodes of a mesh, each with a disk of its own, their links encrypted.
+# A three-member zmesh cluster with one volume per member and encrypted links.
 #
-# First make the keys, and a secret of them (in an empty directory):
+# First generate the keys and store them in a secret (run this in an empty directory):
 #
 #   for i in 0 1 2; do
 #     key=$(zmesh key new zmesh-$i.key)
@@ -10,7 +10,7 @@
 #   head -c 32 /dev/urandom | base64 > http.tokens
 #   kubectl create secret generic zmesh --from-file=.
 #
-# Then say below where your image with the binary is, and: kubectl apply -f kubernetes.yaml
+# Then set `image` below to your zmesh image, and run: kubectl apply -f kubernetes.yaml
 apiVersion: v1
 kind: Service
 metadata:
@@ -42,7 +42,7 @@ metadata:
 spec:
   serviceName: zmesh
   replicas: 3
-  # None waits for another: they begin together.
+  # Start the pods concurrently: none can become ready on its own.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: zmesh}
@@ -70,12 +70,12 @@ spec:
                   matchLabels: {app: zmesh}
       containers:
         - name: zmesh
-          image: zmesh:0.1.0
+          image: zmesh:0.2.0
           command: [/bin/sh, -ec]
           args:
             - |
               umask 077
-              # A key that others can read is refused, and those of a secret are readable for the group.
+              # zmesh refuses a key file that others can read, and secret files are group-readable.
               cp "/secret/$POD.key" /data/node.key
               peers=$(grep -v "^$POD@" /secret/peers | tr '\n' ,)
               exec zmesh serve --id "$POD" --data-dir /data/zmesh \
