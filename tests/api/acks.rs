@@ -1,6 +1,5 @@
-//! Levels of acknowledgement on real nodes, sockets and disks, against what may fail: each answer is
-//! worth what it says, and says no more.
-#![expect(clippy::disallowed_methods, reason = "waits for what it wants to see, with a deadline")]
+//! Acknowledgement levels on real nodes, sockets and disks, under failures: each reply guarantees exactly the level that it reports.
+#![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,13 +14,13 @@ use zmesh::{Effect, ErrorCode, consensus, wal};
 use zmesh_testkit::raw::Raw;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Short, so that a replica that is down falls out of sync within a test.
+/// Short, so that a stopped replica drops out of the in-sync set during a test.
 const LAG_MAX: Duration = Duration::from_secs(1);
 const ALL: Acks = Acks::All { min_insync: 1 };
 const ALL_OF_TWO: Acks = Acks::All { min_insync: 2 };
 const ALL_OF_THREE: Acks = Acks::All { min_insync: 3 };
 
-/// A leader stays as long as nobody kills it, however slow the machine is.
+/// Starts a cluster whose election timeout is long enough to keep its leader on a slow machine.
 async fn start() -> TestCluster {
     let options = replica::Options {
         consensus: consensus::Options {
@@ -45,7 +44,7 @@ fn client(cluster: &TestCluster) -> Client {
     cluster.kv().client().clone().timeout(DEADLINE)
 }
 
-/// A write that has to succeed, and its level.
+/// Performs a write that must succeed and returns its acknowledgement level.
 async fn write(kv: &Kv, acks: Acks, key: &str) -> AckLevel {
     kv.clone().acks(acks).timeout(DEADLINE).set(key.to_owned(), "v").await.unwrap().level
 }
@@ -54,39 +53,39 @@ async fn has(kv: &Kv, key: &str) -> bool {
     kv.clone().timeout(DEADLINE).get(key.to_owned()).await.unwrap().is_some()
 }
 
-/// Waits until `look` is true.
-async fn until(what: &str, mut look: impl AsyncFnMut() -> bool) {
+/// Waits until `condition` returns true.
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let end = Instant::now() + DEADLINE;
-    while !look().await {
-        assert!(Instant::now() < end, "never {what}");
+    while !condition().await {
+        assert!(Instant::now() < end, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Waits until the leader takes so many voters for in sync.
+/// Waits until the leader's in-sync set has `members` voters.
 async fn until_in_sync(cluster: &TestCluster, members: usize) -> InSync {
     let leader = cluster.leader().await.unwrap();
     let mut in_sync = cluster.replica(leader).in_sync();
     let right = |now: &InSync| now.members.len() == members && now.lagging.len() == 3 - members;
     let found = tokio::time::timeout(DEADLINE, in_sync.wait_for(right)).await;
-    found.expect("it comes to be so").unwrap().clone()
+    found.expect("the in-sync set reaches the expected size").unwrap().clone()
 }
 
-/// A follower, and the other one.
+/// Returns the two followers.
 fn followers(leader: usize) -> (usize, usize) {
     ((leader + 1) % 3, (leader + 2) % 3)
 }
 
-/// Whether the entry is in the log of a node that does not run.
+/// Whether the entry is in the WAL of a stopped node.
 fn is_on_disk(dir: &Path, (index, term): (u64, u64)) -> bool {
     let options = wal::Options { segment_bytes: 4 << 20, reserve_bytes: 0, ..Default::default() };
     let store = Store::open(Arc::new(wal::RealDisk), dir, options).unwrap().unwrap();
     store.log().term(index) == Some(term)
 }
 
-// ---- nothing fails -------------------------------------------------------------------------
+// ---- no failures ---------------------------------------------------------------------------
 
-/// Every level is reached and named, through the library and through the store.
+/// Every level is reached and reported, both by the replica client and by the KV client.
 #[tokio::test]
 async fn every_level_is_reached_when_nothing_fails() {
     let cluster = start().await;
@@ -99,22 +98,22 @@ async fn every_level_is_reached_when_nothing_fails() {
         (ALL_OF_THREE, AckLevel::All),
     ] {
         assert_eq!(write(&kv, acks, &format!("kv-{acks}")).await, level);
-        let (_, told) = client.command_with(set(&format!("client-{acks}")), acks).await.unwrap();
-        assert_eq!(told.level(), level);
-        match told {
+        let (_, reply) = client.command_with(set(&format!("client-{acks}")), acks).await.unwrap();
+        assert_eq!(reply.level(), level);
+        match reply {
             Acknowledged::Applied(applied) => assert!(!applied.response.is_empty(), "{acks}"),
             Acknowledged::Accepted { index, .. } => assert!(index > 0 && acks == Acks::Leader),
             Acknowledged::Sent => assert_eq!(acks, Acks::None),
         }
         for key in [format!("kv-{acks}"), format!("client-{acks}")] {
-            until("it is there", async || has(&kv, &key).await).await;
+            until("the key exists", async || has(&kv, &key).await).await;
         }
     }
 }
 
-/// A node with a replica passes every level on, whether its replica leads or not.
+/// A node with a replica supports every level, whether that replica is the leader or a follower.
 #[tokio::test]
-async fn every_level_works_through_the_replica_of_the_same_node() {
+async fn every_level_works_through_the_local_replica() {
     let cluster = start().await;
     let kv = cluster.kv();
     for number in 0..3 {
@@ -122,12 +121,12 @@ async fn every_level_works_through_the_replica_of_the_same_node() {
         for acks in [Acks::None, Acks::Leader, Acks::Quorum, ALL] {
             let key = format!("{number}-{acks}");
             assert!(write(&local, acks, &key).await.reaches(acks));
-            until("it is there", async || has(&kv, &key).await).await;
+            until("the key exists", async || has(&kv, &key).await).await;
         }
     }
 }
 
-/// What a client in another language sends and gets, byte by byte.
+/// Checks the exact bytes that a client in another language sends and receives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn levels_on_the_wire_are_as_documented() {
     let cluster = start().await;
@@ -140,8 +139,8 @@ async fn levels_on_the_wire_are_as_documented() {
         let answer = raw.request("_kv.command", &[before, &submission].concat()).await.unwrap();
         assert_eq!(answer[16], level);
         let index = u64::from_le_bytes(answer[..8].try_into().unwrap());
-        assert_eq!(index == 0, level == 0, "only what nobody waits for has no index");
-        assert_eq!(answer.len() == 17, level < 2, "an outcome comes with the quorum");
+        assert_eq!(index == 0, level == 0, "only an unacknowledged write has no index");
+        assert_eq!(answer.len() == 17, level < 2, "only quorum and above return a response");
     }
     let (code, _) = raw.request("_kv.command", b"\x13").await.unwrap_err();
     assert_eq!(code, ErrorCode::InvalidPayload);
@@ -152,8 +151,7 @@ async fn levels_on_the_wire_are_as_documented() {
 
 // ---- one follower is down ------------------------------------------------------------------
 
-/// Only those who ask for three of three are refused, within the lag limit and without effect; when
-/// the third is back, they are not.
+/// Only writes that require three in-sync replicas are refused, within the lag limit and without effect. They succeed once the third replica is back.
 #[tokio::test]
 async fn with_one_follower_down_only_all_of_three_is_refused() {
     let mut cluster = start().await;
@@ -172,13 +170,12 @@ async fn with_one_follower_down_only_all_of_three_is_refused() {
     assert!(!has(&kv, "refused").await);
 
     cluster.restart(down).await.unwrap();
-    assert_eq!(write(&kv, ALL_OF_THREE, "again").await, AckLevel::All, "it waits for the third");
+    assert_eq!(write(&kv, ALL_OF_THREE, "again").await, AckLevel::All, "waits for the third");
 }
 
-/// A write for all that is under way when a replica goes is committed, and its answer says so; the
-/// client goes on and gets its level when the replica is back, and the write is done once.
+/// An `all` write that is in flight when a replica fails is committed, and the reply reports that. The client retries and reaches its level once the replica is back. The write is applied once.
 #[tokio::test]
-async fn write_for_all_outlasts_a_follower_that_comes_back() {
+async fn write_for_all_survives_a_follower_restart() {
     let mut cluster = start().await;
     let kv = cluster.kv();
     let (down, _) = followers(cluster.leader().await.unwrap());
@@ -187,20 +184,19 @@ async fn write_for_all_outlasts_a_follower_that_comes_back() {
         let kv = kv.clone().acks(ALL_OF_THREE).timeout(DEADLINE);
         tokio::spawn(async move { kv.set("k", "v").await })
     };
-    until("it is committed", async || has(&kv, "k").await).await;
+    until("the write is committed", async || has(&kv, "k").await).await;
     let revision = kv.get("k").await.unwrap().unwrap().revision;
     until_in_sync(&cluster, 2).await;
     cluster.restart(down).await.unwrap();
     let written = writing.await.unwrap().unwrap();
-    assert_eq!((written.level, written.revision), (AckLevel::All, revision), "it was done once");
+    assert_eq!((written.level, written.revision), (AckLevel::All, revision), "applied once");
 }
 
 // ---- the quorum is lost --------------------------------------------------------------------
 
-/// With two of three down nothing is claimed that needs a quorum; whatever the last one accepts is on
-/// its disk, and a write that nobody waits for is counted where it ends.
+/// With two of three replicas down, no write is acknowledged at a level that needs a quorum. Writes that the remaining replica accepts are on its disk, and dropped unacknowledged writes are counted.
 #[tokio::test]
-async fn without_a_quorum_accepted_writes_are_on_the_disk_of_one() {
+async fn without_a_quorum_accepted_writes_are_on_the_leaders_disk() {
     let mut cluster = start().await;
     let leader = cluster.leader().await.unwrap();
     let client = cluster.kv_through(leader).await.unwrap().client().clone();
@@ -208,7 +204,7 @@ async fn without_a_quorum_accepted_writes_are_on_the_disk_of_one() {
     cluster.kill(one);
     cluster.kill(other);
     let short = client.clone().timeout(Duration::from_secs(2));
-    // It leads on for the time in which it misses the others.
+    // The leader keeps its role until it notices that the followers are gone.
     let accepted = short.command_with(set("accepted"), Acks::Leader).await;
     for acks in [Acks::Quorum, ALL, ALL_OF_TWO] {
         let error = short.command_with(set("lost"), acks).await.unwrap_err();
@@ -230,17 +226,17 @@ async fn without_a_quorum_accepted_writes_are_on_the_disk_of_one() {
             assert_eq!(level, AckLevel::Leader);
             assert!(is_on_disk(cluster.data_dir(leader), (index, term)));
         }
-        Ok((_, told)) => panic!("no quorum was there for {told:?}"),
-        // It was deposed before the write came.
+        Ok((_, reply)) => panic!("acknowledged without a quorum: {reply:?}"),
+        // The leader stepped down before the write arrived.
         Err(error) => assert_eq!(error.effect(), Effect::None, "{error}"),
     }
 }
 
-// ---- the leader is killed right after it answered --------------------------------------------
+// ---- the leader is killed right after it replied ---------------------------------------------
 
-/// What a quorum or all acknowledged is there under the next leader, however soon the old one dies.
+/// A write acknowledged at `quorum` or `all` survives even if the leader dies immediately.
 #[tokio::test]
-async fn acknowledged_write_survives_the_death_of_the_leader_that_answered() {
+async fn acknowledged_write_survives_a_leader_crash() {
     let mut cluster = start().await;
     let kv = cluster.kv();
     for round in 0..6 {
@@ -256,18 +252,17 @@ async fn acknowledged_write_survives_the_death_of_the_leader_that_answered() {
     }
 }
 
-/// What the leader accepted is on its own disk when it dies right after; whether the others have it
-/// is not promised, and what is there then is there everywhere or nowhere.
+/// An accepted write is on the leader's disk even if the leader dies immediately. Replication is not guaranteed, but afterwards either all replicas have the write or none does.
 #[tokio::test]
-async fn accepted_write_is_on_the_disk_of_the_leader_that_answered() {
+async fn accepted_write_is_on_the_disk_of_a_crashed_leader() {
     let mut cluster = start().await;
     let (kv, client) = (cluster.kv(), client(&cluster));
     for round in 0..4 {
         let key = format!("round-{round}");
         let leader = cluster.leader().await.unwrap();
-        let (_, told) = client.command_with(set(&key), Acks::Leader).await.unwrap();
+        let (_, reply) = client.command_with(set(&key), Acks::Leader).await.unwrap();
         cluster.kill(leader);
-        if let Acknowledged::Accepted { index, term, .. } = told {
+        if let Acknowledged::Accepted { index, term, .. } = reply {
             assert!(is_on_disk(cluster.data_dir(leader), (index, term)), "round {round}");
         }
         cluster.restart(leader).await.unwrap();
@@ -278,21 +273,20 @@ async fn accepted_write_is_on_the_disk_of_the_leader_that_answered() {
     }
 }
 
-/// A planned change of leader loses nothing that was accepted before, and every write of any level
-/// meanwhile is answered truly: what is told as done is done.
+/// A leadership transfer loses no accepted write, and replies during the transfer are accurate: a write reported as successful has taken effect.
 #[tokio::test]
-async fn handing_over_under_writes_loses_nothing_that_was_told() {
+async fn leadership_transfer_under_load_loses_no_accepted_write() {
     let cluster = start().await;
     let (kv, client) = (cluster.kv(), client(&cluster));
-    let (mut accepted, mut handovers) = (Vec::new(), 0);
+    let (mut accepted, mut transfers) = (Vec::new(), 0);
     for round in 0.. {
-        if handovers == 6 {
+        if transfers == 6 {
             break;
         }
-        assert!(round < 1_000, "{handovers} leaders have handed over");
+        assert!(round < 1_000, "only {transfers} leadership transfers succeeded");
         let leader = cluster.leader().await.unwrap();
         let next = cluster.id(followers(leader).0).clone();
-        let handing_over = cluster.replica(leader).transfer(&next, DEADLINE);
+        let transfer = cluster.replica(leader).transfer(&next, DEADLINE);
         let writing = async {
             for number in 0..20 {
                 let key = format!("{round}-{number}");
@@ -302,11 +296,10 @@ async fn handing_over_under_writes_loses_nothing_that_was_told() {
                 }
             }
         };
-        let (handed_over, ()) = tokio::join!(handing_over, writing);
-        match handed_over {
-            Ok(_) => handovers += 1,
-            // On a busy machine the next leader may not take over within an election timeout. Then it
-            // is not asked again for 40 s, which are 400 rounds at most.
+        let (transferred, ()) = tokio::join!(transfer, writing);
+        match transferred {
+            Ok(_) => transfers += 1,
+            // On a busy machine the transfer may not complete within an election timeout. The target is then excluded for 40 s, which is at most 400 rounds.
             Err(error) => {
                 assert_eq!(error.code(), ErrorCode::MemberLags, "{error}");
                 tokio::time::sleep(Duration::from_millis(100)).await;

@@ -1,5 +1,4 @@
-//! Compaction by key on real nodes: the disk gets back what others have followed, and nobody misses
-//! anything else, whoever is killed meanwhile.
+//! Key compaction on real nodes: the disk space of superseded records is reclaimed, and readers miss no other record, even if nodes are killed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +16,7 @@ const MIB: u64 = 1 << 20;
 const KEYS: u64 = 100;
 const VALUE_BYTES: usize = 400;
 
-/// Three members that compact and snapshot as soon as there is anything to be had.
+/// Starts three members that compact and snapshot as early as possible.
 async fn cluster() -> TestCluster {
     let options = replica::Options { snapshot_bytes: 2 << 20, ..Default::default() };
     let cluster = TestCluster::builder(3).options(options).log_groups(1).start().await.unwrap();
@@ -53,9 +52,9 @@ async fn write(topic: &Topic, numbers: std::ops::Range<u64>) {
     }
 }
 
-/// What comes, or the test fails.
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, what).await.expect("nothing came")
+/// Awaits `what`, failing the test on timeout.
+async fn within_deadline<T>(what: impl Future<Output = T>) -> T {
+    tokio::time::timeout(DEADLINE, what).await.expect("timed out")
 }
 
 async fn read_all(topic: &Topic) -> Vec<Stored> {
@@ -64,7 +63,7 @@ async fn read_all(topic: &Topic) -> Vec<Stored> {
         let page =
             topic.read(from, ReadLimits { records: 500, ..Default::default() }).await.unwrap();
         let Some(last) = page.records.last() else {
-            assert_eq!(page.end, from, "there is nothing where something is");
+            assert_eq!(page.end, from, "empty page before the end of the topic");
             return all;
         };
         from = last.offset + 1;
@@ -72,7 +71,7 @@ async fn read_all(topic: &Topic) -> Vec<Stored> {
     }
 }
 
-/// Whoever reads all knows the last value of every key, and reads nothing that was not written.
+/// Checks that a full read has the last value of every key, and only records that were written.
 fn check(found: &[Stored], written: u64) {
     assert!(found.windows(2).all(|pair| pair[0].offset < pair[1].offset));
     assert!(found.iter().all(|stored| stored.offset == number(stored)));
@@ -83,12 +82,10 @@ fn check(found: &[Stored], written: u64) {
     assert_eq!(last, (written - KEYS..written).collect::<Vec<_>>());
 }
 
-/// The promise: a topic with a hundred keys that are written again and again does not fill the disk,
-/// a reader who follows sees the last value of every key, and so does whoever comes later, on
-/// whichever replica, though leaders are killed meanwhile.
+/// A topic with a hundred keys that are rewritten repeatedly does not fill the disk. Both a tailing reader and later readers on any replica see the last value of every key, even though leaders are killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: replicates 80,000 records"]
-async fn last_record_of_each_key_stays_though_leaders_are_killed() {
+async fn last_record_of_each_key_survives_leader_crashes() {
     const ROUNDS: u64 = 4;
     const WRITTEN: u64 = 20_000;
     let mut cluster = cluster().await;
@@ -97,7 +94,7 @@ async fn last_record_of_each_key_stays_though_leaders_are_killed() {
     let reader = tokio::spawn(async move {
         let mut seen = Vec::new();
         while seen.last().is_none_or(|last: &Stored| last.offset + 1 < ROUNDS * WRITTEN) {
-            seen.push(soon(tail.next()).await.unwrap());
+            seen.push(within_deadline(tail.next()).await.unwrap());
         }
         seen
     });
@@ -116,36 +113,36 @@ async fn last_record_of_each_key_stays_though_leaders_are_killed() {
     let dirs: Vec<_> = (0..3).map(|node| cluster.data_dir(node).with_file_name("log0")).collect();
     let view = until("compacted", async || {
         let view = topic.view().await.unwrap();
-        // About what the keys need, the newest few KiB, and what has come since the last round.
+        // Roughly the live keys, the newest few KiB, and the records since the last compaction.
         (view.bytes < 4 * KEYS * VALUE_BYTES as u64).then_some(view)
     })
     .await;
     assert_eq!((view.first, view.next), (0, ROUNDS * WRITTEN));
     let mut more = ROUNDS * WRITTEN;
-    until("small", async || {
-        // Snapshots are taken where something happens.
+    until("disk usage is low", async || {
+        // Only writes trigger snapshots.
         write(&topic, more..more + 1_000).await;
         more += 1_000;
         dirs.iter().all(|dir| bytes_of(dir) < 14 * MIB).then_some(())
     })
     .await;
     check(&read_all(&topic).await, more);
-    // Each of them by itself, also what came to it by a snapshot.
+    // Check each replica locally, including data that it received in a snapshot.
     for node in 0..3 {
         let local = cluster.log_replicas(node).to_vec();
         let log = zmesh::log::Log::local(cluster.node(node), local).with_timeout(DEADLINE);
         let mut tail = log.topic("prices").tail(Start::First);
         let mut seen = Vec::new();
         while seen.last().is_none_or(|last: &Stored| last.offset + 1 < more) {
-            seen.push(soon(tail.next()).await.unwrap());
+            seen.push(within_deadline(tail.next()).await.unwrap());
         }
         check(&seen, more);
     }
 }
 
-/// A group of consumers comes to the end of a topic whose records are gone under its hands.
+/// A consumer group reaches the end of a topic that is compacted while it is being consumed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn group_passes_over_what_is_gone() {
+async fn consumer_group_skips_compacted_records() {
     let cluster = cluster().await;
     let topic = topic(&cluster).await;
     let group = topic.group("workers");
@@ -161,14 +158,14 @@ async fn group_passes_over_what_is_gone() {
     let mut member = group.member("one").join().await.unwrap();
     let mut seen = Vec::new();
     while seen.last() != Some(&4_999) {
-        let delivery = soon(member.next()).await.unwrap();
+        let delivery = within_deadline(member.next()).await.unwrap();
         seen.push(delivery.offset);
         delivery.ack().await.unwrap();
     }
-    // Compaction may have gone on meanwhile.
+    // Compaction may have continued in the meantime.
     let left = read_all(&topic).await;
     assert!(left.iter().all(|stored| seen.contains(&stored.offset)), "{seen:?}");
-    let status = until("all is done", async || {
+    let status = until("all records are acknowledged", async || {
         let status = group.status().await.unwrap();
         (status.lag == 0 && status.in_flight == 0).then_some(status)
     })
@@ -176,7 +173,7 @@ async fn group_passes_over_what_is_gone() {
     assert_eq!((status.next, status.dead), (5_000, 0));
 }
 
-/// What could never be followed is refused at once, with a word that helps.
+/// A record without a key could never be superseded, so it is refused with a helpful message.
 #[tokio::test]
 async fn record_without_a_key_is_refused() {
     let cluster = cluster().await;
@@ -187,10 +184,9 @@ async fn record_without_a_key_is_refused() {
     assert_eq!(topic.append(record(0)).await.unwrap().first, 0);
 }
 
-/// Appends leave together, and one that the topic does not take must not cost the others of the same
-/// handle.
+/// Appends through one handle are batched. A refused record must not fail the rest of its batch.
 #[tokio::test]
-async fn record_without_a_key_costs_nobody_else() {
+async fn record_without_a_key_does_not_fail_other_appends() {
     let cluster = cluster().await;
     let topic = topic(&cluster).await;
     let append = |number: u64| {
@@ -198,7 +194,7 @@ async fn record_without_a_key_costs_nobody_else() {
         let with_key = if is_good { record(number) } else { Record::new("x") };
         tokio::spawn(async move { (is_good, topic.append(with_key).await) })
     };
-    // The first leaves alone, and these wait for it.
+    // The first append is sent unbatched, and the rest queue up behind it.
     let all: Vec<_> = (0..60).map(append).collect();
     for appended in all {
         match appended.await.unwrap() {

@@ -1,5 +1,5 @@
-//! Consumer groups on real nodes: every record is worked on, whoever comes, goes or is killed.
-#![expect(clippy::disallowed_methods, reason = "waits for what it wants to see, with a deadline")]
+//! Consumer groups on real nodes: every record is processed while consumers join, leave or crash.
+#![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ fn log(node: &Node) -> Log {
     Log::new(node).with_timeout(DEADLINE)
 }
 
-/// A group of the topic `jobs`, which gets so many records.
+/// Appends `records` records to the topic `jobs` and creates a consumer group on it.
 async fn group(cluster: &TestCluster, records: u64, options: GroupOptions) -> Group {
     let topic = log(cluster.client()).topic("jobs");
     for number in 0..records {
@@ -40,7 +40,7 @@ fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
 
-/// Waits until the status of a group is as wanted.
+/// Waits until the status of a consumer group satisfies `wanted`.
 async fn wait_for(group: &Group, wanted: impl Fn(&GroupStatus) -> bool) -> GroupStatus {
     let end = Instant::now() + DEADLINE;
     loop {
@@ -53,10 +53,10 @@ async fn wait_for(group: &Group, wanted: impl Fn(&GroupStatus) -> bool) -> Group
     }
 }
 
-/// What workers did, by offset.
+/// How often each offset was processed and acknowledged.
 #[derive(Default)]
 struct Ledger {
-    worked: Mutex<BTreeMap<u64, u32>>,
+    processed: Mutex<BTreeMap<u64, u32>>,
     acked: Mutex<BTreeMap<u64, u32>>,
 }
 
@@ -66,7 +66,7 @@ impl Ledger {
     }
 }
 
-/// A worker in good order, until it is told to go.
+/// Runs a well-behaved consumer until `go` signals it to leave.
 async fn work(group: Group, name: String, ledger: Arc<Ledger>, mut go: watch::Receiver<bool>) {
     let mut member = group.member(name).prefetch(4).join().await.unwrap();
     loop {
@@ -82,47 +82,46 @@ async fn work(group: Group, name: String, ledger: Arc<Ledger>, mut go: watch::Re
             }
         };
         let offset = delivery.offset;
-        assert_eq!(delivery.record.value, offset.to_string(), "the record of another offset");
-        Ledger::note(&ledger.worked, offset);
+        assert_eq!(delivery.record.value, offset.to_string(), "record does not match its offset");
+        Ledger::note(&ledger.processed, offset);
         match delivery.ack().await {
             Ok(()) => Ledger::note(&ledger.acked, offset),
-            // It was slow, or the answer was lost: somebody will do it again, or need not.
+            // Too slow, or the reply was lost: the record is redelivered or already acknowledged.
             Err(error) => assert!(!matches!(error, GroupError::Left), "{error}"),
         }
     }
     member.leave().await.unwrap();
 }
 
-/// A worker that takes records and is killed with its node before it has done anything.
+/// Runs a consumer that fetches records and is killed with its node before acknowledging any.
 fn doomed(address: Address, ledger: Arc<Ledger>) -> tokio::sync::oneshot::Receiver<usize> {
     let (dead, died) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let in_hand = runtime.block_on(async {
+        let pending = runtime.block_on(async {
             let node = Node::builder("doomed").connect(address).start().unwrap();
             node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
             let group = log(&node).topic("jobs").group("workers");
             let mut member = group.member("doomed").join().await.unwrap();
-            let mut in_hand = Vec::new();
-            while in_hand.is_empty() {
-                in_hand = member.fetch(5).await.unwrap_or_default();
+            let mut pending = Vec::new();
+            while pending.is_empty() {
+                pending = member.fetch(5).await.unwrap_or_default();
             }
-            in_hand.iter().for_each(|delivery| Ledger::note(&ledger.worked, delivery.offset));
-            let count = in_hand.len();
-            // Nothing of it runs after this, not even what it would do when it is dropped.
-            std::mem::forget((in_hand, member));
+            pending.iter().for_each(|delivery| Ledger::note(&ledger.processed, delivery.offset));
+            let count = pending.len();
+            // Simulate a crash: nothing runs after this, not even destructors.
+            std::mem::forget((pending, member));
             count
         });
         runtime.shutdown_background();
-        dead.send(in_hand).unwrap();
+        dead.send(pending).unwrap();
     });
     died
 }
 
-/// The promise to users: whatever happens to workers and replicas, every record is worked on and
-/// acknowledged.
+/// Every record is processed and acknowledged despite consumer and replica failures.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_record_is_acknowledged_whoever_is_killed() {
+async fn every_record_is_acknowledged_despite_crashes() {
     const RECORDS: u64 = 400;
     let mut cluster = cluster().await;
     let options = GroupOptions {
@@ -152,8 +151,8 @@ async fn every_record_is_acknowledged_whoever_is_killed() {
     let address = cluster.node(0).address().unwrap().clone();
     while let Some(number) = appended.recv().await {
         if number == RECORDS / 5 {
-            let in_hand = doomed(address.clone(), Arc::clone(&ledger)).await.unwrap();
-            assert!(in_hand > 0);
+            let pending = doomed(address.clone(), Arc::clone(&ledger)).await.unwrap();
+            assert!(pending > 0);
         } else if number == RECORDS / 3 {
             first_leaves.send(true).unwrap();
             workers.push(start("w3", &go));
@@ -170,16 +169,16 @@ async fn every_record_is_acknowledged_whoever_is_killed() {
         worker.await.unwrap();
     }
     assert_eq!((status.counts.acked, status.floor, status.dead), (RECORDS, RECORDS, 0));
-    // Those that left said so; the one that was killed is missed.
+    // The other consumers left explicitly; the killed one times out.
     let status = wait_for(&group, |status| status.members == 0).await;
     assert!(status.counts.lost > 0 && status.in_flight == 0, "{status:?}");
-    let worked = ledger.worked.lock().unwrap();
-    assert!(worked.keys().copied().eq(0..RECORDS), "a record was not worked on");
+    let processed = ledger.processed.lock().unwrap();
+    assert!(processed.keys().copied().eq(0..RECORDS), "a record was not processed");
     let acked = ledger.acked.lock().unwrap();
     assert!(acked.values().all(|times| *times == 1), "acknowledged twice: {acked:?}");
 }
 
-/// What cannot be done is put aside, where somebody can look at it and try again.
+/// A record that keeps failing becomes a dead letter, which can be inspected and requeued.
 #[tokio::test]
 async fn record_that_always_fails_becomes_a_dead_letter() {
     let cluster = cluster().await;
@@ -189,7 +188,7 @@ async fn record_that_always_fails_becomes_a_dead_letter() {
     for tries in [1, 2] {
         let delivery = member.next().await.unwrap();
         assert_eq!((delivery.offset, delivery.tries), (0, tries));
-        // Dropping it is as good as saying that it failed.
+        // Dropping a delivery is equivalent to a nack.
         if tries == 1 { delivery.nack(Duration::ZERO).await.unwrap() } else { drop(delivery) }
     }
     let status = wait_for(&group, |status| status.dead == 1).await;
@@ -209,18 +208,18 @@ async fn record_that_always_fails_becomes_a_dead_letter() {
     assert_eq!((status.lag, status.dead, status.members), (0, 0, 0));
 }
 
-/// A worker that is asked to go finishes what it has begun, and takes nothing away from others.
+/// A leaving consumer finishes the deliveries it has started and releases the prefetched ones.
 #[tokio::test]
-async fn member_that_leaves_finishes_and_gives_back_what_it_has_not_seen() {
+async fn leaving_consumer_finishes_its_work_and_releases_prefetched_records() {
     let cluster = cluster().await;
     let group = group(&cluster, 6, GroupOptions::default()).await;
     let mut member = group.member("w1").prefetch(5).join().await.unwrap();
-    let in_hand = member.next().await.unwrap();
+    let pending = member.next().await.unwrap();
     wait_for(&group, |status| status.in_flight == 6).await;
     let leaving = tokio::spawn(member.leave());
     let status = wait_for(&group, |status| status.available == 5).await;
-    assert_eq!((status.members, status.in_flight), (1, 1), "it left with work in hand");
-    in_hand.ack().await.unwrap();
+    assert_eq!((status.members, status.in_flight), (1, 1), "left with a pending delivery");
+    pending.ack().await.unwrap();
     leaving.await.unwrap().unwrap();
     let status = group.status().await.unwrap();
     assert_eq!((status.members, status.counts.acked, status.available), (0, 1, 5));
@@ -233,16 +232,16 @@ async fn member_that_leaves_finishes_and_gives_back_what_it_has_not_seen() {
     wait_for(&group, |status| status.members == 0).await;
 }
 
-/// A worker that hangs must not hold a record for ever, nor end the work of its successor.
+/// A hung consumer must neither hold a record forever nor settle its redelivery.
 #[tokio::test]
-async fn record_of_a_slow_member_goes_to_another() {
+async fn record_of_a_slow_consumer_is_redelivered() {
     let cluster = cluster().await;
     let options = GroupOptions { ack_timeout: secs(3), ..GroupOptions::default() };
     let group = group(&cluster, 1, options).await;
     let mut slow = group.member("slow").join().await.unwrap();
     let mut quick = group.member("quick").join().await.unwrap();
     let held = slow.next().await.unwrap();
-    // It asks for more time once, and then hangs.
+    // The consumer extends its ack timeout once and then hangs.
     held.extend().await.unwrap();
     let again = quick.next().await.unwrap();
     assert_eq!((again.offset, again.tries), (0, 2));
@@ -253,9 +252,9 @@ async fn record_of_a_slow_member_goes_to_another() {
     assert_eq!(group.status().await.unwrap().lag, 0);
 }
 
-/// Two processes under one name would take turns in throwing each other out.
+/// Otherwise two processes with the same name would keep evicting each other.
 #[tokio::test]
-async fn member_that_was_replaced_hears_of_it() {
+async fn replaced_consumer_gets_an_error() {
     let cluster = cluster().await;
     let options = GroupOptions { session_timeout: secs(8), ..GroupOptions::default() };
     let group = group(&cluster, 0, options).await;
@@ -273,10 +272,9 @@ async fn member_that_was_replaced_hears_of_it() {
     assert_eq!(differs.code(), ErrorCode::GroupDiffers);
 }
 
-/// What a member has fetched ahead is not handed to it when its time is up: somebody else is done
-/// with it by then.
+/// A prefetched record is not delivered after its ack timeout: another consumer may have processed it by then.
 #[tokio::test]
-async fn record_that_waited_for_too_long_is_not_handed_out() {
+async fn expired_prefetched_record_is_not_delivered() {
     let cluster = cluster().await;
     let options = GroupOptions { ack_timeout: secs(1), ..GroupOptions::default() };
     let group = group(&cluster, 3, options).await;
@@ -294,10 +292,9 @@ async fn record_that_waited_for_too_long_is_not_handed_out() {
     assert_eq!(slow.next().await.unwrap().offset, appended.first);
 }
 
-/// Groups go with their topic, and deliveries are counted anew in the next one of its name: what was
-/// said about the former record must not pass for the work on the new one.
+/// Consumer groups are deleted with their topic, and delivery numbers restart in a recreated topic. An ack for the old record must not settle the new one.
 #[tokio::test]
-async fn delivery_of_a_former_topic_settles_nothing_in_the_next() {
+async fn delivery_of_a_deleted_topic_settles_nothing_in_the_recreated_one() {
     let cluster = cluster().await;
     let group = group(&cluster, 1, GroupOptions::default()).await;
     let mut member = group.member("w").join().await.unwrap();

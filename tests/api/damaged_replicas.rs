@@ -1,6 +1,6 @@
-//! Replicas that are damaged, on real nodes, sockets and disks: they notice, say so, and do no harm.
+//! Corrupt replicas on real nodes, sockets and disks: they detect and report the corruption, and it does not spread.
 //!
-//! Nothing sleeps for a fixed time: every test waits for what it wants to see, with a deadline.
+//! No test sleeps for a fixed time: each waits for a condition with a deadline.
 
 use std::io::Read;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,16 +15,16 @@ use zmesh::testing::TestCluster;
 use zmesh::wal;
 use zmesh_testkit::waiting::{DEADLINE, status, until};
 
-/// Counts commands; one that is astray miscounts once it has seen some.
+/// Counts commands. A faulty counter miscounts after ten of them.
 #[derive(Default)]
 struct Counter {
     count: u64,
-    is_astray: bool,
+    is_faulty: bool,
 }
 
 impl Machine for Counter {
     fn apply(&mut self, _index: u64, _command: &Bytes, _effects: &mut Effects) -> Bytes {
-        self.count += if self.is_astray && self.count == 10 { 2 } else { 1 };
+        self.count += if self.is_faulty && self.count == 10 { 2 } else { 1 };
         Bytes::copy_from_slice(&self.count.to_le_bytes())
     }
 
@@ -45,13 +45,12 @@ impl Machine for Counter {
     }
 }
 
-/// A replica whose state is not that of the majority cannot know which of its answers are right: it
-/// stops, does not start again on the same files, and the others go on.
+/// A replica whose state diverges from the majority cannot trust its own responses. It stops and refuses to restart on the same files, while the others continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replica_whose_state_differs_from_the_majority_stops_for_good() {
-    let made = AtomicUsize::new(0);
+async fn diverged_replica_stops_permanently() {
+    let created = AtomicUsize::new(0);
     let machine =
-        move || Counter { is_astray: made.fetch_add(1, Ordering::Relaxed) == 0, count: 0 };
+        move || Counter { is_faulty: created.fetch_add(1, Ordering::Relaxed) == 0, count: 0 };
     let options = Options { hash_interval: Duration::from_millis(100), ..Options::default() };
     let builder = TestCluster::builder(3).options(options).service("count", machine);
     let mut cluster = builder.start().await.unwrap();
@@ -60,34 +59,33 @@ async fn replica_whose_state_differs_from_the_majority_stops_for_good() {
         client.command(Bytes::from_static(b"+")).await.unwrap();
     }
     let stopped = tokio::time::timeout(DEADLINE, cluster.service(0, "count").stopped());
-    let stopped = stopped.await.expect("it notices");
+    let stopped = stopped.await.expect("the divergence is detected");
     assert_eq!(stopped.cause, StopCause::Corrupt);
     assert!(stopped.reason.contains("differs from that of the majority"), "{}", stopped.reason);
 
     let (_, applied) = client.command(Bytes::from_static(b"+")).await.unwrap();
-    assert_eq!(applied.response.as_ref(), 21_u64.to_le_bytes(), "the others know the count");
+    assert_eq!(applied.response.as_ref(), 21_u64.to_le_bytes(), "the majority has the right count");
     for number in [1, 2] {
-        // The sum that ended it was its last word.
-        until("told to the others", async || {
+        // The replica sent its diverging hash before it stopped.
+        until("the others report the divergence", async || {
             status(cluster.service(number, "count")).await?.hashes.divergence
         })
         .await;
-        // The store beside it was compared as well, and found right.
+        // The KV store on the same node was also compared, and matches.
         let kv = status(cluster.replica(number)).await.unwrap().hashes;
         assert_eq!(kv.divergence, None);
     }
 
     cluster.restart(0).await.unwrap();
     let again = tokio::time::timeout(DEADLINE, cluster.service(0, "count").stopped());
-    let again = again.await.expect("it is refused");
+    let again = again.await.expect("the restart is refused");
     assert_eq!(again.cause, StopCause::Corrupt);
     assert!(again.reason.contains("must no longer be used"), "{}", again.reason);
 }
 
-/// A file that nobody reads has changed on the disk of the leader. It finds that by itself, hands the
-/// leadership on, and goes on to vote: with another member away there is a quorum still.
+/// A WAL segment that is not being read is corrupted on the leader's disk. The leader's scrub finds it. The leader transfers leadership but keeps voting, so a quorum remains when another member fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_that_finds_damage_hands_over_and_goes_on_to_vote() {
+async fn leader_that_finds_corruption_transfers_leadership_and_keeps_voting() {
     let options = Options {
         scrub_interval: Duration::from_millis(50),
         scrub_bytes_per_second: 100 << 20,
@@ -101,7 +99,7 @@ async fn leader_that_finds_damage_hands_over_and_goes_on_to_vote() {
         kv.set(format!("key-{number}"), vec![7; 200]).await.unwrap();
     }
     let leader = cluster.leader().await.unwrap();
-    until("a whole pass", async || {
+    until("a full scrub pass", async || {
         let scrub = status(cluster.replica(leader)).await?.scrub;
         (scrub.passes > 0 && scrub.bytes > 16_000).then_some(())
     })
@@ -116,9 +114,11 @@ async fn leader_that_finds_damage_hands_over_and_goes_on_to_vote() {
     bytes[5_000] ^= 1;
     std::fs::write(&files[0], &bytes).unwrap();
 
-    let damage = until("found", async || status(cluster.replica(leader)).await?.scrub.damage).await;
+    let damage =
+        until("corruption found", async || status(cluster.replica(leader)).await?.scrub.damage)
+            .await;
     assert!(damage.contains(files[0].file_name().unwrap().to_str().unwrap()), "{damage}");
-    let next = until("handed over", async || {
+    let next = until("leadership transferred", async || {
         let next = cluster.leader().await.ok()?;
         (next != leader).then_some(next)
     })
@@ -129,10 +129,9 @@ async fn leader_that_finds_damage_hands_over_and_goes_on_to_vote() {
     assert_eq!(kv.get("key-7").await.unwrap().unwrap().value, vec![7; 200]);
 }
 
-/// A false alarm would stop a healthy replica. The store and the log are compared all the time while
-/// both are written, snapshots are taken and installed, and a member is killed and comes back.
+/// A false positive would stop a healthy replica. The state hashes of the store and the log are compared continuously during writes, snapshot creation and installation, and member restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn store_and_log_of_all_replicas_are_found_equal_whatever_happens_to_them() {
+async fn state_hashes_match_across_writes_snapshots_and_restarts() {
     let options = Options {
         hash_interval: Duration::from_millis(20),
         snapshot_entries: 40,
@@ -157,7 +156,7 @@ async fn store_and_log_of_all_replicas_are_found_equal_whatever_happens_to_them(
     for number in 0..3 {
         for replica in [cluster.replica(number), &cluster.log_replicas(number)[0]] {
             let hashes = until("compared", async || {
-                // Something has to be applied for there to be anything to compare.
+                // Hashes are only compared after new entries have been applied.
                 kv.set("more", "of it").await.ok()?;
                 let topic = cluster.log().with_timeout(DEADLINE).topic("orders");
                 topic.append(Record { key: None, value: "x".into() }).await.ok()?;

@@ -10,9 +10,9 @@ async fn next(changes: &mut Changes) -> Result<Change, Error> {
     tokio::time::timeout(DEADLINE, changes.next()).await.expect("a change in time")
 }
 
-/// Two holders on two threads, and one that comes late.
+/// Uses two handles on two threads, and a third that is opened later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn holders_see_each_other_and_not_themselves() {
+async fn handles_see_each_others_changes_but_not_their_own() {
     let cluster = TestCluster::start(1).await.unwrap();
     let documents = Documents::new(cluster.client());
     let (ada, bob) = (documents.open("plan").await.unwrap(), documents.open("plan").await.unwrap());
@@ -36,7 +36,7 @@ async fn holders_see_each_other_and_not_themselves() {
     assert_eq!(ada.refresh().await, bob.refresh().await);
 }
 
-/// What a program gets wrong costs it an error, and nobody else anything.
+/// Invalid input returns an error to the caller and affects no other client.
 #[tokio::test]
 async fn bad_input_is_refused_and_changes_nothing() {
     let cluster = TestCluster::start(1).await.unwrap();
@@ -72,9 +72,9 @@ async fn bad_input_is_refused_and_changes_nothing() {
     }
 }
 
-/// A reader that does not read costs a limited amount of memory, and so do documents.
+/// Both the memory used by a stalled reader and the number of open documents are bounded.
 #[tokio::test]
-async fn what_a_program_holds_is_limited() {
+async fn buffered_changes_and_open_documents_are_bounded() {
     let cluster = TestCluster::start(1).await.unwrap();
     let documents = Documents::new(cluster.client());
     let (writer, reader) = (documents.open("n").await.unwrap(), documents.open("n").await.unwrap());

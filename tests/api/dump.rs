@@ -1,5 +1,4 @@
-//! Every backup comes back: whatever a cluster stores, a dump of it restores into an empty one, also
-//! when the restore was interrupted and is run again.
+//! Backup round trips: a dump of any cluster content restores into an empty cluster, even if the restore is interrupted and rerun.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
@@ -15,14 +14,14 @@ use zmesh::testing::TestCluster;
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
-/// A few bytes, repeated up to a length: large values that a failure can show.
+/// A few bytes repeated up to a length, so that large values stay printable in a failure.
 #[derive(Clone)]
 struct Pattern {
     bytes: Vec<u8>,
     len: usize,
 }
 
-/// What a cluster is filled with.
+/// The content to fill a cluster with.
 #[derive(Clone, Debug)]
 struct Plan {
     keys: Vec<(Pattern, Pattern)>,
@@ -34,11 +33,11 @@ struct Plan {
 #[derive(Clone, Debug)]
 struct PlannedTopic {
     records: Vec<(Option<Pattern>, Pattern)>,
-    /// What the topic is configured with after its records were written.
+    /// The options applied to the topic after its records were written.
     options: TopicOptions,
 }
 
-/// What a cluster stores, as its clients see it.
+/// The content of a cluster, as its clients see it.
 #[derive(Debug, PartialEq)]
 struct Content {
     keys: Vec<(Bytes, Bytes)>,
@@ -62,7 +61,7 @@ fn pattern(len: impl Strategy<Value = usize>) -> impl Strategy<Value = Pattern> 
     (prop::collection::vec(byte, 1..6), len).prop_map(|(bytes, len)| Pattern { bytes, len })
 }
 
-/// Mostly small, and now and then as large as it may be.
+/// Generates lengths that are mostly small and occasionally `max`.
 fn len(max: usize) -> impl Strategy<Value = usize> {
     prop_oneof![
         30 => 0..200_usize,
@@ -74,7 +73,7 @@ fn len(max: usize) -> impl Strategy<Value = usize> {
 
 fn topic() -> impl Strategy<Value = PlannedTopic> {
     let key = || prop::option::of(pattern(1..40_usize));
-    // With its key, a record is no larger than it may be.
+    // Leave space for the key within the record size limit.
     let record = (key(), pattern(len(RECORD_BYTES_MAX - 40)));
     let options = (1_u32..1_000, prop::option::of(1_u64..8), any::<bool>()).prop_map(
         |(record_bytes_max, records, is_compacted)| {
@@ -103,7 +102,7 @@ async fn cluster() -> TestCluster {
     builder.log_groups(2).start().await.unwrap()
 }
 
-/// Removes everything, which is quicker than to start another cluster.
+/// Removes all content, which is faster than starting another cluster.
 async fn empty(cluster: &TestCluster) {
     let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
     kv.txn().then(Operation::ClearRange { range: KeyRange::all() }).await.unwrap();
@@ -112,7 +111,7 @@ async fn empty(cluster: &TestCluster) {
     }
 }
 
-/// Small things together, and large ones alone.
+/// Batches consecutive small items, and puts each large item in a separate batch.
 fn batches<T>(items: Vec<T>, bytes: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut batches: Vec<Vec<T>> = Vec::new();
     let mut is_small = false;
@@ -179,7 +178,7 @@ async fn dumped(cluster: &TestCluster) -> Vec<u8> {
     dump
 }
 
-/// Restores the first bytes of a dump, and then the input fails; all of them, and it does not.
+/// Restores a dump from an input that fails after `bytes` bytes, unless that is the whole dump.
 async fn restore(cluster: &TestCluster, dump: &[u8], bytes: usize) -> Result<(), ImportError> {
     let counts = Reader::new(dump)?.check(&mut |_| {})?;
     let input = dump[..bytes].chain(Broken { is_due: bytes < dump.len() });
@@ -187,7 +186,7 @@ async fn restore(cluster: &TestCluster, dump: &[u8], bytes: usize) -> Result<(),
     import.run(Reader::new(BufReader::new(input))?, counts, &mut |_, _, _| {}).await
 }
 
-/// An input that cannot be read.
+/// An input that fails on read if `is_due` is set, and is empty otherwise.
 struct Broken {
     is_due: bool,
 }
@@ -198,7 +197,7 @@ impl Read for Broken {
     }
 }
 
-async fn comes_back(
+async fn check_round_trip(
     plan: &Plan,
     from: &TestCluster,
     to: &TestCluster,
@@ -215,7 +214,7 @@ async fn comes_back(
     let restored = restore(to, &dump, dump.len()).await;
     prop_assert!(restored.is_ok(), "restored: {}", restored.unwrap_err());
     let (before, after) = (content(from).await, content(to).await);
-    prop_assert!(before == after, "something else came back");
+    prop_assert!(before == after, "the restored content differs");
     let again = restore(to, &dump, dump.len()).await;
     prop_assert!(again.is_ok(), "restored again: {}", again.unwrap_err());
     Ok(())
@@ -230,22 +229,22 @@ fn config() -> ProptestConfig {
     }
 }
 
-/// The promise to whoever has nothing left but the dump.
+/// A dump is sufficient to restore all content.
 #[test]
-fn whatever_is_stored_comes_back() {
+fn any_content_survives_dump_and_restore() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (from, to) = runtime.block_on(async { (cluster().await, cluster().await) });
     let found = TestRunner::new(config()).run(&plan(), |plan| {
         runtime.block_on(async {
             empty(&from).await;
             empty(&to).await;
-            comes_back(&plan, &from, &to).await
+            check_round_trip(&plan, &from, &to).await
         })
     });
     found.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// A topic of a few keys that are written again and again, and forgotten as soon as may be.
+/// Creates an aggressively compacted topic with a few keys that are rewritten repeatedly.
 async fn compacted(cluster: &TestCluster, records: std::ops::Range<u64>) -> Topic {
     let topic = cluster.log().with_timeout(DEADLINE).topic("state");
     let compaction = Some(Compaction { dirty_percent: 1, ..Compaction::default() });
@@ -257,7 +256,7 @@ async fn compacted(cluster: &TestCluster, records: std::ops::Range<u64>) -> Topi
     topic
 }
 
-/// Waits until compaction has taken something.
+/// Waits until compaction has removed a record.
 async fn compact(cluster: &TestCluster, topic: &Topic) {
     let upkeep = Upkeep { every: Duration::from_millis(20), slack_bytes: 1 << 20 };
     cluster.log_replicas(0).iter().for_each(|replica| zmesh::log::keep(replica, upkeep));
@@ -266,8 +265,7 @@ async fn compact(cluster: &TestCluster, topic: &Topic) {
     until("compacted", is_less).await;
 }
 
-/// What compaction has taken meanwhile is no difference, whether the restore was done or half done;
-/// another record is one.
+/// Records compacted since a complete or partial restore do not count as a difference, but a different record does.
 #[tokio::test]
 async fn restore_runs_again_over_a_compacted_topic() {
     const RECORDS: u64 = 60;
@@ -292,9 +290,9 @@ async fn restore_runs_again_over_a_compacted_topic() {
     assert!(matches!(refused, Err(ImportError::TopicDiffers { offset: 0, .. })), "{refused:?}");
 }
 
-/// Somebody clears too much: what it was is still in the history, and nothing else is touched.
+/// Accidentally cleared keys can be restored from the history without touching other keys.
 #[tokio::test]
-async fn cleared_keys_come_back_from_the_revision_before() {
+async fn cleared_keys_are_restored_from_the_previous_revision() {
     let cluster = cluster().await;
     let kv = cluster.kv().with_timeout(DEADLINE);
     for key in ["app/1", "app/2", "other"] {
@@ -313,14 +311,14 @@ async fn cleared_keys_come_back_from_the_revision_before() {
     assert_eq!(after.keys[..2], before.keys[..2]);
     assert_eq!(after.keys[2].1, "after");
 
-    // Whoever remembers a number of before must not meet it again.
+    // Revisions from before the restore must not be reused.
     assert!(kv.state().await.unwrap().revision > revision + (1 << 40));
 
     let first = kv.compact(kv.state().await.unwrap().revision).await.unwrap().revision;
-    let forgotten = export.at(revision).write(io::sink(), &mut |_, _, _| {}).await;
-    let Err(ExportError::Kv(kv::Error::Failed(Failure::Compacted { first: told }))) = forgotten
+    let too_old = export.at(revision).write(io::sink(), &mut |_, _, _| {}).await;
+    let Err(ExportError::Kv(kv::Error::Failed(Failure::Compacted { first: reported }))) = too_old
     else {
-        panic!("{forgotten:?}")
+        panic!("{too_old:?}")
     };
-    assert_eq!(told, first);
+    assert_eq!(reported, first);
 }

@@ -1,10 +1,6 @@
-//! Every entry point of [`targets`], with the inputs that are kept in `fuzz/corpus` and with mutations of
-//! them, each repeatable from its number. `ZMESH_FUZZ_INPUTS` says how many mutations per target
-//! [default: 100, or 2,000 in the full tier], `ZMESH_FUZZ_SEED` from which number on [default: 0].
+//! Runs every entry point of [`targets`] on the inputs in `fuzz/corpus` and on mutations of them, each reproducible from its seed. `ZMESH_FUZZ_INPUTS` sets the mutations per target [default: 100, or 2,000 in the full tier], and `ZMESH_FUZZ_SEED` the first seed [default: 0].
 //!
-//! The fuzzers of `fuzz/` look where coverage leads them, within 512 MiB and a second for each input:
-//! `cargo +nightly fuzz run TARGET -- -rss_limit_mb=512 -timeout=1`. Any toolchain can check that they
-//! compile: `cargo check` in `fuzz/`.
+//! The fuzzers in `fuzz/` are coverage-guided, with limits of 512 MiB and one second per input: `cargo +nightly fuzz run TARGET -- -rss_limit_mb=512 -timeout=1`. Any toolchain can check that they compile: `cargo check` in `fuzz/`.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,12 +12,12 @@ use zmesh_testkit::scale;
 
 mod seeds;
 
-/// What a thread of the fuzzers has: recursion without a limit ends here.
+/// Stack size of a fuzzing thread: small, so that unbounded recursion overflows it.
 const STACK_BYTES: usize = if cfg!(debug_assertions) { 1 << 20 } else { 256 << 10 };
 const INPUT_BYTES_MAX: usize = 4_096;
-/// What no input takes, without optimization either.
+/// Time limit per input, which also holds for unoptimized builds.
 const INPUT_TIME_MAX: Duration = Duration::from_millis(100);
-/// Times that one has for it, since a machine may have something else to do.
+/// Attempts to meet the time limit, since the machine may be busy.
 const TRIES: u32 = 10;
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -36,7 +32,7 @@ fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     files.into_iter().map(|file| (file.clone(), fs::read(file).unwrap())).collect()
 }
 
-/// One input changed in one to four places, or joined with a part of another.
+/// Returns a corpus input mutated in one to four places, or spliced with part of another.
 fn mutated(rng: &mut fastrand::Rng, corpus: &[(PathBuf, Vec<u8>)]) -> Vec<u8> {
     let pick = |rng: &mut fastrand::Rng| corpus[rng.usize(..corpus.len())].1.clone();
     let mut input = pick(rng);
@@ -65,9 +61,9 @@ fn mutated(rng: &mut fastrand::Rng, corpus: &[(PathBuf, Vec<u8>)]) -> Vec<u8> {
     input
 }
 
-/// Whether the target comes back from an input, without a panic and in time.
+/// Whether the target handles an input within the time limit and without panicking.
 #[expect(clippy::disallowed_methods, reason = "measures how long an input takes")]
-fn bears(target: targets::Target, input: &[u8]) -> bool {
+fn survives(target: targets::Target, input: &[u8]) -> bool {
     let is_quick = |_| {
         let begin = Instant::now();
         target(input);
@@ -83,17 +79,17 @@ fn bears(target: targets::Target, input: &[u8]) -> bool {
 fn run(name: &str, target: targets::Target) {
     let corpus = corpus(name);
     for (file, input) in &corpus {
-        assert!(bears(target, input), "{name} fails with {}", file.display());
+        assert!(survives(target, input), "{name} fails with {}", file.display());
     }
     let first = setting("ZMESH_FUZZ_SEED", 0);
     for seed in first..first + setting("ZMESH_FUZZ_INPUTS", scale(100, 2_000)) {
         let input = mutated(&mut fastrand::Rng::with_seed(seed), &corpus);
-        assert!(bears(target, &input), "{name} fails with ZMESH_FUZZ_SEED={seed}: {input:02x?}");
+        assert!(survives(target, &input), "{name} fails with ZMESH_FUZZ_SEED={seed}: {input:02x?}");
     }
 }
 
-/// Runs a target on a thread with little stack.
-fn with_little_stack(name: &'static str) {
+/// Runs a target on a thread with a small stack.
+fn with_small_stack(name: &'static str) {
     let (_, target) = targets::TARGETS.iter().find(|(known, _)| *known == name).unwrap();
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let outcome = thread.spawn(move || run(name, *target)).unwrap().join();
@@ -104,10 +100,10 @@ macro_rules! fuzz {
     ($($name:ident),+ $(,)?) => {
         $(#[test]
         fn $name() {
-            with_little_stack(stringify!($name));
+            with_small_stack(stringify!($name));
         })+
 
-        /// No entry point without a test, and no test without an entry point.
+        /// Every entry point has a test, and every test has an entry point.
         #[test]
         fn every_target_is_tested() {
             let names: Vec<_> = targets::TARGETS.iter().map(|(name, _)| *name).collect();

@@ -1,9 +1,6 @@
-//! Strangers and bad peers at a running node: whatever they send, it serves its peers, runs no
-//! handler that it should not, counts what it drops, and does not grow.
+//! Unauthenticated and malicious peers against a running node. Whatever they send, the node serves its peers, runs no handler that it should not, counts what it drops, and uses bounded memory.
 //!
-//! The attackers speak ZeroMQ through the bare library, or TCP by hand; they take their envelopes
-//! from this crate and then damage them. Each test ends with a message that is valid, so that a
-//! node that drops everything fails too.
+//! The attackers use libzmq directly, or raw TCP. They encode envelopes with this crate and then corrupt them. Each test ends with a valid message, so that a node that drops everything fails too.
 //!
 //! Each test has its own process, because it measures resident memory.
 
@@ -29,13 +26,12 @@ use zmesh::{
 };
 use zmesh_testkit::rerun_in_own_process;
 
-/// What never takes so long unless it is broken.
+/// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// By how much the process may grow in one test, while others run beside it: far from any size
-/// that attackers claim or send.
+/// Allowed memory growth during one test, even with concurrent tests: far below the sizes that attackers claim or send.
 const GROWTH_BYTES_MAX: u64 = 192 * 1024 * 1024;
 
-/// What the typed handler expects.
+/// The payload that the typed handler expects.
 #[derive(Debug, Deserialize, Serialize)]
 struct Order {
     customer: NodeId,
@@ -108,8 +104,8 @@ impl Target {
         self.node.status().counters.rejected.values().sum()
     }
 
-    /// The legitimate peer is served, and memory is what it was.
-    async fn is_well(&self, after: &str) {
+    /// Asserts that the legitimate peer is served and that memory has not grown.
+    async fn assert_healthy(&self, after: &str) {
         let reply = self.peer.request::<_, u64>("target", "echo", &7_u64).timeout(DEADLINE).await;
         assert_eq!(reply, Ok(7), "after {after}");
         let grown = resident_bytes().saturating_sub(self.bytes_before);
@@ -129,12 +125,12 @@ fn resident_bytes() -> u64 {
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 
-/// A DEALER in wrong hands.
+/// A DEALER socket controlled by an attacker.
 struct Attacker {
     socket: zmq::Socket,
     incarnation: Incarnation,
     target: Incarnation,
-    /// Envelopes that came in one frame with those before them.
+    /// Remaining envelopes of the last received frame.
     received: RefCell<VecDeque<Bytes>>,
     _context: zmq::Context,
 }
@@ -159,11 +155,11 @@ impl Attacker {
         Self { socket, incarnation, target, received: RefCell::default(), _context: context }
     }
 
-    /// One that has passed the handshake under the name `id`.
+    /// Connects and completes the handshake under the name `id`.
     fn join(target: &Target, id: &str, incarnation: u64) -> Self {
         let attacker = Self::connect(target, incarnation);
-        attacker.say(&System::Hello(greeting(id, incarnation)));
-        assert!(matches!(attacker.hear(), System::Welcome(_)));
+        attacker.send_system(&System::Hello(handshake(id, incarnation)));
+        assert!(matches!(attacker.receive_system(), System::Welcome(_)));
         attacker
     }
 
@@ -177,7 +173,7 @@ impl Attacker {
             let frame = Bytes::from(self.socket.recv_bytes(0).expect("an answer in time"));
             received.extend(Envelopes::new(frame));
         }
-        let envelope = received.pop_front().expect("a frame has at least one");
+        let envelope = received.pop_front().expect("a frame has at least one envelope");
         Envelope::decode(&envelope, &Limits::default()).unwrap()
     }
 
@@ -205,19 +201,19 @@ impl Attacker {
         })
     }
 
-    fn say(&self, message: &System) {
+    fn send_system(&self, message: &System) {
         let (kind, payload) = message.encode();
         self.send(&self.frame(kind, &payload, |_| {}));
     }
 
-    fn hear(&self) -> System {
+    fn receive_system(&self) -> System {
         let envelope = self.receive();
         System::decode(envelope.kind, &envelope.payload).unwrap()
     }
 
     /// Returns when the target has handled everything that was sent before.
     fn synchronize(&self) {
-        self.say(&System::Ping(Ping { number: u64::MAX, revision: 0, ticks: 0 }));
+        self.send_system(&System::Ping(Ping { number: u64::MAX, revision: 0, ticks: 0 }));
         loop {
             let envelope = self.receive();
             if envelope.kind == Kind::Pong {
@@ -231,12 +227,11 @@ impl Attacker {
     }
 }
 
-fn greeting(id: &str, incarnation: u64) -> Greeting {
+fn handshake(id: &str, incarnation: u64) -> Greeting {
     Identity::new("zmesh", id.parse().unwrap(), Incarnation(incarnation)).greeting()
 }
 
-/// Inputs 15 and 16: a valid request with any byte of its header flipped, cut at every length, or
-/// with something behind it.
+/// Inputs 15 and 16: a valid request with any header byte flipped, truncated at every length, or with trailing bytes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_envelopes_are_dropped_and_counted() {
     if rerun_in_own_process() {
@@ -254,7 +249,7 @@ async fn damaged_envelopes_are_dropped_and_counted() {
         sent += 2;
     }
     for kind in [0, 10, 15, 20, 255] {
-        // A kind that nobody knows, with a checksum that is right.
+        // An unknown kind with a valid checksum.
         let mut unknown = valid.to_vec();
         unknown[3] = kind;
         unknown[8..12].fill(0);
@@ -263,7 +258,7 @@ async fn damaged_envelopes_are_dropped_and_counted() {
         attacker.send(&unknown);
         sent += 1;
     }
-    // What has something behind it is a frame of several envelopes if it is small, and nothing else.
+    // Trailing bytes are only allowed in a small frame, where they count as further envelopes.
     let longer = [&attacker.request("order", &vec![0; SHARED_BYTES_MAX])[..], b"x"].concat();
     attacker.send(&longer);
     sent += 1;
@@ -274,38 +269,36 @@ async fn damaged_envelopes_are_dropped_and_counted() {
         assert!(target.rejected(reason) > 0, "{reason}");
     }
     assert_eq!(target.rejected("kind"), 5);
-    target.is_well("damaged envelopes").await;
+    target.assert_healthy("damaged envelopes").await;
     attacker.send(&[&valid[..], b"x"].concat());
     assert_eq!(attacker.receive().kind, Kind::Reply);
     attacker.synchronize();
     assert_eq!((target.orders(), target.all_rejected()), (1, sent + 1), "the rest is dropped");
 }
 
-/// Input 10: another node's routing id. Whoever comes second under it is not read, and whoever has
-/// it goes on.
+/// Input 10: another node's routing id. A second connection with that id is ignored, and the first one keeps working.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routing_id_of_a_peer_gives_nobody_its_place() {
+async fn routing_id_of_a_peer_cannot_be_hijacked() {
     if rerun_in_own_process() {
         return;
     }
     let target = Target::start().await;
     let victim = Attacker::join(&target, "victim", 666);
     let thief = Attacker::named(&target, &RoutingId::new(Incarnation(666), 1).0, Incarnation(667));
-    thief.say(&System::Hello(greeting("thief", 667)));
-    thief.say(&System::Goodbye);
+    thief.send_system(&System::Hello(handshake("thief", 667)));
+    thief.send_system(&System::Goodbye);
     thief.send(&thief.request("order", &packed(&order())));
     victim.synchronize();
-    target.is_well("a routing id was taken").await;
+    target.assert_healthy("a routing id was taken").await;
     let names: Vec<_> = target.node.peers().iter().map(|peer| peer.node.to_string()).collect();
     assert!(names.contains(&"victim".to_owned()) && !names.contains(&"thief".to_owned()));
     assert_eq!(target.orders(), 0);
     victim.send(&victim.request("order", &packed(&order())));
-    assert_eq!(victim.receive().kind, Kind::Reply, "the answer goes to whoever asked");
+    assert_eq!(victim.receive().kind, Kind::Reply, "the reply reaches the requester");
     assert_eq!(target.orders(), 1);
 }
 
-/// Inputs 17 to 23: payloads that would cost a careless decoder its stack or its memory, or that
-/// are not what the handler takes. Each is refused by name.
+/// Inputs 17 to 23: payloads that would exhaust the stack or memory of a naive decoder, or that do not match the handler's type. Each is refused with an error code.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_payloads_are_refused_before_the_handler() {
     if rerun_in_own_process() {
@@ -334,7 +327,7 @@ async fn bad_payloads_are_refused_before_the_handler() {
         ("21 trailing bytes", [packed(&order()), vec![0]].concat()),
         ("22 text that is not UTF-8", not_utf8),
         ("22 name with NUL", packed(&("a\0b", "tea", 3, leaf))),
-        ("22 name that climbs", packed(&("../../etc", "tea", 3, leaf))),
+        ("22 name with path traversal", packed(&("../../etc", "tea", 3, leaf))),
         ("23 NaN", packed(&("ada", "tea", f64::NAN, leaf))),
         ("23 smallest integer", packed(&("ada", "tea", i64::MIN, leaf))),
         ("23 largest integer", packed(&("ada", "tea", u64::MAX, leaf))),
@@ -346,7 +339,7 @@ async fn bad_payloads_are_refused_before_the_handler() {
         let answer = attacker.receive();
         let code = ErrorCode::from_number(answer.code);
         assert_eq!((answer.kind, code), (Kind::Error, ErrorCode::InvalidPayload), "{what}");
-        target.is_well(what).await;
+        target.assert_healthy(what).await;
     }
     let raw = attacker.frame(Kind::Request, b"raw", |outgoing| {
         (outgoing.subject, outgoing.request) = ("order", RequestId(8));
@@ -358,15 +351,15 @@ async fn bad_payloads_are_refused_before_the_handler() {
     attacker.send(&attacker.request("order", &packed(&order())));
     assert_eq!(attacker.receive().kind, Kind::Reply);
     assert_eq!(target.orders(), 1);
-    // A message over the limit ends the connection, and costs nobody else anything.
+    // An oversized message closes the connection and affects no other peer.
     attacker.send(&attacker.request("order", &vec![0xc0; 16 << 20]));
-    target.is_well("a message over the limit").await;
+    target.assert_healthy("a message over the limit").await;
     assert_eq!(target.orders(), 1);
 }
 
-/// Input 24: replies that nobody asked for, twice, and too late.
+/// Input 24: unsolicited, duplicate and late replies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replies_count_once_and_only_for_what_was_asked() {
+async fn unsolicited_duplicate_and_late_replies_are_ignored() {
     if rerun_in_own_process() {
         return;
     }
@@ -388,7 +381,7 @@ async fn replies_count_once_and_only_for_what_was_asked() {
     assert_eq!((request.kind, request.from), (Kind::Request, attacker.target));
     reply(request.request, b"\x07");
     reply(request.request, b"\x08");
-    assert_eq!(asked.await.unwrap(), Ok(7), "the first counts");
+    assert_eq!(asked.await.unwrap(), Ok(7), "the first reply wins");
     attacker.synchronize();
     assert_eq!(target.node.status().counters.late_replies, 4);
     let short = Duration::from_millis(10);
@@ -397,67 +390,66 @@ async fn replies_count_once_and_only_for_what_was_asked() {
     reply(attacker.receive().request, b"\x09");
     attacker.synchronize();
     assert_eq!(target.node.status().counters.late_replies, 5);
-    target.is_well("replies").await;
+    target.assert_healthy("replies").await;
 }
 
-/// Inputs 25 to 27 and 31: nobody is anybody before the handshake, and a name is taken once.
+/// Inputs 25 to 27 and 31: a peer has no identity before the handshake, and names are unique.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_who_has_joined_is_served() {
+async fn only_joined_peers_are_served() {
     if rerun_in_own_process() {
         return;
     }
     let target = Target::start().await;
-    let stranger = Attacker::connect(&target, 667);
-    stranger.send(&stranger.request("order", &packed(&order())));
-    let answer = stranger.receive();
+    let unjoined = Attacker::connect(&target, 667);
+    unjoined.send(&unjoined.request("order", &packed(&order())));
+    let answer = unjoined.receive();
     let code = ErrorCode::from_number(answer.code);
     assert_eq!((answer.kind, code), (Kind::Error, ErrorCode::ProtocolNotReady));
-    assert_eq!(stranger.hear(), System::HelloAgain);
-    let tick = stranger.frame(Kind::Tick, &packed(&order()), |out| out.subject = "order");
-    stranger.send(&tick);
-    // Another's name, the target's own, another cluster, another version.
+    assert_eq!(unjoined.receive_system(), System::HelloAgain);
+    let tick = unjoined.frame(Kind::Tick, &packed(&order()), |out| out.subject = "order");
+    unjoined.send(&tick);
+    // Another peer's name, the target's name, a wrong cluster, a wrong version.
     let own = target.node.incarnation().0;
     for (hello, reason) in [
-        (greeting("peer", 667), RefuseReason::DuplicateId),
-        (greeting("target", 667), RefuseReason::DuplicateId),
-        (Greeting { cluster: "other".into(), ..greeting("x", 667) }, RefuseReason::Cluster),
-        (Greeting { version: 255, ..greeting("x", 667) }, RefuseReason::Version),
+        (handshake("peer", 667), RefuseReason::DuplicateId),
+        (handshake("target", 667), RefuseReason::DuplicateId),
+        (Greeting { cluster: "other".into(), ..handshake("x", 667) }, RefuseReason::Cluster),
+        (Greeting { version: 255, ..handshake("x", 667) }, RefuseReason::Version),
     ] {
-        stranger.say(&System::Hello(hello));
-        let System::Refuse(refusal) = stranger.hear() else { panic!("{reason:?}") };
+        unjoined.send_system(&System::Hello(hello));
+        let System::Refuse(refusal) = unjoined.receive_system() else { panic!("{reason:?}") };
         assert_eq!(refusal.reason, reason);
     }
     let itself = Attacker::connect(&target, own);
-    itself.say(&System::Hello(greeting("target", own)));
-    let System::Refuse(refusal) = itself.hear() else { panic!("its own incarnation") };
+    itself.send_system(&System::Hello(handshake("target", own)));
+    let System::Refuse(refusal) = itself.receive_system() else { panic!("its own incarnation") };
     assert_eq!(refusal.reason, RefuseReason::Itself);
     assert_eq!(target.rejected("not_joined"), 2);
     assert_eq!(target.orders(), 0);
 
-    // Twice the same greeting is once the same peer.
+    // A repeated handshake does not add a second peer.
     let member = Attacker::join(&target, "member", 668);
-    member.say(&System::Hello(greeting("member", 668)));
-    assert!(matches!(member.hear(), System::Welcome(_)));
+    member.send_system(&System::Hello(handshake("member", 668)));
+    assert!(matches!(member.receive_system(), System::Welcome(_)));
     assert_eq!(target.node.peers().len(), 2);
     let captured = member.request("order", &packed(&order()));
     member.send(&captured);
     assert_eq!(member.receive().kind, Kind::Reply);
     assert_eq!(target.orders(), 1);
-    // What was captured is worth nothing on another connection, joined or not.
-    stranger.send(&captured);
-    assert_eq!(stranger.receive().kind, Kind::Error);
+    // A captured request cannot be replayed on another connection, joined or not.
+    unjoined.send(&captured);
+    assert_eq!(unjoined.receive().kind, Kind::Error);
     let other = Attacker::join(&target, "other", 669);
     other.send(&captured);
     let answer = other.receive();
     let code = ErrorCode::from_number(answer.code);
     assert_eq!((answer.kind, code), (Kind::Error, ErrorCode::ProtocolNotReady));
     assert_eq!(target.orders(), 1);
-    // On the same connection it is one more request: the mesh promises at most once for each
-    // sending, and leaves repetition to those who number their requests (`replica` does).
+    // On the same connection a replay is a new request: the mesh guarantees at-most-once delivery per send, and leaves deduplication to callers that number their requests, as `replica` does.
     member.send(&captured);
     assert_eq!(member.receive().kind, Kind::Reply);
     assert_eq!(target.orders(), 2);
-    target.is_well("handshakes").await;
+    target.assert_healthy("handshakes").await;
 }
 
 /// System messages over their limits, or from the wrong side, change nothing.
@@ -473,35 +465,35 @@ async fn system_messages_beyond_their_limits_are_dropped() {
         incarnation: Incarnation(1),
         address: "tcp://127.0.0.1:9".parse().unwrap(),
     };
-    attacker.say(&System::Peers(KnownPeers { peers: vec![known.clone(); 20_000] }));
+    attacker.send_system(&System::Peers(KnownPeers { peers: vec![known.clone(); 20_000] }));
     let labels = |count: usize, bytes: usize| -> Labels {
         (0..count).map(|number| (number.to_string(), "x".repeat(bytes))).collect()
     };
     for (revision, labels) in [(1, labels(65, 1)), (2, labels(1, 257)), (3, labels(60_000, 1))] {
-        attacker.say(&System::Labels(LabelsUpdate { revision, labels }));
+        attacker.send_system(&System::Labels(LabelsUpdate { revision, labels }));
     }
     attacker.synchronize();
     assert_eq!(target.rejected("system_payload"), 4);
-    // What only a server says.
-    attacker.say(&System::Welcome(greeting("x", 666)));
-    attacker.say(&System::HelloAgain);
-    attacker.say(&System::Pong(Ping { number: 1, revision: 0, ticks: 0 }));
-    // Goodbye in another's name.
+    // Messages that only a listener may send.
+    attacker.send_system(&System::Welcome(handshake("x", 666)));
+    attacker.send_system(&System::HelloAgain);
+    attacker.send_system(&System::Pong(Ping { number: 1, revision: 0, ticks: 0 }));
+    // A goodbye on behalf of another peer.
     let goodbye = attacker.frame(Kind::Goodbye, b"", |out| out.from = target.peer.incarnation());
     attacker.send(&goodbye);
     attacker.synchronize();
-    assert_eq!(target.node.peers().len(), 2, "nobody joined, nobody left");
+    assert_eq!(target.node.peers().len(), 2, "no peer joined or left");
     let labels = Labels::from([("color".to_owned(), "red".to_owned())]);
-    attacker.say(&System::Labels(LabelsUpdate { revision: 1, labels }));
+    attacker.send_system(&System::Labels(LabelsUpdate { revision: 1, labels }));
     attacker.synchronize();
     let red = Filter::label("color", "red");
     target.node.wait_for_peers(&red, 1, DEADLINE).await.unwrap();
-    target.is_well("system messages").await;
+    target.assert_healthy("system messages").await;
 }
 
 /// Input 32: ten thousand requests for large replies, none of which is read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requester_that_does_not_read_is_cut_short_alone() {
+async fn requester_that_does_not_read_loses_only_its_own_replies() {
     if rerun_in_own_process() {
         return;
     }
@@ -514,7 +506,7 @@ async fn requester_that_does_not_read_is_cut_short_alone() {
     for number in 0..10_000 {
         attacker.send(&request);
         if number % 1_000 == 0 {
-            target.is_well("a thousand unread replies").await;
+            target.assert_healthy("a thousand unread replies").await;
         }
     }
     let received = || target.node.status().counters.received;
@@ -524,17 +516,17 @@ async fn requester_that_does_not_read_is_cut_short_alone() {
         }
     })
     .await
-    .expect("all requests are taken in");
-    target.is_well("ten thousand unread replies").await;
-    // Some thousands fit into the sockets; the rest had nowhere to go.
+    .expect("all requests are received");
+    target.assert_healthy("ten thousand unread replies").await;
+    // A few thousand replies fit into the socket buffers; the rest are dropped.
     assert!(target.node.status().counters.replies_dropped_full > 1_000);
     let waiting = target.node.peers().iter().map(|peer| peer.queued).max();
     assert!(waiting <= Some(100), "{waiting:?}");
 }
 
-/// The wire garbage of the transport's own test, in brief: the node above it is as unmoved.
+/// A subset of the garbage from the transport's test: the node on top is unaffected too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_node_reaches_nothing() {
+async fn non_protocol_traffic_reaches_no_handler() {
     if rerun_in_own_process() {
         return;
     }
@@ -562,12 +554,12 @@ async fn what_is_no_node_reaches_nothing() {
             let _ = stream.read(&mut [0; 64]);
             silent.push(stream);
         }
-        target.is_well(what).await;
+        target.assert_healthy(what).await;
     }
-    // Through the library: names of another shape, and other numbers of frames.
+    // Through libzmq: a malformed routing id, and wrong frame counts.
     let failed = target.node.status().transport.handshakes_failed;
     let foreign = Attacker::named(&target, b"somebody", Incarnation(666));
-    foreign.say(&System::Hello(self::greeting("x", 666)));
+    foreign.send_system(&System::Hello(handshake("x", 666)));
     let attacker = Attacker::join(&target, "attacker", 667);
     let valid = attacker.request("order", &packed(&order()));
     for frames in [2, 3, 50] {
@@ -575,7 +567,7 @@ async fn what_is_no_node_reaches_nothing() {
     }
     attacker.send(b"");
     attacker.synchronize();
-    // A transport that sees names in the handshake ends that; another drops what comes by them.
+    // A transport that sees routing ids during the handshake fails it; others drop the messages.
     let dropped = || {
         let transport = target.node.status().transport;
         transport.dropped_malformed + (transport.handshakes_failed - failed).min(1)
@@ -586,12 +578,12 @@ async fn what_is_no_node_reaches_nothing() {
         }
     })
     .await
-    .expect("three messages of many frames and a foreign name are counted");
+    .expect("three multipart messages and a malformed routing id are counted");
     assert_eq!(target.rejected("not_an_envelope"), 1, "the empty frame");
     assert_eq!(target.orders(), 0);
     assert_eq!(target.node.peers().len(), 2);
     attacker.send(&valid);
     assert_eq!(attacker.receive().kind, Kind::Reply);
     assert_eq!(target.orders(), 1);
-    target.is_well("garbage").await;
+    target.assert_healthy("garbage").await;
 }

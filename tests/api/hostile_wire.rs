@@ -1,8 +1,6 @@
-//! Strangers at the listener: whatever a TCP client sends, the node serves its peers, hands nothing
-//! up that is not a routing id of our shape and one body, and does not grow.
+//! Unauthenticated clients against the listener. Whatever a TCP client sends, the transport serves its peers, delivers only messages with a well-formed routing id and one body, and uses bounded memory.
 //!
-//! All in one test, since memory is a property of the process. ZMTP's greeting and commands are
-//! written out here, as no library would send them wrong.
+//! The attacks share one test because memory is measured per process. ZMTP's greeting and commands are encoded by hand, since no library would send malformed ones.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -15,12 +13,11 @@ use zmesh::transport::{Event, LinkId, Options, Route, RoutingId, Transport};
 use zmesh::{Address, Incarnation};
 use zmesh_testkit::rerun_in_own_process;
 
-/// What never takes so long unless it is broken.
+/// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// How long an attacker waits to be thrown out; libzmq's handshake limit is three seconds.
-const PATIENCE: Duration = Duration::from_millis(20);
-/// By how much the process may grow over all attacks: what 300 half-open connections and the
-/// allocator keep, far from any of the sizes that attackers claim or send.
+/// How long an attacker waits to be disconnected; libzmq's handshake timeout is three seconds.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
+/// Allowed memory growth over all attacks. It covers 300 half-open connections and allocator overhead, and is far below the sizes that attackers claim or send.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 
 /// A listener under attack, and the number of its next legitimate peer.
@@ -28,7 +25,7 @@ struct Target {
     listener: ZmqTransport,
     address: Address,
     peers: u64,
-    /// Messages handed up that came from no legitimate peer.
+    /// Delivered messages that did not come from a legitimate peer.
     foreign: Vec<(RoutingId, Bytes)>,
 }
 
@@ -45,30 +42,30 @@ impl Target {
         TcpStream::connect((host.as_str(), *port)).await.unwrap()
     }
 
-    /// Passes ZMTP's handshake under `routing_id`.
+    /// Completes the ZMTP handshake with `routing_id`.
     ///
-    /// Whoever sends a message before the listener's READY fails the handshake.
-    async fn shake_hands(&self, routing_id: &[u8]) -> TcpStream {
+    /// Waits for the listener's READY, because sending a message earlier fails the handshake.
+    async fn handshake(&self, routing_id: &[u8]) -> TcpStream {
         let mut stream = self.connect().await;
         stream.write_all(&greeting("NULL")).await.unwrap();
         stream.write_all(&ready("DEALER", routing_id)).await.unwrap();
         let mut answer = Vec::new();
         while !answer.windows(6).any(|bytes| bytes == b"ROUTER") {
             let read = tokio::time::timeout(DEADLINE, stream.read_buf(&mut answer)).await;
-            assert_ne!(read.expect("an answer").unwrap(), 0, "thrown out of the handshake");
+            assert_ne!(read.expect("an answer").unwrap(), 0, "disconnected during the handshake");
         }
         stream
     }
 
-    /// Sends `bytes` and waits a little, or until the connection is closed.
-    async fn throw(mut stream: TcpStream, bytes: &[u8]) {
-        // The listener may close at any byte, which is an error of the attacker's alone.
+    /// Sends `bytes` and waits briefly for the connection to close.
+    async fn attack(mut stream: TcpStream, bytes: &[u8]) {
+        // The listener may close the connection at any byte, so write errors are expected.
         let _ = tokio::time::timeout(DEADLINE, stream.write_all(bytes)).await;
-        let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     }
 
-    /// A peer dials, asks and is answered.
-    async fn serves(&mut self, after: &str) {
+    /// Asserts that a new peer can connect and complete a round trip.
+    async fn assert_serves(&mut self, after: &str) {
         self.peers += 1;
         let id = RoutingId::new(Incarnation(1), self.peers);
         let link = LinkId(1);
@@ -105,7 +102,7 @@ impl Target {
     }
 }
 
-/// The greeting of ZMTP 3.0 with a mechanism.
+/// Returns the ZMTP 3.0 greeting for `mechanism`.
 fn greeting(mechanism: &str) -> Vec<u8> {
     let mut bytes = vec![0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0x7f, 3, 0];
     bytes.extend_from_slice(mechanism.as_bytes());
@@ -113,7 +110,7 @@ fn greeting(mechanism: &str) -> Vec<u8> {
     bytes
 }
 
-/// The READY command of a socket of the given type, under a routing id.
+/// Returns the READY command for a socket type and routing id.
 fn ready(socket_type: &str, routing_id: &[u8]) -> Vec<u8> {
     let mut body = b"\x05READY".to_vec();
     for (name, value) in [("Socket-Type", socket_type.as_bytes()), ("Identity", routing_id)] {
@@ -133,7 +130,7 @@ fn frame(more: bool, body: &[u8]) -> Vec<u8> {
     [&[u8::from(more), u8::try_from(body.len()).unwrap()], body].concat()
 }
 
-/// The head of a long frame that claims to have so many bytes.
+/// Returns the header of a long frame that claims a length of `bytes`.
 fn long_frame(bytes: u64) -> Vec<u8> {
     [&[2], &bytes.to_be_bytes()[..]].concat()
 }
@@ -153,16 +150,16 @@ fn before_the_handshake(rng: &mut fastrand::Rng) -> Vec<(&'static str, Vec<u8>)>
         ("64 KiB of zeros", vec![0; 1 << 16]),
         ("64 KiB of 0xff", vec![0xff; 1 << 16]),
         ("a greeting with an unknown mechanism", greeting("EVIL")),
-        ("a greeting with a mechanism that is off", greeting("CURVE")),
+        ("a greeting with a disabled mechanism", greeting("CURVE")),
         ("a publisher", [greeting("NULL"), ready("PUB", b"")].concat()),
         ("a socket type that does not exist", [greeting("NULL"), ready("", b"")].concat()),
         (
-            "a READY whose property is longer than it",
+            "a READY whose property length overruns it",
             [greeting("NULL"), b"\x04\x0a\x05READY\x0bSoc".to_vec()].concat(),
         ),
         ("a READY of 1 GiB", [greeting("NULL"), vec![6, 0, 0, 0, 0, 0x40, 0, 0, 0]].concat()),
         // ZMTP 1: a frame's length, its flags, its bytes.
-        ("ZMTP 1 with a routing id of its own", b"\x04\x00abc\x06\x00hello".to_vec()),
+        ("ZMTP 1 with a custom routing id", b"\x04\x00abc\x06\x00hello".to_vec()),
         ("ZMTP 1 with many frames", [&b"\x04\x00abc"[..], &b"\x02\x01x".repeat(50)].concat()),
     ];
     let whole = [greeting("NULL"), ready("DEALER", b"z")].concat();
@@ -171,7 +168,7 @@ fn before_the_handshake(rng: &mut fastrand::Rng) -> Vec<(&'static str, Vec<u8>)>
     inputs
 }
 
-/// What clients that pass ZMTP's handshake and are no nodes send, and under which routing id.
+/// Inputs from clients that complete the ZMTP handshake but are not nodes, with their routing ids.
 fn after_the_handshake() -> Vec<(&'static str, Vec<u8>, Vec<u8>)> {
     let foreign_ids = [
         ("no routing id", vec![]),
@@ -191,11 +188,11 @@ fn after_the_handshake() -> Vec<(&'static str, Vec<u8>, Vec<u8>)> {
         ("a byte too many", [long_frame(too_large), vec![1; 1 << 20], vec![1]].concat()),
         ("reserved flags and half a frame", vec![0xf8, 2, 1]),
         ("an unknown command", b"\x04\x05\x04EVIL".to_vec()),
-        ("a command that is longer than it", b"\x04\x05\xffEVIL".to_vec()),
+        ("a command whose name length overruns it", b"\x04\x05\xffEVIL".to_vec()),
         ("a long ping", [&[4, 255, 4][..], b"PING\x00\x01", &[9; 248]].concat()),
     ];
     let foreign = foreign_ids.map(|(what, id)| (what, id, frame(false, b"hello")));
-    // Every connection under another id, as the listener reads only one of a name.
+    // Use a distinct id per connection, since the listener reads only one connection per id.
     let ours = (1..).map(|number| RoutingId::new(Incarnation(666), number).0.to_vec());
     let ours = bodies.into_iter().zip(ours).map(|((what, body), id)| (what, id, body));
     foreign.into_iter().chain(ours).collect()
@@ -203,48 +200,48 @@ fn after_the_handshake() -> Vec<(&'static str, Vec<u8>, Vec<u8>)> {
 
 /// Wire inputs 1 to 14 of the list of bad inputs; 15 and 16 are about the envelope.
 #[tokio::test]
-async fn strangers_neither_stop_nor_reach_nor_bloat_a_listener() {
+async fn malformed_input_neither_stops_nor_passes_nor_bloats_a_listener() {
     // Resident memory and the descriptor limit are process-wide.
     if rerun_in_own_process() {
         return;
     }
     check_descriptors();
     let mut target = Target::new();
-    target.serves("nothing").await;
+    target.assert_serves("nothing").await;
     let before = resident_bytes();
     let mut rng = fastrand::Rng::with_seed(1);
 
     for (what, bytes) in before_the_handshake(&mut rng) {
-        Target::throw(target.connect().await, &bytes).await;
+        Target::attack(target.connect().await, &bytes).await;
         if what != "1 KiB of random bytes" {
-            target.serves(what).await;
+            target.assert_serves(what).await;
         }
     }
-    target.serves("random bytes").await;
+    target.assert_serves("random bytes").await;
     for (what, id, bytes) in after_the_handshake() {
-        Target::throw(target.shake_hands(&id).await, &bytes).await;
-        target.serves(what).await;
+        Target::attack(target.handshake(&id).await, &bytes).await;
+        target.assert_serves(what).await;
     }
-    assert_eq!(target.foreign, [], "handed up");
+    assert_eq!(target.foreign, [], "foreign messages were delivered");
 
-    // 200 claims of 1 GiB each, all open at once.
+    // 200 concurrent connections that each claim a 1 GiB frame.
     let id = RoutingId::new(Incarnation(667), 1).0;
     let mut open = Vec::new();
     for _ in 0..200 {
-        let mut stream = target.shake_hands(&id).await;
+        let mut stream = target.handshake(&id).await;
         let bytes = [long_frame(1 << 30), vec![1; 1_024]].concat();
         stream.write_all(&bytes).await.unwrap();
         open.push(stream);
     }
-    target.serves("claims of 1 GiB").await;
+    target.assert_serves("claims of 1 GiB").await;
 
-    // 300 connections that say nothing after the greeting.
+    // 300 connections that stay silent after the ZMTP greeting.
     for _ in 0..300 {
         let mut stream = target.connect().await;
         stream.write_all(&greeting("NULL")).await.unwrap();
         open.push(stream);
     }
-    target.serves("silence").await;
+    target.assert_serves("silence").await;
     let grown = resident_bytes().saturating_sub(before);
     assert!(grown < GROWTH_BYTES_MAX, "grew by {grown} bytes");
     drop(open);
@@ -255,26 +252,25 @@ async fn strangers_neither_stop_nor_reach_nor_bloat_a_listener() {
     assert!(counters.accepted >= 700, "{counters:?}");
 }
 
-/// libzmq keeps the frames of a message until the last has come, and no limit covers that. Once it
-/// hands them over, they cost time in small pieces and nothing stays.
+/// libzmq buffers the frames of a message until the last one arrives, and no limit applies to that. Once it delivers them, they are discarded in small batches and no memory is retained.
 #[tokio::test]
-async fn message_of_many_frames_is_dropped_without_holding_up_others() {
+async fn message_of_many_frames_is_dropped_without_blocking_others() {
     let mut target = Target::new();
     let frames = 100_000;
     let id = RoutingId::new(Incarnation(668), 1).0;
     let bomb = [frame(true, b"").repeat(frames), frame(false, b"end")].concat();
-    let mut stream = target.shake_hands(&id).await;
+    let mut stream = target.handshake(&id).await;
     stream.write_all(&bomb).await.unwrap();
     let dropped = async {
         while target.listener.counters().dropped_malformed == 0 {
-            target.serves("many frames").await;
+            target.assert_serves("many frames").await;
         }
     };
     tokio::time::timeout(DEADLINE, dropped).await.expect("the message is dropped");
-    // The connection itself is fine, and so is a message of one frame.
+    // The connection still works, and a single-frame message is delivered.
     stream.write_all(&frame(false, b"hello")).await.unwrap();
     while target.foreign.is_empty() {
-        target.serves("many frames").await;
+        target.assert_serves("many frames").await;
     }
     assert_eq!(target.foreign, [(RoutingId(id), Bytes::from_static(b"hello"))]);
     assert_eq!(target.listener.counters().dropped_malformed, 1);

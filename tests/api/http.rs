@@ -1,4 +1,4 @@
-//! A node over HTTP, as `curl`, Prometheus, Kubernetes and browsers use it.
+//! The HTTP gateway, as `curl`, Prometheus, Kubernetes and browsers use it.
 #![cfg(all(feature = "cli", feature = "http"))]
 
 use std::collections::BTreeSet;
@@ -36,15 +36,15 @@ struct Served {
     nodes: [Node; 2],
 }
 
-/// What came back.
+/// An HTTP response.
 #[derive(Debug)]
-struct Answer {
+struct Response {
     status: u16,
     head: String,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
@@ -63,7 +63,7 @@ async fn never(_from: Peer, _nothing: ()) -> Result<(), HandlerError> {
     std::future::pending().await
 }
 
-async fn told(from: Peer, _nothing: ()) -> Result<Headers, HandlerError> {
+async fn echo_headers(from: Peer, _nothing: ()) -> Result<Headers, HandlerError> {
     Ok(from.headers().clone())
 }
 
@@ -103,7 +103,7 @@ async fn serve(tokens: Option<&str>) -> Served {
     adder.on_request("math.sum", sum).unwrap();
     adder.on_request("never", never).unwrap();
     adder.on_request("refuse", refuse).unwrap();
-    adder.on_request("told", told).unwrap();
+    adder.on_request("told", echo_headers).unwrap();
     node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
     let token_file = tokens.map(|tokens| {
         let path = dir.path().join("tokens");
@@ -124,7 +124,7 @@ fn open(address: SocketAddr, head: &str, body: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(head.as_bytes()).unwrap();
-    // A body that is refused is not read to its end.
+    // The server does not read a refused body to its end.
     let _refused = stream.write_all(body);
     stream
 }
@@ -139,45 +139,45 @@ fn head(method: &str, path: &str, headers: &[(&str, &str)], length: usize) -> St
     )
 }
 
-/// Sends a request on a connection of its own.
-async fn ask(
+/// Sends a request on a new connection.
+async fn request(
     served: &Served,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Answer {
-    ask_at(served.address, method, path, headers, body).await
+) -> Response {
+    request_at(served.address, method, path, headers, body).await
 }
 
-/// As [`ask`], at another gateway.
-async fn ask_at(
+/// Like [`request`], but for the gateway at `address`.
+async fn request_at(
     address: SocketAddr,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Answer {
+) -> Response {
     let (head, body) = (head(method, path, headers, body.len()), body.to_vec());
     let asked = tokio::task::spawn_blocking(move || {
         let mut stream = open(address, &head, &body);
         let mut all = Vec::new();
-        // Whoever closes early may also reset the connection, after the answer.
+        // A server that closes early may reset the connection after the response.
         let _reset = stream.read_to_end(&mut all);
         let end = all.windows(4).position(|it| it == b"\r\n\r\n");
-        let end = end.unwrap_or_else(|| panic!("no answer: {:?}", String::from_utf8_lossy(&all)));
+        let end = end.unwrap_or_else(|| panic!("no response: {:?}", String::from_utf8_lossy(&all)));
         let head = String::from_utf8(all[..end].to_vec()).unwrap();
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Answer { status, head, body: all[end + 4..].to_vec() }
+        Response { status, head, body: all[end + 4..].to_vec() }
     });
     asked.await.unwrap()
 }
 
-async fn get(served: &Served, path: &str) -> Answer {
-    ask(served, "GET", path, &[], b"").await
+async fn get(served: &Served, path: &str) -> Response {
+    request(served, "GET", path, &[], b"").await
 }
 
-/// Reads events until there are so many; each is its id, if it has one, and its data.
+/// Reads `count` server-sent events and returns the id, if any, and the data of each.
 async fn events(
     served: &Served,
     path: &str,
@@ -212,13 +212,13 @@ async fn events(
 async fn keys_are_bytes_with_a_revision() {
     let served = serve(None).await;
     let value = [0, 255, b'<'];
-    let put = ask(&served, "PUT", "/v1/keys/a%2Fb%ff", &[("If-None-Match", "*")], &value).await;
+    let put = request(&served, "PUT", "/v1/keys/a%2Fb%ff", &[("If-None-Match", "*")], &value).await;
     assert_eq!(put.status, 200, "{put:?}");
     let tag = put.header("etag").unwrap().to_owned();
     assert_eq!(tag, format!("\"{}\"", put.json()["revision"]));
 
     let bytes = [("Accept", "application/octet-stream")];
-    let found = ask(&served, "GET", "/v1/keys/a/b%FF", &bytes, b"").await;
+    let found = request(&served, "GET", "/v1/keys/a/b%FF", &bytes, b"").await;
     assert_eq!(
         (found.status, found.body.as_slice(), found.header("etag")),
         (200, &value[..], Some(&*tag))
@@ -228,7 +228,7 @@ async fn keys_are_bytes_with_a_revision() {
     let fields =
         ["key", "key_encoding", "value", "encoding", "version"].map(|name| found[name].clone());
     assert_eq!(json!(fields), expected);
-    let known = ask(&served, "GET", "/v1/keys/a/b%FF", &[("If-None-Match", &tag)], b"").await;
+    let known = request(&served, "GET", "/v1/keys/a/b%FF", &[("If-None-Match", &tag)], b"").await;
     assert_eq!((known.status, known.body.len()), (304, 0));
 
     for (method, header, tag, status) in [
@@ -240,7 +240,7 @@ async fn keys_are_bytes_with_a_revision() {
         ("DELETE", "If-Match", "*", 200),
         ("DELETE", "If-Match", "*", 412),
     ] {
-        let answer = ask(&served, method, "/v1/keys/a/b%FF", &[(header, tag)], b"new").await;
+        let answer = request(&served, method, "/v1/keys/a/b%FF", &[(header, tag)], b"new").await;
         assert_eq!(answer.status, status, "{method} {header} {tag}: {answer:?}");
         if status >= 400 {
             assert_eq!(answer.json()["effect"], "none");
@@ -251,28 +251,28 @@ async fn keys_are_bytes_with_a_revision() {
 }
 
 #[tokio::test]
-async fn keys_end_with_their_time() {
+async fn keys_expire_after_their_ttl() {
     let served = serve(None).await;
-    assert_eq!(ask(&served, "PUT", "/v1/keys/short?ttl=1s", &[], b"x").await.status, 200);
+    assert_eq!(request(&served, "PUT", "/v1/keys/short?ttl=1s", &[], b"x").await.status, 200);
     assert!(get(&served, "/v1/keys/short").await.json()["lease"].is_u64());
     let changes = events(&served, "/v1/keys/short?after=1", None, 2).await;
     assert_eq!((&changes[0].1["event"], &changes[1].1["event"]), (&json!("set"), &json!("clear")));
     assert_eq!(get(&served, "/v1/keys/short").await.status, 404);
 }
 
-/// Pages together are the whole list, whatever is written in between.
+/// The pages add up to the full list, regardless of concurrent writes.
 #[tokio::test]
-async fn lists_come_in_pages_of_one_revision() {
+async fn list_pages_share_one_revision() {
     let served = serve(None).await;
     for at in 0..7 {
-        ask(&served, "PUT", &format!("/v1/keys/p%20{at}"), &[], b"x").await;
+        request(&served, "PUT", &format!("/v1/keys/p%20{at}"), &[], b"x").await;
     }
-    ask(&served, "PUT", "/v1/keys/other", &[], b"x").await;
+    request(&served, "PUT", "/v1/keys/other", &[], b"x").await;
     let (mut next, mut keys) = ("/v1/keys?prefix=p+&limit=3".to_owned(), Vec::new());
     loop {
         let page = get(&served, &next).await.json();
         keys.extend(page["keys"].as_array().unwrap().iter().map(|it| it["key"].clone()));
-        ask(&served, "PUT", "/v1/keys/p%206x", &[], b"late").await;
+        request(&served, "PUT", "/v1/keys/p%206x", &[], b"late").await;
         match page["next"].as_str() {
             Some(path) => path.clone_into(&mut next),
             None => break,
@@ -282,17 +282,17 @@ async fn lists_come_in_pages_of_one_revision() {
     assert_eq!(keys, expected);
 }
 
-/// A client that was cut off anywhere has seen every change in the end, in order.
+/// A client that is disconnected at any point eventually sees every change, in order.
 #[tokio::test]
-async fn watches_go_on_after_a_cut() {
+async fn watches_resume_after_a_disconnect() {
     let served = serve(None).await;
-    let first = ask(&served, "PUT", "/v1/keys/w/0", &[], b"0").await.json()["revision"].clone();
+    let first = request(&served, "PUT", "/v1/keys/w/0", &[], b"0").await.json()["revision"].clone();
     for at in 1..4 {
         let both = format!(
             r#"{{"then": [{{"set": "w/{at}a", "value": "x"}}, {{"set": "w/{at}b", "value": "x"}}]}}"#
         );
         assert_eq!(
-            ask(&served, "POST", "/v1/transactions", &[], both.as_bytes()).await.status,
+            request(&served, "POST", "/v1/transactions", &[], both.as_bytes()).await.status,
             200
         );
     }
@@ -300,7 +300,7 @@ async fn watches_go_on_after_a_cut() {
     let key = |(_, data): &(_, Value)| data["key"].as_str().unwrap().to_owned();
     for cut in 1..6 {
         let seen = events(&served, &path, None, cut).await;
-        // As a browser does it: the last id that came, with or after what was seen.
+        // Like a browser, resume from the last id received.
         let last = seen.iter().filter_map(|(id, _)| id.clone()).next_back();
         let last = last.unwrap_or_else(|| first.to_string());
         let rest = events(&served, &path, Some(&last), 6 - cut).await;
@@ -309,7 +309,7 @@ async fn watches_go_on_after_a_cut() {
         assert_eq!(all.len(), if repeated { 5 } else { 6 }, "cut after {cut}: {seen:?} {rest:?}");
     }
     let accept = [("Accept", "text/event-stream"), ("Last-Event-ID", "99999999")];
-    let ahead = ask(&served, "GET", "/v1/keys?prefix=w/", &accept, b"").await;
+    let ahead = request(&served, "GET", "/v1/keys?prefix=w/", &accept, b"").await;
     assert_eq!((ahead.status, &ahead.json()["code"]), (503, &json!("BEHIND")));
 }
 
@@ -320,11 +320,11 @@ async fn records_are_appended_read_and_followed() {
     assert_eq!(get(&served, records).await.status, 404);
     let json_type = [("Content-Type", "application/json")];
     let batch = br#"[{"value": "b", "key": "k"}, {"value": "/w==", "encoding": "base64"}]"#;
-    let one = ask(&served, "POST", records, &[], b"a").await;
+    let one = request(&served, "POST", records, &[], b"a").await;
     assert_eq!((one.status, one.json()), (201, json!({ "first": 0, "count": 1, "end": 1 })));
-    let two = ask(&served, "POST", records, &json_type, batch).await;
+    let two = request(&served, "POST", records, &json_type, batch).await;
     assert_eq!(two.json(), json!({ "first": 1, "count": 2, "end": 3 }));
-    let late = ask(&served, "POST", &format!("{records}?at=1"), &[], b"c").await;
+    let late = request(&served, "POST", &format!("{records}?at=1"), &[], b"c").await;
     assert_eq!((late.status, &late.json()["code"]), (409, &json!("OFFSET_MISMATCH")));
 
     let page = get(&served, &format!("{records}?limit=2")).await.json();
@@ -337,7 +337,7 @@ async fn records_are_appended_read_and_followed() {
 
     let tenant = [("Zmesh-Header-Tenant", "a"), json_type[0]];
     let both = br#"[{"value": "d"}, {"value": "e", "headers": {"tenant": "b"}}]"#;
-    assert_eq!(ask(&served, "POST", "/v1/topics/u/records", &tenant, both).await.status, 201);
+    assert_eq!(request(&served, "POST", "/v1/topics/u/records", &tenant, both).await.status, 201);
     let page = get(&served, "/v1/topics/u/records").await.json();
     let tenants = [0, 1].map(|at: usize| page["records"][at]["headers"]["tenant"].clone());
     assert_eq!(tenants, ["a", "b"]);
@@ -352,17 +352,17 @@ async fn records_are_appended_read_and_followed() {
 }
 
 #[tokio::test]
-async fn requests_say_what_became_of_them() {
+async fn requests_report_their_outcome() {
     let served = serve(None).await;
-    let reply = ask(&served, "POST", "/v1/requests/math.sum?to=adder", &[], b"[1,2]").await;
+    let reply = request(&served, "POST", "/v1/requests/math.sum?to=adder", &[], b"[1,2]").await;
     assert_eq!(
         (reply.status, reply.json(), reply.header("zmesh-node")),
         (200, json!(3), Some("adder"))
     );
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let headers = [("Traceparent", trace), ("Zmesh-Header-Tenant", "a"), ("Cookie", "secret")];
-    let told = ask(&served, "POST", "/v1/requests/told?to=adder", &headers, b"").await.json();
-    assert_eq!(told, json!({ "tenant": "a", "traceparent": trace }));
+    let echoed = request(&served, "POST", "/v1/requests/told?to=adder", &headers, b"").await.json();
+    assert_eq!(echoed, json!({ "tenant": "a", "traceparent": trace }));
     for (path, status, code, effect) in [
         ("math.sum?to=nobody", 404, "NODE_NOT_FOUND", "none"),
         ("math.sum?any=role=art", 404, "NO_NODES_MATCH_FILTER", "none"),
@@ -372,7 +372,7 @@ async fn requests_say_what_became_of_them() {
         ("_mesh.status?to=adder", 400, "INVALID_SUBJECT", "none"),
         ("math.sum", 400, "INVALID_PAYLOAD", "none"),
     ] {
-        let answer = ask(&served, "POST", &format!("/v1/requests/{path}"), &[], b"").await;
+        let answer = request(&served, "POST", &format!("/v1/requests/{path}"), &[], b"").await;
         let problem = answer.json();
         let found = (answer.status, &problem["code"], &problem["effect"]);
         assert_eq!(found, (status, &json!(code), &json!(effect)), "{path}: {problem}");
@@ -380,23 +380,26 @@ async fn requests_say_what_became_of_them() {
     }
 }
 
-/// What is refused has a status, and whoever sends too much is not read to the end.
+/// Refused requests get a specific status, and oversized ones are not read to the end.
 #[tokio::test]
 async fn limits_have_a_clear_status() {
     let served = serve(None).await;
     let large = vec![b'x'; (16 << 20) + 1];
-    assert_eq!(ask(&served, "PUT", "/v1/keys/a", &[], &large).await.status, 413);
+    assert_eq!(request(&served, "PUT", "/v1/keys/a", &[], &large).await.status, 413);
     for bytes in [33 << 10, 1 << 20] {
         let long = "x".repeat(bytes);
-        assert_eq!(ask(&served, "GET", "/v1/keys", &[("X-Long", &long)], b"").await.status, 431);
+        assert_eq!(
+            request(&served, "GET", "/v1/keys", &[("X-Long", &long)], b"").await.status,
+            431
+        );
     }
-    assert_eq!(ask(&served, "PATCH", "/v1/keys/a", &[], b"").await.status, 405);
+    assert_eq!(request(&served, "PATCH", "/v1/keys/a", &[], b"").await.status, 405);
     assert_eq!(get(&served, "/v1/keys?limt=1").await.status, 400);
 }
 
-/// A client that has lost an answer sends its request again, perhaps to another node, and it is done once.
+/// A client that lost a response retries, possibly on another node, and the write is applied once.
 #[tokio::test]
-async fn write_with_a_key_is_done_once_whoever_is_asked() {
+async fn write_with_an_idempotency_key_is_applied_once_across_gateways() {
     let served = serve(None).await;
     let other = Gateway::start(&served.nodes[1], None, options(None)).unwrap();
     let addresses = [served.address, other.address()];
@@ -414,12 +417,12 @@ async fn write_with_a_key_is_done_once_whoever_is_asked() {
         let mut answers = BTreeSet::new();
         for (address, key) in addresses.into_iter().cycle().zip([&key, &format!("\"{key}\""), &key])
         {
-            let answer = ask_at(address, method, path, &[("Idempotency-Key", key)], body).await;
+            let answer = request_at(address, method, path, &[("Idempotency-Key", key)], body).await;
             assert_eq!(answer.status, status, "{answer:?}");
             answers.insert(answer.body);
         }
         assert_eq!(answers.len(), 1, "{key}: {answers:?}");
-        let other = ask(&served, method, path, &[("Idempotency-Key", &key)], b"{}").await;
+        let other = request(&served, method, path, &[("Idempotency-Key", &key)], b"{}").await;
         assert_eq!(
             (other.status, &other.json()["code"]),
             (422, &json!("SERIAL_MISMATCH")),
@@ -429,11 +432,11 @@ async fn write_with_a_key_is_done_once_whoever_is_asked() {
     assert_eq!(get(&served, "/v1/keys/n").await.json()["value"], "5");
     assert_eq!(get(&served, record).await.json()["records"].as_array().unwrap().len(), 2);
 
-    // A condition that did not hold is an outcome too.
+    // A failed precondition is remembered too.
     let headers = [("Idempotency-Key", "new"), ("If-None-Match", "*")];
     for _ in 0..2 {
-        assert_eq!(ask(&served, "PUT", "/v1/keys/b", &headers, b"y").await.status, 412);
-        ask(&served, "DELETE", "/v1/keys/b", &[], b"").await;
+        assert_eq!(request(&served, "PUT", "/v1/keys/b", &headers, b"y").await.status, 412);
+        request(&served, "DELETE", "/v1/keys/b", &[], b"").await;
     }
     for (path, headers) in [
         ("/v1/requests/math.sum?any=", &[("Idempotency-Key", "1")][..]),
@@ -441,12 +444,12 @@ async fn write_with_a_key_is_done_once_whoever_is_asked() {
         ("/v1/transactions", &[("Idempotency-Key", "\"\"")]),
         ("/v1/transactions", &[("Idempotency-Key", "1"), ("Idempotency-Key", "2")]),
     ] {
-        let refused = ask(&served, "POST", path, headers, b"[1]").await;
-        assert_eq!(refused.status, 400, "{path}: it would be believed to be kept");
+        let refused = request(&served, "POST", path, headers, b"[1]").await;
+        assert_eq!(refused.status, 400, "{path}: the key must not be silently ignored");
     }
 }
 
-/// Silent clients take all connections, and the node is still known to live.
+/// The liveness probe still responds when idle clients occupy all connections.
 #[tokio::test]
 async fn probes_are_answered_when_all_connections_are_taken() {
     // The descriptor limit is process-wide.
@@ -465,7 +468,7 @@ async fn probes_are_answered_when_all_connections_are_taken() {
 }
 
 #[tokio::test]
-async fn pages_of_other_sites_are_refused() {
+async fn cross_origin_requests_are_refused() {
     let served = serve(None).await;
     for (name, value, status) in [
         ("Origin", "https://site.example", 403),
@@ -473,14 +476,14 @@ async fn pages_of_other_sites_are_refused() {
         ("Host", "site.example", 403),
         ("Sec-Fetch-Site", "cross-site", 403),
     ] {
-        let answer = ask(&served, "PUT", "/v1/keys/a", &[(name, value)], b"x").await;
+        let answer = request(&served, "PUT", "/v1/keys/a", &[(name, value)], b"x").await;
         assert_eq!(answer.status, status, "{name}: {value}");
     }
 }
 
-/// A token that is taken back ends what was begun with it.
+/// Revoking a token closes the streams that were opened with it.
 #[tokio::test]
-async fn tokens_let_in_as_long_as_they_are_good() {
+async fn tokens_grant_access_until_revoked() {
     let served = serve(Some(TOKEN)).await;
     let shown = format!("Bearer {TOKEN}");
     let token = [("Authorization", shown.as_str())];
@@ -494,7 +497,7 @@ async fn tokens_let_in_as_long_as_they_are_good() {
             (401, Some("Bearer")),
             "{path}"
         );
-        assert_eq!(ask(&served, "GET", path, &token, b"").await.status, 200, "{path}");
+        assert_eq!(request(&served, "GET", path, &token, b"").await.status, 200, "{path}");
     }
     let headers = [token[0], ("Accept", "text/event-stream")];
     let mut stream = open(served.address, &head("GET", "/v1/keys", &headers, 0), b"");
@@ -504,11 +507,11 @@ async fn tokens_let_in_as_long_as_they_are_good() {
         stream.read_to_string(&mut all).map(|_| all)
     });
     assert!(ended.await.unwrap().unwrap().starts_with("HTTP/1.1 200"));
-    assert_eq!(ask(&served, "GET", "/metrics", &token, b"").await.status, 401);
+    assert_eq!(request(&served, "GET", "/metrics", &token, b"").await.status, 401);
 }
 
 #[tokio::test]
-async fn probes_say_why() {
+async fn probes_report_why_they_fail() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::builder("a").bind("tcp://127.0.0.1:0").start().unwrap();
     let members = vec![node.id().clone(), "b".parse().unwrap()];
@@ -516,17 +519,17 @@ async fn probes_say_why() {
     let gateway = Gateway::start(&node, Some(&host), options(None)).unwrap();
     let address = gateway.address();
     let served = Served { address, dir, gateway, host, nodes: [node.clone(), node] };
-    assert_eq!(get(&served, "/livez").await.status, 200, "it would be started again for nothing");
-    let ready = ask(&served, "GET", "/readyz", &[("Accept", "application/json")], b"").await;
+    assert_eq!(get(&served, "/livez").await.status, 200, "a failure would cause a useless restart");
+    let ready = request(&served, "GET", "/readyz", &[("Accept", "application/json")], b"").await;
     assert_eq!((ready.status, &ready.json()["ok"]), (503, &json!(false)));
     let text = String::from_utf8(get(&served, "/readyz").await.body).unwrap();
     assert!(text.contains("[-] kv: waits for the other members: b\n"), "{text}");
 }
 
 #[tokio::test]
-async fn metrics_are_what_prometheus_reads() {
+async fn metrics_use_the_prometheus_format() {
     let served = serve(None).await;
-    ask(&served, "POST", "/v1/topics/t/records", &[], b"a").await;
+    request(&served, "POST", "/v1/topics/t/records", &[], b"a").await;
     let text = String::from_utf8(get(&served, "/metrics").await.body).unwrap();
     for line in [
         "zmesh_replica_leads{service=\"kv\"} 1",
@@ -546,16 +549,16 @@ async fn metrics_are_what_prometheus_reads() {
         assert!(text.lines().any(count), "{name} is missing in {text}");
     }
     let check = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn();
-    // It belongs to Prometheus, which not every machine has.
+    // promtool ships with Prometheus and may not be installed.
     if let Ok(mut check) = check {
         check.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
         assert!(check.wait().unwrap().success());
     }
 }
 
-/// The document has every place that there is, and no other.
+/// The OpenAPI document lists exactly the routes that exist.
 #[tokio::test]
-async fn openapi_describes_what_there_is() {
+async fn openapi_matches_the_routes() {
     let served = serve(None).await;
     let document = get(&served, "/openapi.json").await.json();
     let text = document.to_string();
@@ -565,7 +568,7 @@ async fn openapi_describes_what_there_is() {
     }
     for (path, methods) in document["paths"].as_object().unwrap() {
         let path = path.replace("{offset}", "0").replace(['{', '}'], "");
-        let refused = ask(&served, "PATCH", &path, &[], b"").await;
+        let refused = request(&served, "PATCH", &path, &[], b"").await;
         let allowed: BTreeSet<_> =
             refused.header("allow").unwrap_or_else(|| panic!("{path}")).split(", ").collect();
         let described = methods.as_object().unwrap().keys().filter(|it| *it != "parameters");
@@ -576,7 +579,7 @@ async fn openapi_describes_what_there_is() {
     }
 }
 
-/// Runs every example of docs/reference/http.md, and compares what comes; `…` there stands for anything.
+/// Runs every example in docs/reference/http.md and compares the output; `…` is a wildcard.
 #[tokio::test]
 #[ignore = "full tier: needs curl and jq"]
 async fn examples_in_the_documentation_hold() {
@@ -593,7 +596,7 @@ async fn examples_in_the_documentation_hold() {
         let (command, expected) = example.split_once('\n').unwrap();
         let command = command.replace("localhost:7780", &served.address.to_string());
         let command = command.replacen("curl", "curl -sS", 1);
-        // Variables last from one example to the next.
+        // Variables persist from one example to the next.
         let command =
             format!("set -a; touch variables; . ./variables\n{command}\nexport -p >variables");
         let dir = served.dir.path().to_owned();
@@ -606,13 +609,13 @@ async fn examples_in_the_documentation_hold() {
                 .unwrap()
         });
         let printed = String::from_utf8(shell.await.unwrap().stdout).unwrap();
-        assert!(is_like(printed.trim_end(), expected.trim_end()), "{example}came out as {printed}");
+        assert!(is_like(printed.trim_end(), expected.trim_end()), "{example}but printed {printed}");
         run += 1;
     }
     assert!(run > 15, "only {run} examples were found");
 }
 
-/// Whether a text has all parts of a pattern, in order, from its beginning to its end.
+/// Whether the whole of `text` matches `pattern`, in which `…` is a wildcard.
 fn is_like(text: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('…');
     let first = parts.next().unwrap();
@@ -626,9 +629,9 @@ fn is_like(text: &str, pattern: &str) -> bool {
     rest.is_empty() || last.is_some_and(|last| text.ends_with(last))
 }
 
-/// HTTP is no way past the allow-list, and nothing secret goes to other machines in clear text.
+/// HTTP must not bypass the allow-list, and secrets must not leave the host in clear text.
 #[test]
-fn addresses_need_what_keeps_others_out() {
+fn gateway_config_requires_tokens_and_tls_where_exposed() {
     let resolve = |node: &str, gateway: &str| {
         let text = format!("[node]\n{node}\n[gateway]\n{gateway}\n");
         Written::parse(Path::new("zmesh.toml"), &text).unwrap().resolve()
@@ -659,7 +662,7 @@ fn addresses_need_what_keeps_others_out() {
         }
     }
     let none = Written::parse(Path::new("zmesh.toml"), "").unwrap().resolve().unwrap();
-    assert_eq!(none.gateway, None, "nobody asked for it");
+    assert_eq!(none.gateway, None, "the gateway is off by default");
 }
 
 #[cfg(feature = "tcp")]
@@ -667,7 +670,7 @@ fn addresses_need_what_keeps_others_out() {
 async fn mirrors_and_plain_tcp_are_among_the_metrics() {
     let served = serve(None).await;
     let note = br#"{"position": "4@7.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c", "end": 7, "told": 0}"#;
-    let put = ask(&served, "PUT", "/v1/keys/_mirror/topics/orders", &[], note).await;
+    let put = request(&served, "PUT", "/v1/keys/_mirror/topics/orders", &[], note).await;
     assert_eq!(put.status, 200, "{put:?}");
     let anywhere = "tcp://127.0.0.1:0".parse().unwrap();
     let (node, host) = (&served.nodes[0], Some(&served.host));

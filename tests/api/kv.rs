@@ -1,8 +1,7 @@
-//! The key-value store over real nodes, sockets and disks: watches over the loss of leaders, locks
-//! that were lost, leases, conditions, limits and reads from followers.
+//! The key-value store on real nodes, sockets and disks: watches across leader failures, lost locks, leases, conditions, limits and follower reads.
 //!
-//! Nothing sleeps for a fixed time: every test waits for what it wants to see, with a deadline.
-#![expect(clippy::disallowed_methods, reason = "measures that a lease did not end early")]
+//! No test sleeps for a fixed time: each waits for a condition with a deadline.
+#![expect(clippy::disallowed_methods, reason = "checks that a lease did not expire early")]
 
 use std::time::{Duration, Instant};
 
@@ -14,11 +13,11 @@ use zmesh::kv::{
 };
 use zmesh::testing::TestCluster;
 
-/// What never takes so long unless it is broken.
+/// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Long enough that no busy machine loses it by itself.
+/// A TTL long enough not to expire on a busy machine.
 const LONG: Duration = Duration::from_secs(120);
-/// Short enough to wait for, and long enough for a few writes on a busy machine.
+/// A TTL short enough to wait for, and long enough for a few writes on a busy machine.
 const SHORT: Duration = Duration::from_secs(3);
 
 async fn cluster() -> TestCluster {
@@ -32,11 +31,11 @@ fn kv(cluster: &TestCluster) -> Kv {
 async fn within<T>(what: &str, future: impl IntoFuture<Output = T>) -> T {
     match tokio::time::timeout(LONG, future).await {
         Ok(output) => output,
-        Err(_) => panic!("it took too long: {what}"),
+        Err(_) => panic!("timed out waiting for {what}"),
     }
 }
 
-/// The next change; a cluster that lost two leaders in a row may be silent for a while.
+/// Returns the next change. Retries, since two leader failures in a row can cause a long pause.
 async fn next(watch: &mut Watch) -> Event {
     within("the next change", async {
         loop {
@@ -49,7 +48,7 @@ async fn next(watch: &mut Watch) -> Event {
     .await
 }
 
-/// The next change by which a key is cleared.
+/// Returns the next change that clears a key.
 async fn next_clear(watch: &mut Watch) -> Event {
     loop {
         let event = next(watch).await;
@@ -59,16 +58,15 @@ async fn next_clear(watch: &mut Watch) -> Event {
     }
 }
 
-/// A follower of the cluster.
+/// Returns the node number of a follower.
 async fn follower(cluster: &TestCluster) -> usize {
     let leader = cluster.leader().await.unwrap();
     (0..cluster.nodes()).find(|node| *node != leader).unwrap()
 }
 
-/// A watch is what others build on: a change that it misses or tells twice is one that they do not
-/// or do twice.
+/// Applications act on watch events, so a missed or duplicate event means missed or duplicate work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watch_goes_on_over_killed_leaders_without_gap_or_repetition() {
+async fn watch_resumes_after_leader_crashes_without_gaps_or_duplicates() {
     const WRITES: u32 = 60;
     let mut cluster = cluster().await;
     let store = kv(&cluster);
@@ -108,14 +106,14 @@ async fn watch_goes_on_over_killed_leaders_without_gap_or_repetition() {
         let previous = event.previous.as_ref().map(|entry| entry.value.clone());
         assert_eq!(previous, number.checked_sub(5).map(value));
     }
-    // From the beginning again, by another watch: the history has it all.
+    // A second watch replays all changes from the history.
     let mut again = store.watch(KeyRange::prefix("w/")).after(0).await.unwrap();
     for event in events {
         assert_eq!(next(&mut again).await.revision, event.revision);
     }
 }
 
-/// The classic: a holder is paused for longer than its lock lasts, and writes when it wakes up.
+/// The classic fencing case: a holder is paused beyond its lock's TTL and writes when it resumes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_that_was_paused_is_fenced() {
     let cluster = cluster().await;
@@ -123,7 +121,7 @@ async fn holder_that_was_paused_is_fenced() {
     let store = kv(&cluster);
     let first = within("the lock", paused.lock("l", SHORT)).await.unwrap();
     store.set("protected", "first").fenced_by(first.fence()).await.unwrap();
-    // Nothing that keeps the lock alive gets through any more.
+    // Stop the node so that no keep-alive gets through.
     paused.client().node().stop().await;
     let second = within("the lock, again", store.lock("l", LONG)).await.unwrap();
     assert!(second.token() > first.token());
@@ -137,15 +135,15 @@ async fn holder_that_was_paused_is_fenced() {
     second.release().await.unwrap();
 }
 
-/// Whoever came first has it first, and who gives up does not hold up the others.
+/// Waiters acquire the lock in FIFO order, and a cancelled waiter does not block the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lock_is_passed_on_in_order_and_to_one_at_a_time() {
+async fn lock_is_exclusive_and_granted_in_order() {
     let cluster = cluster().await;
     let store = kv(&cluster);
     let first = store.elect("e", "one", LONG).await.unwrap();
-    assert!(store.try_lock("e", LONG).await.unwrap().is_none(), "it is held");
+    assert!(store.try_lock("e", LONG).await.unwrap().is_none(), "the lock is held");
     assert_eq!(store.elected("e").await.unwrap().unwrap().value, "one");
-    // Another lock, whose keys are behind those of the first.
+    // Another lock, whose keys are nested under the prefix of the first.
     let deeper = store.lock("e/below", LONG).await.unwrap();
     let waits = |value: &'static str| {
         let store = store.clone();
@@ -160,11 +158,11 @@ async fn lock_is_passed_on_in_order_and_to_one_at_a_time() {
         })
         .await;
     };
-    let gives_up = waits("two");
+    let cancelled = waits("two");
     queued(3).await;
     let third = waits("three");
     queued(4).await;
-    gives_up.abort();
+    cancelled.abort();
     first.release().await.unwrap();
     let third = within("the third", third).await.unwrap().unwrap();
     assert_eq!(store.elected("e").await.unwrap().unwrap().created, third.token());
@@ -176,9 +174,9 @@ async fn lock_is_passed_on_in_order_and_to_one_at_a_time() {
     }
 }
 
-/// Somebody who breaks a lock wants its holder to stop, and not only when it notices by itself.
+/// Breaking a lock must notify its holder promptly, not only at its next renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lock_that_is_broken_by_hand_is_lost_at_once() {
+async fn manually_broken_lock_is_lost_immediately() {
     let cluster = cluster().await;
     let store = kv(&cluster);
     let mut guard = store.lock("l", LONG).await.unwrap();
@@ -188,10 +186,10 @@ async fn lock_that_is_broken_by_hand_is_lost_at_once() {
     });
     guard.renew().await.unwrap();
     assert!(guard.time_left() > Duration::ZERO && guard.time_left() <= LONG);
-    // A change that leaves the key there changes nothing.
+    // Overwriting the key does not break the lock.
     let key = guard.fence().key.clone();
     store.set(key, "note").lease(guard.lease()).await.unwrap();
-    // The next one waits as well, or it would not lose its place with the lock.
+    // Wait until the second client is queued, so that its key is cleared with the lock.
     let mut watch = store.watch(KeyRange::prefix("_lock/l/")).after(0).await.unwrap();
     while store.count(KeyRange::prefix("_lock/l/")).await.unwrap() < 2 {
         next(&mut watch).await;
@@ -203,13 +201,13 @@ async fn lock_that_is_broken_by_hand_is_lost_at_once() {
     assert!(guard.is_lost());
     assert_eq!(guard.renew().await.unwrap_err().code(), ErrorCode::LockLost);
     assert_eq!(guard.release().await.unwrap_err().code(), ErrorCode::LockLost);
-    // Who had only waited has never had the lock, and waits again.
-    within("the next one", waits).await.unwrap().unwrap().release().await.unwrap();
+    // The waiter never held the lock, so it queues again.
+    within("the second holder", waits).await.unwrap().unwrap().release().await.unwrap();
 }
 
-/// Nobody should wait for somebody who does not wait any more.
+/// A waiter that has cancelled must not delay later ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn place_in_the_queue_that_is_given_up_is_free_at_once() {
+async fn cancelled_waiter_leaves_the_queue_immediately() {
     let cluster = cluster().await;
     let store = kv(&cluster);
     let guard = store.lock("l", LONG).await.unwrap();
@@ -221,9 +219,9 @@ async fn place_in_the_queue_that_is_given_up_is_free_at_once() {
     guard.unwrap().release().await.unwrap();
 }
 
-/// A lease ends when it says and not before, and what goes with it goes in one step.
+/// A lease never expires before its TTL, and its keys are cleared atomically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lease_that_nobody_keeps_ends_late_and_never_early() {
+async fn unrenewed_lease_expires_but_never_early() {
     let mut cluster = cluster().await;
     let store = kv(&cluster);
     let mut watch = store.watch(KeyRange::all()).await.unwrap();
@@ -235,14 +233,14 @@ async fn lease_that_nobody_keeps_ends_late_and_never_early() {
     let before = Instant::now();
     assert_eq!(store.keep_alive(lease.id).await.unwrap().keys, 2);
     let first = next_clear(&mut watch).await;
-    assert!(before.elapsed() >= SHORT, "it ended early, after {:?}", before.elapsed());
+    assert!(before.elapsed() >= SHORT, "expired early, after {:?}", before.elapsed());
     let second = next_clear(&mut watch).await;
     assert_eq!((&first.key[..], &second.key[..]), (&b"a"[..], &b"b"[..]));
     assert_eq!(first.revision, second.revision);
     assert!(store.leases(0, 10).await.unwrap().is_empty());
     assert_eq!(store.keep_alive(lease.id).await.unwrap_err().code(), ErrorCode::LeaseNotFound);
 
-    // The time goes on, from its beginning, with another leader.
+    // A new leader restarts the TTL.
     let lease = store.grant(SHORT).await.unwrap();
     store.set("d", "lent").lease(lease.id).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -252,7 +250,7 @@ async fn lease_that_nobody_keeps_ends_late_and_never_early() {
     assert_eq!(late, Error::Failed(Failure::LeaseUnknown { lease: lease.id }));
 }
 
-/// Reads, and writes if nobody else has written since; again until it has.
+/// Increments a key by compare-and-swap, retrying on conflict.
 async fn increment(store: &Kv) {
     loop {
         let found = store.get("n").await.unwrap();
@@ -267,7 +265,7 @@ async fn increment(store: &Kv) {
     }
 }
 
-/// Two clients that read the same and write both would lose one of their writes.
+/// Without conditions, two clients that read the same value would lose an update.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn increments_under_conditions_are_exact_among_many_clients() {
     const CLIENTS: i64 = 4;
@@ -292,9 +290,9 @@ async fn increments_under_conditions_are_exact_among_many_clients() {
     assert_eq!(found.version, (CLIENTS * INCREMENTS).unsigned_abs());
 }
 
-/// A store that is full takes nothing more, and can be emptied.
+/// A full store refuses further data, but keys can still be cleared.
 #[tokio::test]
-async fn full_store_says_so_and_can_be_emptied() {
+async fn full_store_refuses_writes_and_can_be_emptied() {
     let cluster = cluster().await;
     let store = kv(&cluster);
     store.set("a", vec![0; 10_000]).await.unwrap();
@@ -309,9 +307,9 @@ async fn full_store_says_so_and_can_be_emptied() {
     assert_eq!((state.keys, state.limits.bytes_max), (1, 15_000));
 }
 
-/// A client reads its own writes from a replica that is near, without asking the leader.
+/// A client reads its own writes from a nearby replica, without contacting the leader.
 #[tokio::test]
-async fn follower_answers_when_it_has_come_to_a_revision() {
+async fn follower_answers_once_it_has_reached_a_revision() {
     let cluster = cluster().await;
     let store = kv(&cluster);
     let follower = follower(&cluster).await;
@@ -321,7 +319,7 @@ async fn follower_answers_when_it_has_come_to_a_revision() {
         let found = store.get("k").at_least(written.revision).on(&id).await.unwrap().unwrap();
         assert_eq!((found.value, found.revision), (number.to_string().into(), written.revision));
         let stale = store.get_stale(&id, "k").await.unwrap();
-        assert!(stale.index >= written.index, "it had applied that far");
+        assert!(stale.index >= written.index, "the follower has applied the write");
     }
     let revision = store.state().await.unwrap().revision;
     let hasty = store.clone().timeout(Duration::from_millis(300));
@@ -329,9 +327,9 @@ async fn follower_answers_when_it_has_come_to_a_revision() {
     assert_eq!(behind, Error::Failed(Failure::Behind { revision }));
 }
 
-/// Pages are of one moment, however much is written between them; what is forgotten is said to be.
+/// All pages reflect one revision despite concurrent writes. Reading a compacted revision fails.
 #[tokio::test]
-async fn pages_are_of_one_revision_until_it_is_forgotten() {
+async fn pages_share_one_revision_until_it_is_compacted() {
     let cluster = cluster().await;
     let store = kv(&cluster);
     for number in 0..20 {
@@ -362,9 +360,9 @@ async fn pages_are_of_one_revision_until_it_is_forgotten() {
     assert_eq!(watch.next().await.unwrap_err(), first);
 }
 
-/// Several operations in one entry, with the other branch if a condition does not hold.
+/// A transaction applies its operations atomically, or its `otherwise` branch if a condition fails.
 #[tokio::test]
-async fn transaction_does_all_or_the_other_thing() {
+async fn transaction_applies_exactly_one_branch() {
     let cluster = cluster().await;
     let store = kv(&cluster);
     store.set("from", "7").if_absent().await.unwrap();
@@ -388,13 +386,13 @@ async fn transaction_does_all_or_the_other_thing() {
     store.clear("from").if_exists().await.unwrap();
 }
 
-/// A watch is a stream, and calls of its own in between lose nothing.
+/// A watch implements `Stream`, and mixing that with its inherent methods loses no event.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_is_a_stream() {
     let cluster = TestCluster::start(1).await.unwrap();
     let store = kv(&cluster);
     let mut watch = within("a watch", store.watch(KeyRange::all())).await.unwrap();
-    // It waits for the first change when another call takes its place.
+    // Leave a stream poll pending, so that the next call takes over from it.
     assert!(StreamExt::next(&mut watch).now_or_never().is_none());
     for value in ["1", "2", "3", "4"] {
         within("a write", store.put("key", value)).await.unwrap();

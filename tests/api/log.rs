@@ -1,5 +1,5 @@
-//! The log on real nodes: what was acknowledged is there, once and in order, whoever is killed.
-#![expect(clippy::disallowed_methods, reason = "waits for what it wants to see, with a deadline")]
+//! Topics on real nodes: acknowledged records are stored once and in order, even if nodes are killed.
+#![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,7 @@ fn log(cluster: &TestCluster) -> Log {
     cluster.log().with_timeout(DEADLINE)
 }
 
-/// The node that leads the first group.
+/// Returns the node that leads the first Raft group.
 async fn leader(cluster: &TestCluster) -> usize {
     let end = Instant::now() + DEADLINE;
     loop {
@@ -38,7 +38,7 @@ async fn leader(cluster: &TestCluster) -> usize {
                 return node;
             }
         }
-        assert!(Instant::now() < end, "nobody leads the group");
+        assert!(Instant::now() < end, "the Raft group has no leader");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -69,7 +69,7 @@ async fn read_all(topic: &Topic) -> Vec<Stored> {
     }
 }
 
-/// Headers stay with their record, however it is appended and read; a reader of an earlier release does not notice.
+/// Headers are preserved by every append and read API, and are invisible to readers of earlier releases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headers_stay_with_their_record() {
     let cluster = cluster(1).await;
@@ -104,10 +104,9 @@ async fn headers_stay_with_their_record() {
     assert_eq!(page.batches[1].records, plain.records);
 }
 
-/// The promise to users: nothing is lost, doubled or reordered, neither for the writer, nor for a
-/// reader who follows while leaders are killed.
+/// No record is lost, duplicated or reordered while leaders are killed, neither for the writer nor for a tailing reader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_are_there_once_and_in_order_though_leaders_are_killed() {
+async fn records_are_stored_once_and_in_order_across_leader_crashes() {
     let mut cluster = cluster(1).await;
     let topic = log(&cluster).topic("orders");
     let appended = Arc::new(AtomicU64::new(0));
@@ -117,7 +116,7 @@ async fn records_are_there_once_and_in_order_though_leaders_are_killed() {
         async move {
             let mut next = 0;
             while next < done.load(Ordering::SeqCst) {
-                // Several at once, so that batches are under way when a leader is killed.
+                // Append concurrently, so that batches are in flight when a leader is killed.
                 let all: Vec<_> = (next..next + 8)
                     .map(|number| {
                         let topic = topic.clone();
@@ -126,7 +125,7 @@ async fn records_are_there_once_and_in_order_though_leaders_are_killed() {
                     .map(Box::pin)
                     .collect();
                 for (number, append) in (next..).zip(join_in_order(all).await) {
-                    assert_eq!(append, number, "another offset than its place");
+                    assert_eq!(append, number, "offset differs from the append order");
                 }
                 next += 8;
                 appended.store(next, Ordering::SeqCst);
@@ -184,10 +183,9 @@ async fn join_in_order<F: Future + Unpin>(mut all: Vec<F>) -> Vec<F::Output> {
     .await
 }
 
-/// Many who append at the same time share batches; each is told its own offset, and one whose
-/// record is refused does not take the others with it.
+/// Concurrent appends share batches. Each returns its own offset, and a refused record does not fail the others.
 #[tokio::test]
-async fn appends_that_wait_leave_together_and_each_gets_its_offset() {
+async fn concurrent_appends_are_batched_and_each_gets_its_offset() {
     let cluster = cluster(1).await;
     let topic = log(&cluster).topic("a");
     let options = TopicOptions { record_bytes_max: 100, ..TopicOptions::default() };
@@ -215,7 +213,7 @@ async fn appends_that_wait_leave_together_and_each_gets_its_offset() {
     assert_eq!(read_all(&topic).await.len(), 599);
 }
 
-/// Whoever decides by what it has read must not decide by what is not so any more.
+/// A writer that acts on what it has read must not act on stale data.
 #[tokio::test]
 async fn expected_offset_lets_one_of_two_writers_win() {
     let cluster = cluster(1).await;
@@ -230,9 +228,9 @@ async fn expected_offset_lets_one_of_two_writers_win() {
     assert_eq!(topic.end().await.unwrap(), 2);
 }
 
-/// A writer chooses how much it waits for, and is told what it got.
+/// A writer chooses an acknowledgement level, and the result reports the level reached.
 #[tokio::test]
-async fn append_is_acknowledged_at_the_level_that_was_asked_for() {
+async fn append_is_acknowledged_at_the_requested_level() {
     let cluster = cluster(1).await;
     let topic = log(&cluster).topic("a");
     let records = [record(0), record(1)];
@@ -244,7 +242,7 @@ async fn append_is_acknowledged_at_the_level_that_was_asked_for() {
     assert_eq!((leader.first, leader.level), (None, AckLevel::Leader));
     let sent = topic.append_with(&records, Acks::None).await.unwrap();
     assert_eq!((sent.first, sent.level), (None, AckLevel::None));
-    // Nothing goes wrong here, so they arrive.
+    // There are no failures here, so all records arrive.
     let mut tail = topic.tail(Start::First);
     for offset in 0..8 {
         let next = tokio::time::timeout(DEADLINE, tail.next()).await.unwrap().unwrap();
@@ -252,20 +250,20 @@ async fn append_is_acknowledged_at_the_level_that_was_asked_for() {
     }
 }
 
-/// A tail waits for a topic that there is not yet, is served by the node's own replica, and does
-/// not go on in another topic of the same name.
+/// A tail waits for its topic to be created, can be served by the local replica, and does not continue into a recreated topic of the same name.
 #[tokio::test]
 async fn tail_waits_for_its_topic_and_ends_with_it() {
     let cluster = cluster(1).await;
-    let far = log(&cluster).topic("a");
+    let remote = log(&cluster).topic("a");
     let node = cluster.node(1);
-    let near = Log::local(node, cluster.log_replicas(1).to_vec()).with_timeout(DEADLINE).topic("a");
-    let mut tails = [far.tail(Start::First), near.tail(Start::First)];
+    let local =
+        Log::local(node, cluster.log_replicas(1).to_vec()).with_timeout(DEADLINE).topic("a");
+    let mut tails = [remote.tail(Start::First), local.tail(Start::First)];
     for tail in &mut tails {
         let early = tokio::time::timeout(Duration::from_millis(50), tail.next()).await;
-        assert!(early.is_err(), "there is nothing");
+        assert!(early.is_err(), "the topic does not exist yet");
     }
-    append_all(&far, 3).await;
+    append_all(&remote, 3).await;
     for tail in &mut tails {
         for expected in 0..3 {
             let next = tokio::time::timeout(DEADLINE, tail.next()).await.unwrap().unwrap();
@@ -273,23 +271,22 @@ async fn tail_waits_for_its_topic_and_ends_with_it() {
         }
         assert_eq!((tail.position(), tail.skipped()), (Some(3), 0));
     }
-    let mut late = far.tail(Start::End);
+    let mut late = remote.tail(Start::End);
     let nothing = tokio::time::timeout(Duration::from_millis(50), late.next()).await;
-    assert!(nothing.is_err(), "it began at the end");
-    far.delete().await.unwrap();
-    append_all(&far, 9).await;
+    assert!(nothing.is_err(), "the tail starts at the end");
+    remote.delete().await.unwrap();
+    append_all(&remote, 9).await;
     for tail in tails.iter_mut().chain([&mut late]) {
         let gone = tokio::time::timeout(DEADLINE, tail.next()).await.unwrap();
-        // It may hear of the end before there is another.
+        // The tail may see the deletion before the topic is recreated.
         let code = gone.unwrap_err().code();
         assert!([ErrorCode::TopicUnknown, ErrorCode::TopicRemade].contains(&code), "{code}");
     }
 }
 
-/// Offsets begin anew in a topic that was deleted and made again. Whoever knows one of the former
-/// topic is told, and neither skips records of the new one, nor changes it.
+/// Offsets restart in a recreated topic. A client with an offset of the deleted topic gets an error, and neither skips records of the new topic nor modifies it.
 #[tokio::test]
-async fn offset_of_a_topic_is_none_in_the_next_one_of_its_name() {
+async fn offset_of_a_deleted_topic_is_invalid_in_the_recreated_one() {
     let cluster = cluster(1).await;
     let (topic, other) = (log(&cluster).topic("a"), log(&cluster).topic("a"));
     append_all(&other, 3).await;
@@ -298,11 +295,11 @@ async fn offset_of_a_topic_is_none_in_the_next_one_of_its_name() {
     cursor.store(3).await.unwrap();
     let mut tail = topic.tail(Start::Offset(3));
     let nothing = tokio::time::timeout(Duration::from_millis(50), tail.next()).await;
-    assert!(nothing.is_err(), "it has read everything");
+    assert!(nothing.is_err(), "the tail is at the end");
     other.delete().await.unwrap();
     append_all(&other, 8).await;
     let ended = tokio::time::timeout(DEADLINE, tail.next()).await.unwrap();
-    // It may hear of the end before there is another.
+    // The tail may see the deletion before the topic is recreated.
     let ended = ended.unwrap_err().code();
     assert!([ErrorCode::TopicUnknown, ErrorCode::TopicRemade].contains(&ended), "{ended}");
     let limits = ReadLimits::default();
@@ -318,14 +315,14 @@ async fn offset_of_a_topic_is_none_in_the_next_one_of_its_name() {
     }
     let view = topic.view().await.unwrap();
     assert_eq!((view.first, view.next, view.cursors), (0, 8, 0));
-    assert_eq!(topic.read(3, limits).await.unwrap().records.len(), 5, "it was told of the new one");
+    assert_eq!(topic.read(3, limits).await.unwrap().records.len(), 5, "now uses the new topic");
     assert_eq!(cursor.load().await.unwrap(), None);
     cursor.store(1).await.unwrap();
 }
 
-/// A cluster that was begun anew gives out the same ids and offsets again, for other records.
+/// A rebuilt cluster reuses ids and offsets for different records.
 #[tokio::test]
-async fn offset_of_a_cluster_is_none_in_the_one_that_takes_its_place() {
+async fn offset_of_a_cluster_is_invalid_in_its_replacement() {
     let start = || TestCluster::builder(1).log_groups(1).start();
     let mut former = start().await.unwrap();
     append_all(&log(&former).topic("a"), 3).await;
@@ -336,7 +333,7 @@ async fn offset_of_a_cluster_is_none_in_the_one_that_takes_its_place() {
     assert_eq!(cursor.load().await.unwrap(), None);
     let mut tail = topic.tail(Start::Offset(3));
     let nothing = tokio::time::timeout(Duration::from_millis(50), tail.next()).await;
-    assert!(nothing.is_err(), "it has read everything");
+    assert!(nothing.is_err(), "the tail is at the end");
     let bookmark: Bookmark = topic.bookmark(3).unwrap().to_string().parse().unwrap();
     former.kill(0);
     let present = start().await.unwrap();
@@ -361,9 +358,9 @@ async fn offset_of_a_cluster_is_none_in_the_one_that_takes_its_place() {
     assert_eq!(topic.tail_at(&bookmark).next().await.unwrap().offset, 5);
 }
 
-/// A reader that cannot keep up is told, or loses the oldest and is told how many; or it waits.
+/// A reader that cannot keep up fails, skips the oldest records and counts them, or waits.
 #[tokio::test]
-async fn slow_reader_fails_skips_or_waits_as_it_wants() {
+async fn slow_reader_fails_skips_or_waits_as_configured() {
     let cluster = cluster(1).await;
     let topic = log(&cluster).topic("a");
     append_all(&topic, 100).await;
@@ -377,7 +374,7 @@ async fn slow_reader_fails_skips_or_waits_as_it_wants() {
     let mut skips = topic.tail(Start::First).on_lag(OnLag::DropOldest(lag(10)));
     assert_eq!(skips.next().await.unwrap().offset, 90);
     assert_eq!(skips.skipped(), 90);
-    // All that there is is too old, so it waits for what is new.
+    // All existing records exceed an age limit of zero.
     let age = Lag { records: None, age: Some(Duration::ZERO) };
     tokio::time::sleep(Duration::from_millis(2)).await;
     let mut young = topic.tail(Start::First).on_lag(OnLag::Fail(age));
@@ -387,7 +384,7 @@ async fn slow_reader_fails_skips_or_waits_as_it_wants() {
     assert_eq!((young.next().await.unwrap().offset, young.skipped()), (5, 0));
 
     topic.trim(95).await.unwrap();
-    // A replica that has not applied it yet still gives what it has.
+    // A replica that has not applied the trim yet still returns the old records.
     let end = Instant::now() + DEADLINE;
     let old = loop {
         match topic.tail(Start::Offset(50)).next().await {
@@ -397,11 +394,11 @@ async fn slow_reader_fails_skips_or_waits_as_it_wants() {
         assert!(Instant::now() < end, "never trimmed");
     };
     assert_eq!(old, Refusal::OffsetTooOld { first: 95 }.into());
-    skips_what_is_gone(&topic).await;
+    check_skips_trimmed_records(&topic).await;
 }
 
-/// A reader that skips goes on behind what is not kept any more, and says how much that was.
-async fn skips_what_is_gone(topic: &Topic) {
+/// Checks that a skipping reader resumes after the trimmed records and reports their number.
+async fn check_skips_trimmed_records(topic: &Topic) {
     let lag = Lag { records: Some(1_000), age: None };
     let end = Instant::now() + DEADLINE;
     loop {
@@ -415,10 +412,9 @@ async fn skips_what_is_gone(topic: &Topic) {
     }
 }
 
-/// What is older than a topic wants to keep goes by itself, and records that are kept stay where
-/// they are; also on disk.
+/// Records beyond a topic's retention limits are removed automatically, and retained records keep their position, also on disk.
 #[tokio::test]
-async fn records_go_by_count_and_by_age() {
+async fn retention_removes_records_by_count_and_by_age() {
     let cluster = cluster(1).await;
     let log = log(&cluster);
     let counted = log.topic("counted");
@@ -434,14 +430,13 @@ async fn records_go_by_count_and_by_age() {
     assert_eq!(page.records.iter().map(number).collect::<Vec<_>>(), (90..100).collect::<Vec<_>>());
     let end = Instant::now() + DEADLINE;
     while aged.view().await.unwrap().first < 5 {
-        assert!(Instant::now() < end, "old records stay");
+        assert!(Instant::now() < end, "old records were not removed");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(aged.append(record(5)).await.unwrap().first, 5, "offsets begin anew");
+    assert_eq!(aged.append(record(5)).await.unwrap().first, 5, "offsets restarted");
 }
 
-/// A topic that nobody appends to any more does not keep the disks full of what others have let go
-/// of: its records move, and are read as before.
+/// An idle topic does not pin WAL space that other topics have released: its records are relocated and stay readable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: replicates 40 MiB"]
 async fn idle_topic_does_not_fill_the_disk() {
@@ -464,15 +459,15 @@ async fn idle_topic_does_not_fill_the_disk() {
     while dirs.iter().any(|dir| bytes_of(dir) > 24 * MIB as u64) {
         let bytes: Vec<_> = dirs.iter().map(|dir| bytes_of(dir)).collect();
         assert!(Instant::now() < end, "{bytes:?} bytes of 40 MiB");
-        // Snapshots are taken where something happens.
+        // Only writes trigger snapshots.
         busy.append(Record::new(vec![7; MIB - 1024])).await.unwrap();
     }
     assert_eq!(read_all(&idle).await.iter().map(number).sum::<u64>(), 99 * 50);
 }
 
-/// Where a reader was is known after everything was stopped, and so is what it read.
+/// A reader's position and the records both survive a full cluster restart.
 #[tokio::test]
-async fn cursors_and_records_survive_a_restart_of_all() {
+async fn cursors_and_records_survive_a_cluster_restart() {
     let mut cluster = cluster(1).await;
     let topic = log(&cluster).topic("a");
     append_all(&topic, 20).await;
@@ -498,11 +493,10 @@ async fn cursors_and_records_survive_a_restart_of_all() {
     assert_eq!(topic.offset_at(u64::MAX).await.unwrap(), 20);
 }
 
-/// Topics are cheap: thousands of them lie in a few groups, each is found where its name says, and
-/// all are listed in order.
+/// Topics are cheap: thousands share a few Raft groups, each is located by its name, and all are listed in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: creates 10,000 topics"]
-async fn ten_thousand_topics_in_four_groups() {
+async fn ten_thousand_topics_in_four_raft_groups() {
     const TOPICS: usize = 10_000;
     let cluster = cluster(4).await;
     let log = log(&cluster);
@@ -529,9 +523,9 @@ async fn ten_thousand_topics_in_four_groups() {
     assert_eq!(some.records[0].value().as_ref(), b"x");
 }
 
-/// Tails and group members are streams. One that can bring nothing more ends after its error.
+/// Tails and consumers implement `Stream`. After a fatal error, the stream ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tails_and_members_are_streams() {
+async fn tails_and_consumers_are_streams() {
     let cluster = cluster(1).await;
     let topic = log(&cluster).topic("numbers");
     append_all(&topic, 5).await;
@@ -543,7 +537,7 @@ async fn tails_and_members_are_streams() {
     group.create(Start::First, GroupOptions::default()).await.unwrap();
     let mut member = group.member("w").join().await.unwrap();
     for offset in 0..5 {
-        // Half of them by the stream, half by a call.
+        // Alternate between the stream and the inherent method.
         let delivery = match offset % 2 {
             0 => StreamExt::next(&mut member).await.unwrap().unwrap(),
             _ => member.next().await.unwrap(),
@@ -551,11 +545,12 @@ async fn tails_and_members_are_streams() {
         assert_eq!(delivery.offset, offset);
         delivery.ack().await.unwrap();
     }
-    // One that has read of the topic ends with it.
+    // A tail that has read from the topic ends when the topic is deleted.
     let mut tail = topic.tail(Start::First);
     assert_eq!(number(&tail.next().await.unwrap()), 0);
     topic.delete().await.unwrap();
-    let rest = tokio::time::timeout(DEADLINE, tail.collect::<Vec<_>>()).await.expect("it ends");
+    let rest =
+        tokio::time::timeout(DEADLINE, tail.collect::<Vec<_>>()).await.expect("the stream ends");
     let error = rest.into_iter().find_map(Result::err).unwrap();
     assert_eq!(error.code(), ErrorCode::TopicUnknown);
 }

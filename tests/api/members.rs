@@ -1,7 +1,6 @@
-//! Snapshots and members on real nodes, sockets and disks: who was away too long comes back, who is
-//! new catches up, and all three members are replaced under load without losing a write.
+//! Snapshots and membership changes on real nodes, sockets and disks: lagging and new members catch up, and all three members are replaced under load without losing a write.
 //!
-//! Nothing sleeps for a fixed time: every test waits for what it wants to see, with a deadline.
+//! No test sleeps for a fixed time: each waits for a condition with a deadline.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +26,13 @@ async fn cluster() -> TestCluster {
     TestCluster::builder(3).options(options).start().await.unwrap()
 }
 
-/// Whether this leader has not heard of a member lately.
+/// Returns `Some` if the leader has not heard from `member` recently.
 async fn is_silent(leader: &Replica, member: &NodeId) -> Option<()> {
-    answers(leader, member).await.filter(|answers| !answers).map(drop)
+    is_active(leader, member).await.filter(|is_active| !is_active).map(drop)
 }
 
-/// Whether a leader has heard a member lately; one that leads anew has heard nobody yet.
-async fn answers(leader: &Replica, member: &NodeId) -> Option<bool> {
+/// Whether the leader has heard from `member` recently. A new leader has heard from no member yet.
+async fn is_active(leader: &Replica, member: &NodeId) -> Option<bool> {
     let status = status(leader).await?;
     let member = status.members.iter().find(|it| it.node == *member)?;
     let follower = status.followers.iter().find(|it| it.raft_id == member.raft_id)?;
@@ -47,7 +46,7 @@ async fn write_many(kv: &Kv, writes: usize) {
     }
 }
 
-/// Writers that go on until they are told to stop, and remember what was acknowledged.
+/// Writers that run until stopped and record the acknowledged writes.
 struct Load {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -79,7 +78,7 @@ impl Load {
         Self { stop, acknowledged, writers }
     }
 
-    async fn goes_on(&self, writes: u64) {
+    async fn wait_for_writes(&self, writes: u64) {
         let goal = self.acknowledged.load(Ordering::Relaxed) + writes;
         let enough = async || (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(());
         until("enough writes", enough).await;
@@ -95,16 +94,15 @@ impl Load {
     }
 }
 
-/// The log has forgotten what a follower lacks; it gets a snapshot in parts, while writes go on, and
-/// then entries.
+/// The entries that a follower lacks were compacted. It receives a snapshot in parts while writes continue, and then the later entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_that_was_away_too_long_comes_back_by_a_snapshot_while_writes_go_on() {
+async fn lagging_follower_catches_up_by_snapshot_under_load() {
     let mut cluster = cluster().await;
     let kv = cluster.kv().with_timeout(DEADLINE);
     let leader = cluster.leader().await.unwrap();
-    let away = (0..3).find(|number| *number != leader).unwrap();
+    let absent = (0..3).find(|number| *number != leader).unwrap();
     write_many(&kv, 20).await;
-    cluster.kill(away);
+    cluster.kill(absent);
     write_many(&kv, 400).await;
     let snapshots = until("a second snapshot", async || {
         let snapshots = status(cluster.replica(leader)).await?.snapshots;
@@ -114,31 +112,31 @@ async fn follower_that_was_away_too_long_comes_back_by_a_snapshot_while_writes_g
     assert_eq!((snapshots.failed, snapshots.installed), (0, 0));
 
     let load = Load::start(&kv);
-    cluster.restart(away).await.unwrap();
+    cluster.restart(absent).await.unwrap();
     let installed = async || {
-        let snapshots = status(cluster.replica(away)).await?.snapshots;
+        let snapshots = status(cluster.replica(absent)).await?.snapshots;
         (snapshots.installed > 0).then_some(())
     };
     until("a snapshot installed", installed).await;
-    load.goes_on(50).await;
+    load.wait_for_writes(50).await;
     let written = load.stop().await;
     cluster.wait_healthy(DEADLINE).await.unwrap();
-    let own = cluster.replica(away);
+    let own = cluster.replica(absent);
     for (key, value) in written {
         let query = zmesh::kv::Query::Get { key: key.into() }.encode().unwrap();
         let found = own.read_stale(query).await.unwrap().response;
-        assert!(found.ends_with(value.as_bytes()), "not in its own state");
+        assert!(found.ends_with(value.as_bytes()), "missing from the follower's local state");
     }
     let idle = async || {
         let sending = status(cluster.replica(leader)).await?.snapshots.sending;
         sending.is_empty().then_some(())
     };
-    until("an end of the transfer", idle).await;
+    until("the end of the snapshot transfer", idle).await;
 }
 
-/// A start restores the newest snapshot and applies only what the log has after it.
+/// On startup a replica restores the newest snapshot and applies only the later entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restart_of_all_begins_at_their_snapshots() {
+async fn cluster_restart_resumes_from_snapshots() {
     let mut cluster = cluster().await;
     let kv = cluster.kv().with_timeout(DEADLINE);
     write_many(&kv, 300).await;
@@ -161,7 +159,7 @@ async fn restart_of_all_begins_at_their_snapshots() {
     assert_eq!(kv.get("many-0").await.unwrap().unwrap().value.len(), 200);
 }
 
-/// The whole cluster moves to other machines while it is at work, one member after the other.
+/// The whole cluster moves to other machines under load, one member at a time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_is_replaced_under_load_and_no_acknowledged_write_is_lost() {
     let mut cluster = cluster().await;
@@ -170,24 +168,24 @@ async fn every_member_is_replaced_under_load_and_no_acknowledged_write_is_lost()
     let load = Load::start(&kv);
     let timeout = Duration::from_secs(5);
     for old in 0..3 {
-        load.goes_on(50).await;
+        load.wait_for_writes(50).await;
         let new = cluster.join().await.unwrap();
-        // Any member takes the request; the next one to go is one, and at last the new one.
-        let asked = cluster.replica(if old < 2 { old + 1 } else { new - 1 });
+        // Any member accepts the request. Use the next one to be replaced, and finally a new one.
+        let via = cluster.replica(if old < 2 { old + 1 } else { new - 1 });
         let (old_id, new_id) = (cluster.id(old).clone(), cluster.id(new).clone());
-        let add = async || asked.add_learner(&new_id, timeout).await.map(drop);
+        let add = async || via.add_learner(&new_id, timeout).await.map(drop);
         change("added", add).await;
-        let promote = async || asked.promote(&new_id, timeout).await.map(drop);
+        let promote = async || via.promote(&new_id, timeout).await.map(drop);
         change("promoted", promote).await;
-        let remove = async || match asked.remove(&old_id, timeout).await {
-            // The answer to the first attempt may have been lost with the old leader.
+        let remove = async || match via.remove(&old_id, timeout).await {
+            // The reply to the first attempt may have been lost with the old leader.
             Err(error) if error.code() == ErrorCode::MemberUnknown => Ok(()),
             other => other.map(drop),
         };
         change("removed", remove).await;
         cluster.kill(old);
     }
-    load.goes_on(50).await;
+    load.wait_for_writes(50).await;
     let written = load.stop().await;
     let status = status(cluster.replica(3)).await.unwrap();
     let names: Vec<_> = status.members.iter().map(|member| member.node.to_string()).collect();
@@ -198,70 +196,68 @@ async fn every_member_is_replaced_under_load_and_no_acknowledged_write_is_lost()
     let kv = kv.timeout(DEADLINE);
     for (key, value) in written {
         let found = kv.get(key.clone()).await.unwrap();
-        let found = found.unwrap_or_else(|| panic!("{key} was acknowledged and is gone"));
+        let found = found.unwrap_or_else(|| panic!("acknowledged key {key} is missing"));
         assert_eq!(found.value, value, "{key}");
     }
 }
 
-/// A member that was away while another one joined and became the leader does not know it as a
-/// member; without hearing it, it would never learn that it is one.
+/// A member that was down while another node joined and became leader does not know that node as a member. It must still accept the leader's messages, or it would never learn of the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_that_missed_the_joining_of_the_leader_follows_it() {
+async fn member_follows_a_leader_that_joined_while_it_was_down() {
     let mut cluster = cluster().await;
     let timeout = Duration::from_secs(10);
     let leader = cluster.leader().await.unwrap();
-    let away = (0..3).find(|number| *number != leader).unwrap();
-    cluster.kill(away);
+    let absent = (0..3).find(|number| *number != leader).unwrap();
+    cluster.kill(absent);
     let new = cluster.join().await.unwrap();
-    let (asked, new_id) = (cluster.replica(leader), cluster.id(new).clone());
-    let add = async || asked.add_learner(&new_id, timeout).await.map(drop);
+    let (via, new_id) = (cluster.replica(leader), cluster.id(new).clone());
+    let add = async || via.add_learner(&new_id, timeout).await.map(drop);
     change("added", add).await;
-    let promote = async || asked.promote(&new_id, timeout).await.map(drop);
+    let promote = async || via.promote(&new_id, timeout).await.map(drop);
     change("promoted", promote).await;
-    let transfer = async || asked.transfer(&new_id, timeout).await.map(drop);
-    change("made leader", transfer).await;
+    let transfer = async || via.transfer(&new_id, timeout).await.map(drop);
+    change("leadership transferred", transfer).await;
     let kv = cluster.kv().with_timeout(DEADLINE);
     kv.set("after", "the change").await.unwrap();
 
-    cluster.restart(away).await.unwrap();
+    cluster.restart(absent).await.unwrap();
     cluster.wait_healthy(DEADLINE).await.unwrap();
-    let status = status(cluster.replica(away)).await.unwrap();
+    let status = status(cluster.replica(absent)).await.unwrap();
     assert!(status.members.iter().any(|member| member.node == new_id && member.voter));
     let query = zmesh::kv::Query::Get { key: "after".into() }.encode().unwrap();
-    let own = cluster.replica(away).read_stale(query).await.unwrap().response;
+    let own = cluster.replica(absent).read_stale(query).await.unwrap().response;
     assert!(own.ends_with(b"the change"));
 }
 
-/// A member that was away while another one came back with a new directory, and then was made leader,
-/// knows that one by its former raft id. It must hear it by the new one.
+/// A member that was down while another one rejoined with a new data directory and became leader knows only its old raft id. It must accept the leader's messages under the new id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_that_missed_the_new_directory_of_the_leader_follows_it() {
+async fn member_follows_a_leader_whose_directory_was_replaced_while_it_was_down() {
     let mut cluster = cluster().await;
     let timeout = Duration::from_secs(10);
     let leader = cluster.leader().await.unwrap();
-    let away = (0..3).find(|number| *number != leader).unwrap();
+    let absent = (0..3).find(|number| *number != leader).unwrap();
     let new = cluster.join().await.unwrap();
     let new_id = cluster.id(new).clone();
-    for life in 0..2 {
-        let asked = cluster.replica(leader);
-        let add = async || asked.add_learner(&new_id, timeout).await.map(drop);
+    for incarnation in 0..2 {
+        let via = cluster.replica(leader);
+        let add = async || via.add_learner(&new_id, timeout).await.map(drop);
         change("added", add).await;
-        let promote = async || asked.promote(&new_id, timeout).await.map(drop);
+        let promote = async || via.promote(&new_id, timeout).await.map(drop);
         change("promoted", promote).await;
-        if life == 0 {
+        if incarnation == 0 {
             cluster.wait_healthy(DEADLINE).await.unwrap();
-            cluster.kill(away);
-            let asked = cluster.replica(leader);
-            let remove = async || asked.remove(&new_id, timeout).await.map(drop);
+            cluster.kill(absent);
+            let via = cluster.replica(leader);
+            let remove = async || via.remove(&new_id, timeout).await.map(drop);
             change("removed", remove).await;
             cluster.kill(new);
             std::fs::remove_dir_all(cluster.data_dir(new)).unwrap();
             cluster.restart(new).await.unwrap();
         }
     }
-    let asked = cluster.replica(leader);
-    let transfer = async || asked.transfer(&new_id, timeout).await.map(drop);
-    change("made leader", transfer).await;
+    let via = cluster.replica(leader);
+    let transfer = async || via.transfer(&new_id, timeout).await.map(drop);
+    change("leadership transferred", transfer).await;
     let kv = cluster.kv().with_timeout(DEADLINE);
     kv.set("after", "the change").await.unwrap();
     let of_new = |status: Status| {
@@ -269,25 +265,24 @@ async fn member_that_missed_the_new_directory_of_the_leader_follows_it() {
     };
     let present = of_new(status(cluster.replica(leader)).await.unwrap());
 
-    cluster.restart(away).await.unwrap();
+    cluster.restart(absent).await.unwrap();
     let follows = async || {
-        let status = status(cluster.replica(away)).await?;
+        let status = status(cluster.replica(absent)).await?;
         (status.leader == Some(new_id.clone()) && of_new(status) == present).then_some(())
     };
     until("followed the new directory", follows).await;
 }
 
-/// Nobody remembers a removal that lies before the snapshots from which all have started. The directory
-/// itself tells that it was a member's.
+/// After a restart from snapshots, no member remembers an earlier removal. The data directory itself shows that it belonged to a member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removed_directory_is_recognised_after_a_snapshot_and_a_restart_of_all() {
+async fn removed_directory_is_recognised_after_a_snapshot_and_a_cluster_restart() {
     let mut cluster = cluster().await;
     let timeout = Duration::from_secs(10);
     let leader = cluster.leader().await.unwrap();
     let gone = (0..3).find(|number| *number != leader).unwrap();
     let gone_id = cluster.id(gone).clone();
-    let asked = cluster.replica(leader);
-    let remove = async || asked.remove(&gone_id, timeout).await.map(drop);
+    let via = cluster.replica(leader);
+    let remove = async || via.remove(&gone_id, timeout).await.map(drop);
     change("removed", remove).await;
     cluster.kill(gone);
     let kv = cluster.kv().with_timeout(DEADLINE);
@@ -313,17 +308,17 @@ async fn removed_directory_is_recognised_after_a_snapshot_and_a_restart_of_all()
     assert_eq!(refused.unwrap_err().code(), ErrorCode::MemberUnknown);
 }
 
-/// Who was removed is not told who leads later, and knows only who led when it went.
+/// A removed member is not notified of later leaders: it knows only the leader at the time of its removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removed_members_that_still_run_pass_clients_on_to_who_leads() {
+async fn removed_members_that_still_run_direct_clients_to_the_leader() {
     let cluster = cluster().await;
     cluster.kv().with_timeout(DEADLINE).set("colour", "green").await.unwrap();
     let mut removed = Vec::new();
     for _ in 0..2 {
         let leader = cluster.leader().await.unwrap();
-        let (asked, id) = (cluster.replica(leader), cluster.id(leader));
-        let remove = async || match asked.remove(id, Duration::from_secs(5)).await {
-            // The answer to the first attempt may have been lost with the old leader.
+        let (via, id) = (cluster.replica(leader), cluster.id(leader));
+        let remove = async || match via.remove(id, Duration::from_secs(5)).await {
+            // The reply to the first attempt may have been lost with the old leader.
             Err(error) if error.code() == ErrorCode::MemberUnknown => Ok(()),
             other => other.map(drop),
         };
@@ -336,9 +331,9 @@ async fn removed_members_that_still_run_pass_clients_on_to_who_leads() {
     }
 }
 
-/// What would harm the cluster is refused, with a reason that programs can tell apart.
+/// Unsafe membership changes are refused, each with a distinct error code.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_that_would_do_harm_are_refused_with_their_reason() {
+async fn unsafe_membership_changes_are_refused_with_a_reason() {
     let mut cluster = cluster().await;
     let timeout = Duration::from_secs(10);
     let new = cluster.join().await.unwrap();
@@ -347,44 +342,45 @@ async fn changes_that_would_do_harm_are_refused_with_their_reason() {
     let other = (0..3).find(|number| ![leader, follower].contains(number)).unwrap();
     let id = |number: usize| cluster.id(number).clone();
     let code = |result: Result<_, ClientError>| result.map(|_| ()).unwrap_err().code();
-    let asked = cluster.replica(follower);
+    let via = cluster.replica(follower);
 
     let nobody = "nobody".parse().unwrap();
-    assert_eq!(code(asked.add_learner(&nobody, timeout).await), ErrorCode::MemberUnknown);
-    assert_eq!(code(asked.promote(&nobody, timeout).await), ErrorCode::MemberUnknown);
-    assert_eq!(code(asked.remove(&nobody, timeout).await), ErrorCode::MemberUnknown);
-    let add = async || asked.add_learner(&id(new), timeout).await.map(drop);
+    assert_eq!(code(via.add_learner(&nobody, timeout).await), ErrorCode::MemberUnknown);
+    assert_eq!(code(via.promote(&nobody, timeout).await), ErrorCode::MemberUnknown);
+    assert_eq!(code(via.remove(&nobody, timeout).await), ErrorCode::MemberUnknown);
+    let add = async || via.add_learner(&id(new), timeout).await.map(drop);
     change("added", add).await;
-    asked.add_learner(&id(new), timeout).await.expect("it is so already");
-    assert_eq!(code(asked.transfer(&id(new), timeout).await), ErrorCode::NotVoter);
+    via.add_learner(&id(new), timeout).await.expect("adding a learner is idempotent");
+    assert_eq!(code(via.transfer(&id(new), timeout).await), ErrorCode::NotVoter);
 
-    change("made leader", async || asked.transfer(&id(follower), timeout).await.map(drop)).await;
+    change("leadership transferred", async || via.transfer(&id(follower), timeout).await.map(drop))
+        .await;
     let leads = async || {
         let status = status(cluster.replica(follower)).await?;
         (status.role == Role::Leader).then_some(())
     };
-    until("the leader that was wanted", leads).await;
+    until("the transfer target leads", leads).await;
 
     let (new_id, other_id) = (id(new), id(other));
-    // What is on its way must not arrive after the silence was seen.
+    // In-flight messages must not arrive after the member was seen as inactive.
     let replica = cluster.replica(follower);
-    let heard = async || answers(replica, &new_id).await.filter(|answers| *answers);
-    until("heard by the new leader", heard).await;
+    let heard = async || is_active(replica, &new_id).await.filter(|is_active| *is_active);
+    until("active at the new leader", heard).await;
     cluster.kill(new);
     let replica = cluster.replica(follower);
-    until("seen to be silent", async || is_silent(replica, &new_id).await).await;
+    until("reported as inactive", async || is_silent(replica, &new_id).await).await;
     assert_eq!(code(replica.promote(&new_id, timeout).await), ErrorCode::MemberLags);
     let leader_id = cluster.id(leader).clone();
     cluster.kill(leader);
     let replica = cluster.replica(follower);
-    until("seen to be silent", async || is_silent(replica, &leader_id).await).await;
+    until("reported as inactive", async || is_silent(replica, &leader_id).await).await;
     let refused = replica.remove(&other_id, timeout).await;
     assert_eq!(code(refused), ErrorCode::QuorumAtRisk, "two of three are needed");
-    replica.remove(&leader_id, timeout).await.expect("the silent one may go");
+    replica.remove(&leader_id, timeout).await.expect("the inactive member can be removed");
 }
 
 #[tokio::test]
-async fn leadership_goes_to_its_zone_while_a_member_is_there() {
+async fn leadership_moves_to_the_leader_zone_while_it_has_a_member() {
     let mut cluster = cluster().await;
     let east = (cluster.leader().await.unwrap() + 1) % 3;
     for number in 0..3 {
@@ -393,7 +389,10 @@ async fn leadership_goes_to_its_zone_while_a_member_is_there() {
         let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
         cluster.node(number).set_labels(labels.into()).unwrap();
     }
-    until("the east leads", async || cluster.leader().await.ok().filter(|it| *it == east)).await;
+    until("a leader in the east zone", async || {
+        cluster.leader().await.ok().filter(|it| *it == east)
+    })
+    .await;
     cluster.kill(east);
     assert_ne!(cluster.leader().await.unwrap(), east);
     cluster.kv().set("without", "the east").await.unwrap();

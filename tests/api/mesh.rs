@@ -1,7 +1,6 @@
-//! Nodes over real sockets, through the public API alone.
+//! Nodes on real sockets, using only the public API.
 //!
-//! Nothing waits for a fixed time: every wait is for an event, with a deadline that only a broken
-//! node misses. Where the promise is a bound on time, the bound is in the test.
+//! No test sleeps for a fixed time: each waits for an event, with a deadline that only a broken node misses. Where a time bound is guaranteed, the test asserts it.
 
 use std::error::Error;
 use std::future::IntoFuture;
@@ -28,14 +27,15 @@ mod lifecycle;
 mod load;
 mod ticks;
 
-/// What never takes so long unless it is broken.
+/// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 async fn within<F: IntoFuture>(limit: Duration, future: F) -> F::Output {
-    tokio::time::timeout(limit, future.into_future()).await.expect("it takes too long")
+    tokio::time::timeout(limit, future.into_future()).await.expect("timed out")
 }
 
-async fn soon<F: IntoFuture>(future: F) -> F::Output {
+/// Awaits `future`, failing the test after [`DEADLINE`].
+async fn bounded<F: IntoFuture>(future: F) -> F::Output {
     within(DEADLINE, future).await
 }
 
@@ -47,7 +47,7 @@ fn start(id: &str) -> Node {
     describe(id).start().unwrap()
 }
 
-/// A node that has dialed `server`; both know each other when it is returned.
+/// Starts a node that dials `server`, and returns it once both have joined each other.
 async fn dial(id: &str, server: &Node) -> Node {
     join(describe(id).connect(server.address().unwrap()), server).await
 }
@@ -68,7 +68,7 @@ async fn pair() -> (Node, Node) {
 }
 
 async fn next(events: &mut Events, mut wanted: impl FnMut(&Event) -> bool) -> Event {
-    soon(async {
+    bounded(async {
         loop {
             match events.next().await {
                 Ok(Some(event)) if wanted(&event) => return event,
@@ -90,7 +90,7 @@ fn code(error: &RequestError) -> ErrorCode {
 
 // ---- requests and ticks ------------------------------------------------------------------------
 
-async fn every_reach() {
+async fn check_one_any_and_all() {
     let hub = start("hub");
     let (took, mut taken) = mpsc::unbounded_channel();
     let mut members = Vec::new();
@@ -113,15 +113,15 @@ async fn every_reach() {
             .unwrap();
         members.push(member);
     }
-    let who = soon(hub.request::<_, String>("m2", "who", &())).await.unwrap();
+    let who = bounded(hub.request::<_, String>("m2", "who", &())).await.unwrap();
     assert_eq!(who, "m2");
     let math = Filter::label("role", "math");
     let mut turns = Vec::new();
     for _ in 0..4 {
-        turns.push(soon(hub.request_any::<_, String>(&math, "who", &())).await.unwrap());
+        turns.push(bounded(hub.request_any::<_, String>(&math, "who", &())).await.unwrap());
     }
-    assert_eq!(turns, ["m1", "m2", "m1", "m2"], "one after the other");
-    let all = soon(hub.request_all::<_, String>(&Filter::any(), "who", &())).await.unwrap();
+    assert_eq!(turns, ["m1", "m2", "m1", "m2"], "round-robin order");
+    let all = bounded(hub.request_all::<_, String>(&Filter::any(), "who", &())).await.unwrap();
     let all: Vec<(String, String)> =
         all.into_iter().map(|(node, reply)| (node.to_string(), reply.unwrap())).collect();
     let same = |id: &str| (id.to_owned(), id.to_owned());
@@ -131,56 +131,56 @@ async fn every_reach() {
     let news = |to: &str, subject: &str| {
         Some((to.to_owned(), "hub".to_owned(), subject.to_owned(), "hello".to_owned()))
     };
-    assert_eq!(soon(taken.recv()).await, news("t1", "news.local"));
+    assert_eq!(bounded(taken.recv()).await, news("t1", "news.local"));
     let chosen = hub.tick_any(&math, &Choice::Random, "news.math", "hello").unwrap();
-    assert_eq!(soon(taken.recv()).await, news(chosen.as_str(), "news.math"));
+    assert_eq!(bounded(taken.recv()).await, news(chosen.as_str(), "news.math"));
     assert_eq!(hub.tick_all(&Filter::any(), "news.world", "hello").unwrap(), 3);
     let mut everybody = Vec::new();
     for _ in 0..3 {
-        everybody.push(soon(taken.recv()).await.unwrap().0);
+        everybody.push(bounded(taken.recv()).await.unwrap().0);
     }
     everybody.sort();
     assert_eq!(everybody, ["m1", "m2", "t1"]);
 
-    // All of them dialed the hub; it dialed nobody.
-    let up = soon(hub.request_any::<_, String>(&Filter::any().up(), "who", &())).await;
+    // All members dialed the hub, so it has no upstream peers.
+    let up = bounded(hub.request_any::<_, String>(&Filter::any().up(), "who", &())).await;
     assert_eq!(up, Err(RequestError::NoNodesMatchFilter));
-    assert!(soon(hub.request_any::<_, String>(&Filter::any().down(), "who", &())).await.is_ok());
+    assert!(bounded(hub.request_any::<_, String>(&Filter::any().down(), "who", &())).await.is_ok());
     hub.on_request("who", |_: Peer, (): ()| async { Ok::<_, HandlerError>("hub") }).unwrap();
     let up = members[0].request_any::<_, String>(&Filter::any().up(), "who", &());
-    assert_eq!(soon(up).await.as_deref(), Ok("hub"));
+    assert_eq!(bounded(up).await.as_deref(), Ok("hub"));
     let none = TickError::NoNodesMatchFilter;
     assert_eq!(hub.tick_all(&Filter::label("role", "x"), "news.x", &()), Err(none.clone()));
     let chosen = hub.tick_any(&Filter::label("role", "x"), &Choice::RoundRobin, "news.x", &());
     assert_eq!(chosen, Err(none));
-    soon(hub.stop()).await;
+    bounded(hub.stop()).await;
 }
 
-/// Both runtimes that tokio has: the node is a future like any other.
+/// A node runs on both of tokio's runtime flavors.
 #[tokio::test]
 async fn requests_and_ticks_reach_one_any_and_all_on_one_thread() {
-    every_reach().await;
+    check_one_any_and_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_and_ticks_reach_one_any_and_all_on_many_threads() {
-    every_reach().await;
+    check_one_any_and_all().await;
 }
 
-/// Requests and ticks to any peer say in the same way which one.
+/// Requests and ticks to any peer share one API for selecting the peer.
 #[tokio::test]
 async fn any_peer_is_chosen_alike_for_requests_and_ticks() {
     let (client, server) = pair().await;
     server.on_request("echo", echo).unwrap();
     server.on_tick("tick", |_: Peer, (): ()| async {}).unwrap();
     let any = client.any(Filter::any()).choose(Choice::Random);
-    assert_eq!(soon(any.request("echo", &7_u64)).await, Ok(7));
+    assert_eq!(bounded(any.request("echo", &7_u64)).await, Ok(7));
     assert_eq!(any.tick("tick", &()).as_ref(), Ok(server.id()));
     let nobody = client.any(Filter::label("role", "none"));
     assert_eq!(nobody.tick("tick", &()), Err(TickError::NoNodesMatchFilter));
 }
 
-/// Handlers use `?` on whatever goes wrong in them, and the caller reads what it was.
+/// Handlers can use `?` on any error, and the caller receives its message.
 #[tokio::test]
 async fn handlers_may_fail_with_ordinary_errors() {
     async fn boxed(_: Peer, text: String) -> Result<u64, Box<dyn Error + Send + Sync>> {
@@ -200,35 +200,32 @@ async fn handlers_may_fail_with_ordinary_errors() {
     server.on_request("own", own).unwrap();
     server.on_request("file", file).unwrap();
     let ask = async |subject: &str, text: &str| {
-        let told = soon(client.request::<_, u64>("server", subject, text)).await.unwrap_err();
-        (code(&told), told.to_string())
+        let error = bounded(client.request::<_, u64>("server", subject, text)).await.unwrap_err();
+        (code(&error), error.to_string())
     };
     for subject in ["boxed", "own"] {
         let (code, text) = ask(subject, "two").await;
         assert_eq!(code, ErrorCode::HandlerError);
         assert!(text.ends_with("invalid digit found in string"), "{text}");
     }
-    assert_eq!(
-        ask("boxed", "").await.0,
-        ErrorCode::Refused,
-        "a handler's own error stays what it is"
-    );
+    assert_eq!(ask("boxed", "").await.0, ErrorCode::Refused, "a boxed HandlerError keeps its code");
     assert!(ask("file", "/nowhere/at/all").await.1.contains("No such file"));
 }
 
-/// Events are a stream, which ends with the node.
+/// `Events` implements `Stream` and ends when the node stops.
 #[tokio::test]
 async fn events_are_a_stream_that_ends_with_the_node() {
     let (client, server) = pair().await;
     let events = client.events();
     server.stop().await;
     client.stop().await;
-    let all: Vec<Event> = soon(events.filter_map(|it| std::future::ready(it.ok())).collect()).await;
+    let all: Vec<Event> =
+        bounded(events.filter_map(|it| std::future::ready(it.ok())).collect()).await;
     assert!(all.iter().any(|event| matches!(event, Event::PeerLeft { .. })), "{all:?}");
     assert_eq!(all.last(), Some(&Event::Stopped));
 }
 
-/// Whoever is told what went wrong can decide what to do; whoever gets a text cannot.
+/// Callers can act on typed errors, but not on message text.
 #[tokio::test]
 async fn every_failure_has_its_type() {
     let (client, server) = pair().await;
@@ -246,24 +243,24 @@ async fn every_failure_has_its_type() {
         })
         .unwrap();
 
-    let failed = soon(client.request::<_, ()>("server", "fail", &())).await.unwrap_err();
+    let failed = bounded(client.request::<_, ()>("server", "fail", &())).await.unwrap_err();
     assert_eq!(failed.to_string(), "server refused with OTHER(32769): not today");
     let no_peer = RequestError::NoPeer { peer: "nobody".to_owned() };
-    assert_eq!(soon(client.request::<_, ()>("nobody", "echo", &())).await, Err(no_peer));
-    let unhandled = soon(client.request::<_, ()>("server", "unknown", &())).await.unwrap_err();
+    assert_eq!(bounded(client.request::<_, ()>("nobody", "echo", &())).await, Err(no_peer));
+    let unhandled = bounded(client.request::<_, ()>("server", "unknown", &())).await.unwrap_err();
     assert_eq!(code(&unhandled), ErrorCode::NoHandler);
-    let wrong = soon(client.request::<_, u64>("server", "echo", "text")).await.unwrap_err();
+    let wrong = bounded(client.request::<_, u64>("server", "echo", "text")).await.unwrap_err();
     assert_eq!(code(&wrong), ErrorCode::InvalidPayload);
-    let raw = soon(client.request_raw("server", "echo", "raw")).await.unwrap_err();
+    let raw = bounded(client.request_raw("server", "echo", "raw")).await.unwrap_err();
     assert_eq!(code(&raw), ErrorCode::InvalidPayload);
-    let reply = soon(client.request::<_, String>("server", "echo", &1_u64)).await.unwrap_err();
+    let reply = bounded(client.request::<_, String>("server", "echo", &1_u64)).await.unwrap_err();
     assert!(matches!(reply, RequestError::InvalidReply { .. }), "{reply:?}");
     let after = Duration::from_millis(50);
-    let late = soon(client.request::<_, ()>("server", "never", &()).timeout(after)).await;
+    let late = bounded(client.request::<_, ()>("server", "never", &()).timeout(after)).await;
     let peer = server.id().clone();
     assert_eq!(late, Err(RequestError::Timeout { peer, after }));
     assert_eq!(late.unwrap_err().effect(), Effect::Unknown);
-    let system = soon(client.request::<_, ()>("server", "_raft.vote", &())).await;
+    let system = bounded(client.request::<_, ()>("server", "_raft.vote", &())).await;
     let system_subject = InvalidMessage::SystemSubject("_raft.vote".to_owned());
     assert_eq!(system, Err(RequestError::Invalid(system_subject.clone())));
     let system = client.tick("server", "_raft.vote", &());
@@ -276,22 +273,22 @@ async fn every_failure_has_its_type() {
     assert!(matches!(system, RegisterError::System { .. }), "{system:?}");
     let malformed = server.on_request("a..b", handler).unwrap_err();
     assert!(matches!(malformed, RegisterError::Pattern(_)), "{malformed:?}");
-    // What belongs to the system is no business of a handler for everything.
+    // A catch-all handler is allowed, since it does not match system subjects.
     server.on_tick(">", |_: Peer, (): ()| async {}).unwrap();
     assert_eq!(server.status().counters.handler_panics, 0);
 }
 
 #[tokio::test]
-async fn impossible_options_are_refused_at_the_start() {
+async fn invalid_options_are_refused_at_startup() {
     let wrong = |builder: Builder| builder.start().unwrap_err();
     assert!(matches!(wrong(Node::builder("a b")), StartError::Options(_)));
     assert!(matches!(wrong(Node::builder("a").bind("7001")), StartError::Address(_)));
     let open = || Node::builder("a").bind("tcp://0.0.0.0:0");
     assert!(matches!(wrong(open()), StartError::Insecure { .. }));
     assert!(matches!(wrong(open().insecure(true)), StartError::Advertise { .. }));
-    let far = || Node::builder("a").connect("tcp://192.0.2.1:1");
-    assert!(matches!(wrong(far()), StartError::NotDialed(_)));
-    far().insecure(true).start().unwrap();
+    let remote = || Node::builder("a").connect("tcp://192.0.2.1:1");
+    assert!(matches!(wrong(remote()), StartError::NotDialed(_)));
+    remote().insecure(true).start().unwrap();
     let pair = || KeyPair::generate().unwrap();
     for both in [
         open().keys(pair()),
@@ -309,19 +306,19 @@ async fn impossible_options_are_refused_at_the_start() {
     assert!(matches!(outside, StartError::NoRuntime));
 }
 
-/// Both ends refuse what is over the limit before it is sent, and say what the limit is.
+/// Both ends refuse an oversized payload before sending it, and report the limit.
 #[tokio::test]
-async fn payload_limit_is_named_by_both_sides() {
+async fn payload_limit_is_reported_by_both_sides() {
     let server = describe("server").payload_bytes_max(100).start().unwrap();
     let description = describe("client").payload_bytes_max(100);
     let client = join(description.connect(server.address().unwrap()), &server).await;
     server.on("echo").request_raw(|call: Call| async move { Ok(call.payload) }).unwrap();
     server.on("large").request_raw(|_: Call| async { Ok(vec![0; 101].into()) }).unwrap();
-    let exact = soon(client.request_raw("server", "echo", vec![1; 100])).await.unwrap();
+    let exact = bounded(client.request_raw("server", "echo", vec![1; 100])).await.unwrap();
     assert_eq!(exact.len(), 100);
-    let over = soon(client.request_raw("server", "echo", vec![1; 101])).await.unwrap_err();
+    let over = bounded(client.request_raw("server", "echo", vec![1; 101])).await.unwrap_err();
     assert_eq!(over, RequestError::Invalid(InvalidMessage::TooLarge { bytes: 101, max: 100 }));
-    let over = soon(client.request_raw("server", "large", "")).await.unwrap_err();
+    let over = bounded(client.request_raw("server", "large", "")).await.unwrap_err();
     assert_eq!((code(&over), over.effect()), (ErrorCode::HandlerError, Effect::Unknown));
     assert!(over.to_string().contains("limit of 100"), "{over}");
 }
@@ -337,7 +334,7 @@ async fn panic_of_a_handler_fails_its_request_and_nothing_else() {
                 tokio::task::yield_now().await;
             }
             panic!("on purpose");
-            #[expect(unreachable_code, reason = "it gives the handler its type")]
+            #[expect(unreachable_code, reason = "fixes the handler's return type")]
             Ok::<(), HandlerError>(())
         })
         .unwrap();
@@ -345,24 +342,23 @@ async fn panic_of_a_handler_fails_its_request_and_nothing_else() {
     server.on("early").request_call(early).unwrap();
     server.on_request("echo", echo).unwrap();
     for (subject, late) in [("panic", false), ("panic", true), ("early", false)] {
-        let error = soon(client.request::<_, ()>("server", subject, &late)).await.unwrap_err();
+        let error = bounded(client.request::<_, ()>("server", subject, &late)).await.unwrap_err();
         assert_eq!(code(&error), ErrorCode::HandlerError);
         assert!(error.to_string().contains("on purpose"), "{error}");
-        assert_eq!(soon(client.request("server", "echo", &7_u64)).await, Ok(7_u64));
+        assert_eq!(bounded(client.request("server", "echo", &7_u64)).await, Ok(7_u64));
     }
-    // Behind one that waits, it is started by another task.
+    // A handler queued behind a pending one is started by another task.
     let both = ["panic", "early"].map(|subject| client.request::<_, ()>("server", subject, &true));
     let [first, second] = both.map(IntoFuture::into_future);
-    assert_eq!(code(&soon(first).await.unwrap_err()), ErrorCode::HandlerError);
-    assert_eq!(code(&soon(second).await.unwrap_err()), ErrorCode::HandlerError);
-    assert_eq!(soon(client.request("server", "echo", &7_u64)).await, Ok(7_u64));
+    assert_eq!(code(&bounded(first).await.unwrap_err()), ErrorCode::HandlerError);
+    assert_eq!(code(&bounded(second).await.unwrap_err()), ErrorCode::HandlerError);
+    assert_eq!(bounded(client.request("server", "echo", &7_u64)).await, Ok(7_u64));
     assert_eq!(server.status().counters.handler_panics, 5);
 }
 
-/// The first message's handler waits; the second message of the same peer has to wait with it,
-/// another peer's does not.
+/// While the first message's handler waits, the next message from the same peer waits too, but a message from another peer does not.
 #[tokio::test]
-async fn messages_are_handled_in_order_for_each_peer_and_side_by_side_across_peers() {
+async fn messages_are_handled_in_order_per_peer_and_concurrently_across_peers() {
     let server = start("server");
     let (first, second) = (dial("first", &server).await, dial("second", &server).await);
     let release = Arc::new(Notify::new());
@@ -381,19 +377,18 @@ async fn messages_are_handled_in_order_for_each_peer_and_side_by_side_across_pee
         })
         .unwrap();
     let one = tokio::spawn(first.request::<_, u64>("server", "work", &1_u64).into_future());
-    assert_eq!(soon(begun.recv()).await, Some(("first".to_owned(), 1)));
+    assert_eq!(bounded(begun.recv()).await, Some(("first".to_owned(), 1)));
     let two = tokio::spawn(first.request::<_, u64>("server", "work", &2_u64).into_future());
-    assert_eq!(soon(second.request("server", "work", &3_u64)).await, Ok(3_u64));
-    assert_eq!(soon(begun.recv()).await, Some(("second".to_owned(), 3)), "2 waits for 1");
+    assert_eq!(bounded(second.request("server", "work", &3_u64)).await, Ok(3_u64));
+    assert_eq!(bounded(begun.recv()).await, Some(("second".to_owned(), 3)), "2 waits for 1");
     release.notify_one();
-    assert_eq!(soon(one).await.unwrap(), Ok(1));
-    assert_eq!(soon(two).await.unwrap(), Ok(2));
+    assert_eq!(bounded(one).await.unwrap(), Ok(1));
+    assert_eq!(bounded(two).await.unwrap(), Ok(2));
 }
 
-/// What waits for a slow handler is limited in bytes too: ten thousand messages of the largest size
-/// would be 80 GB.
+/// The backlog of a slow handler also has a byte limit: ten thousand messages of the maximum size would take 80 GB.
 #[tokio::test]
-async fn messages_that_wait_for_a_slow_handler_have_a_limit_in_bytes() {
+async fn backlog_of_a_slow_handler_has_a_byte_limit() {
     let server = start("server");
     let client = describe("client").queue(100, 256 * 1024 * 1024);
     let client = join(client.connect(server.address().unwrap()), &server).await;
@@ -412,18 +407,18 @@ async fn messages_that_wait_for_a_slow_handler_have_a_limit_in_bytes() {
     let load = bytes::Bytes::from(vec![0; 7 * 1024 * 1024]);
     let mut asked: Vec<_> =
         (0..11).map(|_| client.request_raw("server", "work", load.clone()).into_future()).collect();
-    // One runs and nine wait, for 63 of 64 MiB.
-    let busy = soon(asked.pop().unwrap()).await.unwrap_err();
+    // One request runs and nine are queued, using 63 of 64 MiB.
+    let busy = bounded(asked.pop().unwrap()).await.unwrap_err();
     assert_eq!(code(&busy), ErrorCode::Busy);
     gate.add_permits(10);
     for response in asked {
-        assert!(soon(response).await.is_ok());
+        assert!(bounded(response).await.is_ok());
     }
 }
 
-/// Each within its own limit, many peers would have much of the memory together.
+/// Many peers, each within its own limit, could otherwise use up the memory together.
 #[tokio::test]
-async fn messages_of_all_peers_that_wait_for_handlers_have_a_limit_together() {
+async fn handler_backlogs_of_all_peers_share_a_total_limit() {
     const MIB: usize = 1024 * 1024;
     let server = describe("server").queue(100, 10 * MIB).queue_total(10 * MIB).start().unwrap();
     let gate = Arc::new(Semaphore::new(0));
@@ -443,16 +438,16 @@ async fn messages_of_all_peers_that_wait_for_handlers_have_a_limit_together() {
     let ask =
         |from: &Node| tokio::spawn(from.request_raw("server", "work", load.clone()).into_future());
     let taken = [ask(&one), ask(&one)];
-    // Nothing says that a request has arrived, but one link keeps its order.
-    let busy = soon(ask(&one)).await.unwrap().unwrap_err();
+    // Arrival is not observable, but a link preserves order.
+    let busy = bounded(ask(&one)).await.unwrap().unwrap_err();
     assert_eq!(code(&busy), ErrorCode::Busy);
-    let busy = soon(ask(&two)).await.unwrap().unwrap_err();
-    assert_eq!(code(&busy), ErrorCode::Busy, "the first has taken it all");
+    let busy = bounded(ask(&two)).await.unwrap().unwrap_err();
+    assert_eq!(code(&busy), ErrorCode::Busy, "the first peer used the whole budget");
     gate.add_permits(3);
     for task in taken {
-        assert!(soon(task).await.unwrap().is_ok());
+        assert!(bounded(task).await.unwrap().is_ok());
     }
-    assert!(soon(ask(&two)).await.unwrap().is_ok(), "there is room again");
+    assert!(bounded(ask(&two)).await.unwrap().is_ok(), "capacity is available again");
 }
 
 #[tokio::test]
@@ -475,19 +470,19 @@ async fn concurrent_handler_overlaps_and_refuses_beyond_its_limit() {
         .unwrap();
     let work = || tokio::spawn(client.request::<_, ()>("server", "work", &()).into_future());
     let waiting = [work(), work()];
-    // One link keeps its order: the third arrives when the others run.
-    let busy = soon(work()).await.unwrap().unwrap_err();
+    // A link preserves order, so the third request arrives while the others run.
+    let busy = bounded(work()).await.unwrap().unwrap_err();
     assert_eq!(code(&busy), ErrorCode::Busy);
-    assert_eq!(running.load(Ordering::SeqCst), 2, "both run at once");
+    assert_eq!(running.load(Ordering::SeqCst), 2, "both run concurrently");
     assert_eq!(server.status().counters.handlers_busy, 1);
     gate.add_permits(3);
     for task in waiting {
-        assert_eq!(soon(task).await.unwrap(), Ok(()));
+        assert_eq!(bounded(task).await.unwrap(), Ok(()));
     }
-    assert_eq!(soon(work()).await.unwrap(), Ok(()), "there is room again");
+    assert_eq!(bounded(work()).await.unwrap(), Ok(()), "capacity is available again");
 }
 
-/// A middleware that does not even return a future.
+/// A middleware that panics before returning its future.
 struct Panicking;
 
 impl Middleware for Panicking {
@@ -520,14 +515,14 @@ async fn middleware_wraps_every_handler_from_the_outside_in() {
     }
     server.on_request("secret", echo).unwrap();
     server.on_request("panic", echo).unwrap();
-    assert_eq!(soon(client.request("server", "echo", &7_u64)).await, Ok(7_u64));
+    assert_eq!(bounded(client.request("server", "echo", &7_u64)).await, Ok(7_u64));
     let order: Vec<String> = std::iter::from_fn(|| seen.try_recv().ok()).collect();
     assert_eq!(order, ["outer in", "inner in", "inner out", "outer out"]);
-    let refused = soon(client.request::<_, u64>("server", "secret", &7_u64)).await.unwrap_err();
+    let refused = bounded(client.request::<_, u64>("server", "secret", &7_u64)).await.unwrap_err();
     assert_eq!(code(&refused), ErrorCode::Refused);
-    let panicked = soon(client.request::<_, u64>("server", "panic", &7_u64)).await.unwrap_err();
+    let panicked = bounded(client.request::<_, u64>("server", "panic", &7_u64)).await.unwrap_err();
     assert_eq!(code(&panicked), ErrorCode::HandlerError);
-    assert_eq!(soon(client.request("server", "echo", &8_u64)).await, Ok(8_u64));
+    assert_eq!(bounded(client.request("server", "echo", &8_u64)).await, Ok(8_u64));
 }
 
 #[tokio::test]
@@ -537,19 +532,23 @@ async fn handlers_match_by_pattern_and_can_be_removed() {
     let exact = server
         .on_request("order.7", |_: Peer, _: u64| async { Ok::<_, HandlerError>(777_u64) })
         .unwrap();
-    let ask = |subject: &'static str| soon(client.request::<_, u64>("server", subject, &1_u64));
+    let ask = |subject: &'static str| bounded(client.request::<_, u64>("server", subject, &1_u64));
     assert_eq!(ask("order.8").await, Ok(1));
-    assert_eq!(ask("order.7").await, Ok(777), "the exact subject goes first");
+    assert_eq!(ask("order.7").await, Ok(777), "the exact subject takes precedence");
     assert_eq!(code(&ask("order.x").await.unwrap_err()), ErrorCode::NoHandler);
-    assert_eq!(code(&ask("xorder.8").await.unwrap_err()), ErrorCode::NoHandler, "tied to the ends");
+    assert_eq!(
+        code(&ask("xorder.8").await.unwrap_err()),
+        ErrorCode::NoHandler,
+        "regex is anchored"
+    );
     assert!(server.remove_handler(exact));
     assert!(!server.remove_handler(exact));
     assert_eq!(ask("order.7").await, Ok(1));
 }
 
-/// A handler asks a third node, and asks back whom it serves: no wait of one may hold the others.
+/// A handler calls a third node and its own caller. One waiting handler must not block the others.
 #[tokio::test]
-async fn handler_may_ask_others_and_its_own_sender() {
+async fn handler_may_call_other_nodes_and_its_caller() {
     let server = start("server");
     let (client, third) = (dial("client", &server).await, dial("third", &server).await);
     third
@@ -574,7 +573,7 @@ async fn handler_may_ask_others_and_its_own_sender() {
         (0..20_u64).map(|n| client.request::<_, u64>("server", "work", &n).into_future()).collect();
     let mut served = 0;
     for (number, reply) in (0_u64..).zip(all) {
-        match soon(reply).await {
+        match bounded(reply).await {
             Ok(result) => {
                 assert_eq!(result, 2 * number + 1);
                 served += 1;
@@ -583,53 +582,53 @@ async fn handler_may_ask_others_and_its_own_sender() {
         }
     }
     assert!(served >= 8, "{served}");
-    // The handler holds a handle of its own node; the end of the node lets go of it.
-    soon(server.stop()).await;
+    // The handler holds a handle to its own node; stopping the node releases it.
+    bounded(server.stop()).await;
 }
 
 // ---- events, addresses, labels -----------------------------------------------------------------
 
 #[tokio::test]
-async fn slow_subscriber_is_told_what_it_missed_and_events_end_with_the_node() {
+async fn slow_subscriber_learns_what_it_missed_and_events_end_with_the_node() {
     let node = start("node");
     let mut events = node.events();
-    // Each choice among nobody is an event; there is room for 1,024.
+    // Each selection without a match emits an event; the buffer holds 1,024.
     for _ in 0..3_000 {
         node.tick_any(&Filter::any(), &Choice::Random, "x", &()).unwrap_err();
     }
-    soon(node.stop()).await;
+    bounded(node.stop()).await;
     let mut missed = 0;
     let mut read = 0;
     loop {
-        match soon(events.next()).await {
+        match bounded(events.next()).await {
             Ok(Some(_)) => read += 1,
             Ok(None) => break,
             Err(lagged) => missed += lagged.missed,
         }
     }
-    assert_eq!(read, 1_024, "what fits is kept");
+    assert_eq!(read, 1_024, "a full buffer is kept");
     assert!(missed >= 3_000 - 1_024, "{missed}");
-    assert_eq!(soon(node.events().next()).await, Ok(None), "a stopped node has no more to tell");
+    assert_eq!(bounded(node.events().next()).await, Ok(None), "a stopped node has no more events");
 }
 
 #[tokio::test]
 async fn waiting_for_peers_ends_with_a_reason() {
     let (client, server) = pair().await;
     let after = Duration::from_millis(20);
-    let late = soon(server.wait_for_peers(&Filter::any(), 2, after)).await;
+    let late = bounded(server.wait_for_peers(&Filter::any(), 2, after)).await;
     assert_eq!(late, Err(WaitError::Timeout { joined: 1, wanted: 2, after }));
     let any = Filter::any();
     let waiting = server.wait_for_peers(&any, 2, DEADLINE * 2);
-    let (waited, ()) = tokio::join!(soon(waiting), async {
+    let (waited, ()) = tokio::join!(bounded(waiting), async {
         server.stop().await;
     });
     assert_eq!(waited, Err(WaitError::Stopped));
-    let again = soon(server.wait_for_peers(&Filter::any(), 2, DEADLINE * 2)).await;
-    assert_eq!(again, Err(WaitError::Stopped), "it had stopped before");
+    let again = bounded(server.wait_for_peers(&Filter::any(), 2, DEADLINE * 2)).await;
+    assert_eq!(again, Err(WaitError::Stopped), "the node has already stopped");
     drop(client);
 }
 
-/// The same over everything that an address can name.
+/// Runs the same scenario over TCP, IPC and in-process addresses.
 #[tokio::test]
 async fn every_kind_of_address_works_the_same() {
     let folder = tempfile::tempdir().unwrap();
@@ -643,13 +642,13 @@ async fn every_kind_of_address_works_the_same() {
         server.on_request("echo", echo).unwrap();
         let client = Node::builder("client").connect(server.address().unwrap());
         let client = join(client, &server).await;
-        assert_eq!(soon(client.request("server", "echo", &1_u64)).await, Ok(1_u64), "{address}");
+        assert_eq!(bounded(client.request("server", "echo", &1_u64)).await, Ok(1_u64), "{address}");
         let mut events = server.events();
-        soon(client.stop()).await;
+        bounded(client.stop()).await;
         let left = next(&mut events, |event| matches!(event, Event::PeerLeft { .. })).await;
         let Event::PeerLeft { reason, .. } = left else { unreachable!() };
         assert_eq!(reason, LeaveReason::Goodbye, "{address}");
-        soon(server.stop()).await;
+        bounded(server.stop()).await;
     }
 }
 
@@ -659,7 +658,7 @@ async fn labels_change_while_the_node_runs() {
     let red = Filter::label("color", "red");
     for (node, other) in [(&client, &server), (&server, &client)] {
         node.set_labels(Labels::from([("color".to_owned(), "red".to_owned())])).unwrap();
-        let found = soon(other.wait_for_peers(&red, 1, DEADLINE)).await.unwrap();
+        let found = bounded(other.wait_for_peers(&red, 1, DEADLINE)).await.unwrap();
         assert_eq!(found, [node.id().clone()]);
     }
 }

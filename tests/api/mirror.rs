@@ -1,4 +1,4 @@
-//! A topic and some keys of one cluster in another: two real clusters, and a line between them that can be cut.
+//! Mirroring a topic and a key prefix between two real clusters, over links that can be cut.
 #![cfg(feature = "testing")]
 
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use zmesh::testing::TestCluster;
 use zmesh::{Address, Headers, Node, log};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
-/// Two clusters, and a node of the first one that has its links over lines which can be cut.
+/// Two clusters, and a node connected to the source through proxies that can be cut.
 struct World {
     source: TestCluster,
     target: TestCluster,
-    over_there: Node,
+    source_node: Node,
     is_cut: watch::Sender<bool>,
 }
 
@@ -29,13 +29,13 @@ impl World {
         let mut builder = Node::builder("mirror").gossip(false);
         for number in 0..3 {
             let member = source.node(number).address().unwrap().clone();
-            builder = builder.connect(&line(member, cut.clone()).await);
+            builder = builder.connect(&proxy(member, cut.clone()).await);
         }
-        Self { source, target, over_there: builder.start().unwrap(), is_cut }
+        Self { source, target, source_node: builder.start().unwrap(), is_cut }
     }
 
     fn mirror(&self, what: &What) -> Mirror {
-        Mirror::new(&self.over_there, self.target.client(), what.clone())
+        Mirror::new(&self.source_node, self.target.client(), what.clone())
     }
 
     fn run(&self, what: &What) -> JoinHandle<MirrorError> {
@@ -44,18 +44,18 @@ impl World {
     }
 }
 
-/// An address that leads to another, as long as the line is not cut.
-async fn line(to: Address, cut: watch::Receiver<bool>) -> Address {
+/// Returns the address of a TCP proxy to `to`, which forwards until it is cut.
+async fn proxy(to: Address, cut: watch::Receiver<bool>) -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::tcp("127.0.0.1", listener.local_addr().unwrap().port());
     let to = Arc::new(to.to_string().trim_start_matches("tcp://").to_owned());
     tokio::spawn(async move {
-        while let Ok((mut near, _)) = listener.accept().await {
+        while let Ok((mut inbound, _)) = listener.accept().await {
             let (to, mut cut) = (Arc::clone(&to), cut.clone());
             tokio::spawn(async move {
                 let pass = async {
-                    let Ok(mut far) = TcpStream::connect(to.as_str()).await else { return };
-                    let _ended = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+                    let Ok(mut outbound) = TcpStream::connect(to.as_str()).await else { return };
+                    let _ended = tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await;
                 };
                 tokio::select! {
                     () = pass => {}
@@ -78,7 +78,7 @@ async fn all(topic: &Topic) -> Vec<(Stored, Headers)> {
 }
 
 /// Waits until the target has all records that the source has.
-async fn same_records(source: &Topic, target: &Topic) -> Vec<(Stored, Headers)> {
+async fn wait_for_same_records(source: &Topic, target: &Topic) -> Vec<(Stored, Headers)> {
     let end = source.view().await.unwrap().next;
     until("all records", async || {
         let view = target.view().await.ok()?;
@@ -98,7 +98,7 @@ async fn append(topic: &Topic, numbers: std::ops::Range<u32>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topic_keeps_its_offsets_whatever_happens() {
+async fn topic_keeps_its_offsets_across_failures() {
     let mut world = World::new().await;
     let what = What::Topic("orders".to_owned());
     let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("orders");
@@ -107,46 +107,46 @@ async fn topic_keeps_its_offsets_whatever_happens() {
     source.trim(20).await.unwrap();
     let running = world.run(&what);
     assert_eq!(
-        same_records(&source, &target).await.first().map(|(first, _)| first.offset),
+        wait_for_same_records(&source, &target).await.first().map(|(first, _)| first.offset),
         Some(20)
     );
 
     let foreign = target.append(Record::new("x")).await.unwrap_err();
     assert!(matches!(foreign, log::Error::Refused(Refusal::Mirror)), "{foreign}");
 
-    // The line is cut, and the leader dies, while more comes.
+    // The links are cut and the leader is killed while appends continue.
     world.is_cut.send_replace(true);
     append(&source, 50..100).await;
     let leader = world.source.log_leader(0).await.unwrap();
     world.source.kill(leader);
     append(&source, 100..150).await;
     world.is_cut.send_replace(false);
-    assert_eq!(same_records(&source, &target).await.len(), 130);
+    assert_eq!(wait_for_same_records(&source, &target).await.len(), 130);
     running.abort();
 
-    // It stops and begins again at any moment; two that run do not disturb each other.
+    // A mirror can be stopped and restarted at any time, and two can run concurrently.
     for round in 0..5 {
         let several = [world.run(&what), world.run(&what)];
         append(&source, 150 + round * 20..170 + round * 20).await;
         several.iter().for_each(JoinHandle::abort);
     }
-    // While it is away, the source drops what was not copied.
+    // While the mirror is stopped, the source trims records that were not copied.
     append(&source, 250..300).await;
     let missing = target.view().await.unwrap().next + 5;
     source.trim(missing).await.unwrap();
     let running = world.run(&what);
-    let found = same_records(&source, &target).await;
+    let found = wait_for_same_records(&source, &target).await;
     assert_eq!(
         found.first().map(|(first, _)| first.offset),
         Some(missing),
-        "nobody notices the gap"
+        "the gap must be visible in the target"
     );
 
     let status = mirror::status(world.target.client()).await.unwrap();
     assert_eq!(status.len(), 1);
     assert!(status[0].what == what && status[0].position.is_some(), "{status:?}");
 
-    // Others may write when the mirror has ended, and it does not come back.
+    // Once the mirror is ended, others may write, and it does not resume.
     assert!(mirror::end(world.target.client(), &what).await.unwrap());
     target.append(Record::new("x")).await.unwrap();
     append(&source, 300..301).await;
@@ -156,9 +156,9 @@ async fn topic_keeps_its_offsets_whatever_happens() {
     assert!(matches!(error, MirrorError::InUse(_)), "{error}");
 }
 
-/// Small records with large headers are more than one step can have, long before there are many.
+/// Even a few small records can exceed the size of one copy step if their headers are large.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn headers_are_copied_however_large_they_are() {
+async fn large_headers_are_copied() {
     let world = World::new().await;
     let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("traced");
     let (source, target) = (topic(&world.source), topic(&world.target));
@@ -168,20 +168,20 @@ async fn headers_are_copied_however_large_they_are() {
         source.append_batch(records).await.unwrap();
     }
     let running = world.run(&What::Topic("traced".to_owned()));
-    let found = same_records(&source, &target).await;
+    let found = wait_for_same_records(&source, &target).await;
     assert!(found.len() == 2_000 && found.iter().all(|(_, found)| *found == headers));
     running.abort();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topic_that_was_made_anew_is_no_reason_to_lose_the_copy() {
+async fn recreated_source_topic_does_not_erase_the_copy() {
     let world = World::new().await;
     let what = What::Topic("orders".to_owned());
     let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("orders");
     let (source, target) = (topic(&world.source), topic(&world.target));
     append(&source, 0..10).await;
     let running = world.run(&what);
-    same_records(&source, &target).await;
+    wait_for_same_records(&source, &target).await;
     running.abort();
     source.delete().await.unwrap();
     append(&source, 0..5).await;
@@ -204,7 +204,7 @@ async fn keys(kv: &Kv) -> Vec<(String, String)> {
     found
 }
 
-async fn same_keys(source: &Kv, target: &Kv) {
+async fn wait_for_same_keys(source: &Kv, target: &Kv) {
     until("the same keys", async || (keys(source).await == keys(target).await).then_some(())).await;
     for entry in source.list(KeyRange::prefix("users/1")).await.unwrap().entries {
         let expected = Some(zmesh::kv::Revision {
@@ -217,7 +217,7 @@ async fn same_keys(source: &Kv, target: &Kv) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_those_of_the_source_whatever_happens() {
+async fn keys_match_the_source_across_failures() {
     let mut world = World::new().await;
     let what = What::Keys("users/".to_owned());
     let kv = |cluster: &TestCluster| cluster.kv().with_timeout(DEADLINE);
@@ -230,7 +230,7 @@ async fn keys_are_those_of_the_source_whatever_happens() {
     }
     source.set("other", "stays there").await.unwrap();
     let running = world.run(&what);
-    same_keys(&source, &target).await;
+    wait_for_same_keys(&source, &target).await;
     assert_eq!(target.get("other").await.unwrap(), None);
 
     let refused = target.set("users/1", "x").await.unwrap_err();
@@ -245,17 +245,17 @@ async fn keys_are_those_of_the_source_whatever_happens() {
     world.source.kill(leader);
     source.clear("users/7").await.unwrap();
     world.is_cut.send_replace(false);
-    same_keys(&source, &target).await;
+    wait_for_same_keys(&source, &target).await;
     running.abort();
 
-    // An outage that is longer than the history: what was cleared meanwhile is gone from the target, too.
+    // An outage longer than the history: keys cleared in the meantime are removed from the target too.
     source.clear("users/8").await.unwrap();
     set(1, "old").await;
     set(1_000, "new").await;
     let revision = source.state().await.unwrap().revision;
     source.compact(revision).await.unwrap();
     let running = world.run(&what);
-    same_keys(&source, &target).await;
+    wait_for_same_keys(&source, &target).await;
 
     let status = mirror::status(world.target.client()).await.unwrap();
     assert!(status[0].position.is_some(), "{status:?}");
@@ -268,7 +268,7 @@ async fn keys_are_those_of_the_source_whatever_happens() {
     assert_eq!(target.get("users/1").await.unwrap().unwrap().value.as_ref(), b"mine");
 }
 
-/// The target may hold the only copy, and each of these slips is easy to make during a failback.
+/// The target may hold the only copy, and each of these mistakes is easy to make during a failback.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replace_deletes_nothing_without_a_source_that_has_the_data() {
     let world = World::new().await;
@@ -286,7 +286,7 @@ async fn replace_deletes_nothing_without_a_source_that_has_the_data() {
         };
         let error = replace(target, DEADLINE).await.unwrap();
         assert!(matches!(error, MirrorError::SameCluster(_)), "{what}: {error}");
-        let error = replace(&world.over_there, DEADLINE).await.unwrap();
+        let error = replace(&world.source_node, DEADLINE).await.unwrap();
         let is_missing = matches!(
             error,
             MirrorError::SourceEmpty(_)

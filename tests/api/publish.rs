@@ -1,4 +1,4 @@
-//! Publish and subscribe between real nodes: over sockets, and over a network that loses messages.
+//! Publish/subscribe between real nodes, over sockets and over a lossy simulated network.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn listen(name: &str) -> Builder {
     Node::builder(name).bind("tcp://127.0.0.1:0")
 }
 
-/// Nodes that are all linked to each other.
+/// Starts a full mesh of nodes.
 async fn mesh(names: &[&str]) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for name in names {
@@ -41,7 +41,7 @@ async fn number(subscription: &mut Subscription) -> u64 {
     next(subscription).await.unwrap().unwrap().decode().unwrap()
 }
 
-/// Everybody hears everybody else, in order, and nobody himself.
+/// Checks that each node receives the messages of all others in order, but not its own.
 async fn chat() {
     let nodes = mesh(&["ada", "bob", "cy"]).await;
     let mut rooms = Vec::new();
@@ -54,19 +54,19 @@ async fn chat() {
         }
     }
     for (node, room) in nodes.iter().zip(&mut rooms) {
-        let mut heard: Vec<(String, u64)> = Vec::new();
+        let mut received: Vec<(String, u64)> = Vec::new();
         for _ in 0..40 {
             let message = next(room).await.unwrap().unwrap();
             assert_eq!(message.subject(), "chat.tea");
-            heard.push((message.from.to_string(), message.decode().unwrap()));
+            received.push((message.from.to_string(), message.decode().unwrap()));
         }
-        // Stable, so those of one node stay in the order in which they came.
-        heard.sort_by(|a, b| a.0.cmp(&b.0));
+        // The sort is stable, so each publisher's messages stay in arrival order.
+        received.sort_by(|a, b| a.0.cmp(&b.0));
         let others = nodes.iter().filter(|other| other.id() != node.id());
         let expected = others.flat_map(|other| (0..20).map(|line| (other.id().to_string(), line)));
-        assert_eq!(heard, expected.collect::<Vec<_>>());
+        assert_eq!(received, expected.collect::<Vec<_>>());
     }
-    // Who stops hears nothing any more, and counts no more.
+    // A stopped node receives nothing and no longer counts as a subscriber.
     nodes[2].stop().await;
     assert_eq!(next(&mut rooms[2]).await, Ok(None));
     until("cy has left", async || (nodes[0].publish("chat.tea", "?").await == Ok(1)).then_some(()))
@@ -74,23 +74,23 @@ async fn chat() {
 }
 
 #[tokio::test]
-async fn everybody_hears_everybody_else_on_one_thread() {
+async fn every_node_receives_from_all_others_on_one_thread() {
     chat().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everybody_hears_everybody_else_on_many_threads() {
+async fn every_node_receives_from_all_others_on_many_threads() {
     chat().await;
 }
 
-/// The complaint about all others: what is published right after the start is gone.
+/// The slow-joiner problem: many systems lose messages that are published right after startup.
 #[tokio::test]
-async fn first_messages_arrive_whoever_comes_first() {
+async fn first_messages_arrive_in_either_join_order() {
     let nodes = mesh(&["publisher", "early"]).await;
     let mut early = nodes[1].subscribe("first").await.unwrap();
     assert_eq!(nodes[0].publish("first", &1_u64).await, Ok(1));
     assert_eq!(number(&mut early).await, 1);
-    // A publisher that joins later does not speak before it knows who listens.
+    // A publisher that joins later waits until it knows the subscribers.
     for round in 2..12_u64 {
         let late = Node::builder("late").connect(nodes[1].address().unwrap()).start().unwrap();
         late.wait_for_peers(&Filter::label("_publish.subscribes", "1"), 1, DEADLINE).await.unwrap();
@@ -101,7 +101,7 @@ async fn first_messages_arrive_whoever_comes_first() {
 }
 
 #[tokio::test]
-async fn own_messages_come_back_only_if_asked_for() {
+async fn own_messages_are_received_only_with_echo() {
     let node = listen("alone").start().unwrap();
     let mut silent = node.subscribe("a").await.unwrap();
     assert_eq!(node.publish("a", &1_u64).await, Ok(0));
@@ -114,9 +114,9 @@ async fn own_messages_come_back_only_if_asked_for() {
     assert!(matches!(node.subscribe("a").await, Err(SubscribeError::Stopped)));
 }
 
-/// The publisher is faster than the subscriber, and waits: nothing is lost, and the memory is limited.
+/// A publisher that is faster than its subscriber waits, so nothing is lost and memory is bounded.
 #[tokio::test]
-async fn publisher_waits_for_a_subscriber_that_wants_everything() {
+async fn publisher_waits_for_a_blocking_subscriber() {
     let nodes = mesh(&["publisher", "reader"]).await;
     let on_slow = OnSlow::Block(DEADLINE);
     let mut all = nodes[1].subscribe("n").on_slow(on_slow).queue(16, 1 << 20).await.unwrap();
@@ -132,9 +132,9 @@ async fn publisher_waits_for_a_subscriber_that_wants_everything() {
     published.await.unwrap();
 }
 
-/// One that stands still holds the publisher up once, and is told later what it missed.
+/// A stalled subscriber blocks the publisher only once, and is notified later of what it missed.
 #[tokio::test]
-async fn subscriber_that_stands_still_is_waited_for_once() {
+async fn stalled_subscriber_blocks_the_publisher_once() {
     let nodes = mesh(&["publisher", "sleeper", "other"]).await;
     let on_slow = OnSlow::Block(Duration::from_millis(50));
     let mut sleeper = nodes[1].subscribe("n").on_slow(on_slow).queue(4, 1 << 20).await.unwrap();
@@ -156,7 +156,7 @@ async fn subscriber_that_stands_still_is_waited_for_once() {
         (found.sent, found.lost)
     };
     assert_eq!((counts("sleeper"), counts("other")), ((4, 996), (1_000, 0)));
-    until("there is room again", async || {
+    until("the subscriber has capacity again", async || {
         (nodes[0].publish("n", &1_000_u64).await == Ok(2)).then_some(())
     })
     .await;
@@ -165,9 +165,9 @@ async fn subscriber_that_stands_still_is_waited_for_once() {
     assert_eq!(number(&mut sleeper).await, 1_000);
 }
 
-/// What the subscriber drops is counted by the publisher as well.
+/// The publisher also counts the messages that the subscriber drops.
 #[tokio::test]
-async fn both_ends_count_what_is_dropped() {
+async fn both_ends_count_dropped_messages() {
     let nodes = mesh(&["publisher", "slow"]).await;
     let slow = &nodes[1];
     let mut oldest = slow.subscribe("n.*").queue(10, 1 << 20).await.unwrap();
@@ -177,7 +177,7 @@ async fn both_ends_count_what_is_dropped() {
         let subject = if n % 2 == 0 { "n.even" } else { "n.odd" };
         assert_eq!(nodes[0].publish(subject, &n).await, Ok(3));
     }
-    until("the publisher knows", async || {
+    until("the publisher counts the losses", async || {
         let lost: Vec<u64> = nodes[0].subscribers().iter().map(|it| it.lost).collect();
         (lost[..2] == [90, 98]).then_some(())
     })
@@ -193,9 +193,9 @@ async fn both_ends_count_what_is_dropped() {
     assert_eq!(next(&mut strict).await, Ok(None));
 }
 
-/// Two that only dial are not linked to each other, but to one that listens.
+/// Two dial-only nodes have no link to each other, so a listening node relays for them.
 #[tokio::test]
-async fn node_that_listens_publishes_for_others() {
+async fn listening_node_relays_publications() {
     let hub = listen("hub").start().unwrap();
     let dial = |name: &str| Node::builder(name).connect(hub.address().unwrap()).start().unwrap();
     let (ada, bob) = (dial("ada"), dial("bob"));
@@ -214,14 +214,14 @@ async fn node_that_listens_publishes_for_others() {
         assert_eq!((message.from, message.payload[0]), (ada.id().clone(), 1));
     }
     assert_eq!(bob.publish("chat", &2_u64).via("hub").await, Ok(2));
-    assert_eq!(number(&mut rooms[1]).await, 2, "not its own");
+    assert_eq!(number(&mut rooms[1]).await, 2, "own messages are not delivered");
     let system = hub.publish("_kv.x", &1).via("hub").await;
     assert!(matches!(system, Err(PublishError::Invalid(_))));
     assert!(matches!(ada.publish("chat", &1).via("nobody").await, Err(PublishError::Via(_))));
 }
 
 #[tokio::test]
-async fn groups_share_a_subject() {
+async fn queue_groups_share_a_subject() {
     let nodes = mesh(&["publisher", "a", "b"]).await;
     let mut members = Vec::new();
     for node in [1, 1, 2] {
@@ -243,7 +243,7 @@ async fn groups_share_a_subject() {
 }
 
 #[tokio::test]
-async fn what_makes_no_sense_is_refused_at_once() {
+async fn invalid_arguments_are_refused_immediately() {
     let node = listen("a").start().unwrap();
     let megabyte = "a".repeat(1 << 20);
     for pattern in ["", "a..b", "a.>.b", "a*", "a b", "ä", megabyte.as_str()] {
@@ -259,9 +259,9 @@ async fn what_makes_no_sense_is_refused_at_once() {
     assert!(matches!(large, Err(PublishError::Invalid(_))));
 }
 
-/// Who does not say that it understands is sent nothing: an earlier build would drop it and count that.
+/// Nothing is sent to a node that does not advertise support: an earlier release would drop and count it.
 #[tokio::test]
-async fn nodes_that_take_no_part_are_left_alone() {
+async fn nodes_without_pubsub_support_receive_nothing() {
     let nodes = mesh(&["new", "old"]).await;
     let many: Labels = (0..64).map(|n| (n.to_string(), String::new())).collect();
     nodes[1].set_labels(many).unwrap();
@@ -277,7 +277,7 @@ async fn nodes_that_take_no_part_are_left_alone() {
 
 // ---- history ---------------------------------------------------------------------------------------
 
-/// Headers come with the message, also when another node publishes it, and from the topic that keeps it.
+/// Headers are delivered with the message, also through a relay and from the history topic.
 #[tokio::test]
 async fn headers_arrive_with_messages() {
     let cluster = TestCluster::builder(1).log_groups(1).start().await.unwrap();
@@ -296,9 +296,9 @@ async fn headers_arrive_with_messages() {
     }
 }
 
-/// Who comes late gets the past and then the present, without a gap and without a repetition.
+/// A late subscriber gets the history and then live messages, without gaps or duplicates.
 #[tokio::test]
-async fn late_subscribers_get_what_was_kept() {
+async fn late_subscribers_receive_the_history() {
     let cluster = TestCluster::builder(1).log_groups(1).start().await.unwrap();
     let topic = cluster.log().topic("orders");
     let publisher = listen("publisher").start().unwrap();
@@ -330,7 +330,7 @@ async fn late_subscribers_get_what_was_kept() {
         }
     }
     let none = tokio::time::timeout(Duration::from_millis(50), silent.next()).await;
-    assert!(none.is_err(), "not its own");
+    assert!(none.is_err(), "own messages are not delivered");
     let few = subscribe(History::Latest).queue(1, 1 << 20).await;
     assert!(matches!(few, Err(SubscribeError::TooManySubjects { subjects: 2 })), "{few:?}");
 }
@@ -344,8 +344,7 @@ fn simulated(network: &Network, name: &str, seed: u64) -> (Builder, Station) {
     (builder.transport(transport), station)
 }
 
-/// Messages are lost, and links break and return: each message is delivered once and in order, or told as
-/// missing. Nobody subscribes again.
+/// Drops messages and breaks and restores links. Each message must be delivered once and in order, or be reported as missed, without resubscribing.
 async fn lose_and_reconnect(seed: u64) {
     let network = Network::new(seed);
     let address: Address = "inproc://reader".parse().unwrap();
@@ -358,7 +357,7 @@ async fn lose_and_reconnect(seed: u64) {
 
     let (mut rng, mut sent) = (fastrand::Rng::with_seed(seed), 0);
     let delay_max = Duration::from_millis(20);
-    let mut heard = Heard::default();
+    let mut received = Received::default();
     for _ in 0..10 {
         let loss = if rng.bool() { 0.1 } else { 0.0 };
         network.set_faults(Faults { delay_max, loss, ..Faults::default() });
@@ -370,20 +369,20 @@ async fn lose_and_reconnect(seed: u64) {
             sent += 1;
             tokio::time::sleep(Duration::from_millis(rng.u64(..200))).await;
             if rng.bool() {
-                heard.read(&mut subscription).await;
+                received.read(&mut subscription).await;
             }
         }
-        // Without a delay it connects at once: nobody wakes up for a connection that takes a while.
+        // Remove the delay so that connecting is immediate: a delayed connection wakes no task.
         network.set_faults(Faults::default());
         network.heal();
     }
-    // The last messages are not followed by others that would show the gap: the link says so itself.
+    // No later message reveals a gap at the end, so the link itself must report it.
     let end = tokio::time::Instant::now() + Duration::from_secs(300);
-    while heard.delivered + heard.missing < sent {
+    while received.delivered + received.missing < sent {
         let subscribers = writer.subscribers();
         assert!(
             tokio::time::Instant::now() < end,
-            "seed {seed}: {heard:?} of {sent} {subscribers:?}\n{:?}\n{:?}",
+            "seed {seed}: {received:?} of {sent} {subscribers:?}\n{:?}\n{:?}",
             writer.peers(),
             reader.peers()
         );
@@ -392,22 +391,22 @@ async fn lose_and_reconnect(seed: u64) {
             sent += 1;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        heard.read(&mut subscription).await;
+        received.read(&mut subscription).await;
     }
-    assert_eq!(heard.delivered + heard.missing, sent, "seed {seed}");
-    assert_eq!(heard.next, sent, "seed {seed}: the last one came");
+    assert_eq!(received.delivered + received.missing, sent, "seed {seed}");
+    assert_eq!(received.next, sent, "seed {seed}: the last message arrived");
 }
 
 #[derive(Debug, Default)]
-struct Heard {
+struct Received {
     delivered: u64,
     missing: u64,
     /// The lowest number that may come next.
     next: u64,
 }
 
-impl Heard {
-    /// Takes what is there.
+impl Received {
+    /// Reads all messages that are available.
     async fn read(&mut self, subscription: &mut Subscription) {
         let soon = Duration::from_millis(1);
         while let Ok(item) = tokio::time::timeout(soon, subscription.next()).await {
@@ -425,7 +424,7 @@ impl Heard {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_message_is_delivered_or_told_over_a_bad_network() {
+async fn every_message_is_delivered_or_reported_on_a_lossy_network() {
     let seeds = std::env::var("ZMESH_SEED").ok().and_then(|seed| seed.parse().ok());
     let seeds = seeds.map_or_else(|| 0..scale(3, 20), |seed: u64| seed..seed + 1);
     for seed in seeds {
@@ -434,7 +433,7 @@ async fn every_message_is_delivered_or_told_over_a_bad_network() {
 }
 
 #[tokio::test]
-async fn subscriber_that_is_waited_for_loses_nothing_of_several_publishers() {
+async fn blocking_subscriber_loses_nothing_from_several_publishers() {
     let nodes = mesh(&["a", "b", "c", "d"]).await;
     let subscribe = nodes[0].subscribe("n").on_slow(OnSlow::Block(DEADLINE));
     let mut numbers = subscribe.queue(4, 4).await.unwrap();
@@ -442,7 +441,7 @@ async fn subscriber_that_is_waited_for_loses_nothing_of_several_publishers() {
         for value in 0..4_u64 {
             assert_eq!(node.publish("n", &value).await, Ok(1));
         }
-        // It is refused when the messages before it have arrived.
+        // The request fails only after the earlier messages have arrived.
         node.request::<_, ()>("a", "nothing", &()).await.unwrap_err();
     }
     for value in 0..12 {
@@ -450,9 +449,9 @@ async fn subscriber_that_is_waited_for_loses_nothing_of_several_publishers() {
     }
 }
 
-/// Whatever shares a burst and whatever ends one, each gets its own, in order, also the last before a stop.
+/// Regardless of how messages are batched into bursts, each subscriber gets its messages in order, including the last ones before a stop.
 #[tokio::test]
-async fn messages_in_bursts_are_as_single_ones() {
+async fn bursts_behave_like_single_messages() {
     let nodes = mesh(&["a", "b", "c"]).await;
     let mut all = nodes[1].subscribe(">").await.unwrap();
     let mut rare = nodes[2].subscribe("rare").await.unwrap();
@@ -469,7 +468,7 @@ async fn messages_in_bursts_are_as_single_ones() {
     nodes[0].stop().await;
     let sent = nodes[0].subscribers().into_iter().map(|subscriber| subscriber.sent);
     assert_eq!(sent.collect::<Vec<_>>(), [3_000, 5]);
-    assert!(nodes[0].status().counters.sent < 300, "they did not travel together");
+    assert!(nodes[0].status().counters.sent < 300, "the messages were not batched");
     for value in 0..3_000 {
         let message = next(&mut all).await.unwrap().unwrap();
         assert_eq!((message.subject(), message.decode().unwrap()), (&*subject(value), value));

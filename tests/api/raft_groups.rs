@@ -1,7 +1,6 @@
-//! Several replicas on each node: what they say leaves together, and machines that leave their
-//! messages in the log lose none of them when members come and go.
+//! Several Raft groups per node: their messages share frames, and state machines that keep their data in the Raft log lose none of it across membership changes.
 //!
-//! Nothing sleeps for a fixed time: every test waits for what it wants to see, with a deadline.
+//! No test sleeps for a fixed time: each waits for a condition with a deadline.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,10 +44,9 @@ fn sent(cluster: &TestCluster) -> (u64, u64) {
     })
 }
 
-/// Nine idle groups have nine times the heartbeats of one, and not nine times the messages: those to
-/// one node, and the answers to them, leave in one frame, since all groups of a node keep one beat.
+/// Nine idle Raft groups send nine times the heartbeats of one, but not nine times the frames. All Raft groups of a node tick together, so heartbeats to one node share a frame, as do the replies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heartbeats_of_idle_groups_share_their_frames() {
+async fn heartbeats_of_idle_raft_groups_share_frames() {
     let long = Duration::from_secs(30);
     let heartbeat =
         Heartbeat { ping_interval: long, ghost_timeout: long * 3, ..Heartbeat::default() };
@@ -61,28 +59,27 @@ async fn heartbeats_of_idle_groups_share_their_frames() {
         leader(&cluster, name, &[0, 1, 2]).await;
     }
     let before = sent(&cluster);
-    // Some twenty beats: 9 groups, 2 followers of each, there and back.
+    // About twenty heartbeats for 9 Raft groups with 2 followers each, in both directions.
     let (envelopes, frames) = until("enough heartbeats", async || {
         let now = sent(&cluster);
         let (envelopes, frames) = (now.0 - before.0, now.1 - before.1);
         (envelopes > 9 * 2 * 2 * 20).then_some((envelopes, frames))
     })
     .await;
-    // All on one leader it would be one frame in nine; on three leaders that is three in nine.
+    // Expect one frame per nine envelopes with a single leader node, and three with three.
     assert!(frames * 2 < envelopes, "{frames} frames for {envelopes} envelopes");
 }
 
-/// Appends messages until a replica has applied so many.
+/// Appends `count` messages, numbered from `from`.
 async fn append(client: &Client, from: usize, count: usize) {
     for number in from..from + count {
         client.command(Bytes::from(format!("message {number:>200}"))).await.unwrap();
     }
 }
 
-/// A member that joins late gets everything that is retained, though the log in which it was written
-/// has long been forgotten in part, and passes it on when the old members are gone.
+/// A late member receives all retained messages although the Raft log was partly compacted, and serves them after the old members are removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_in_the_log_outlive_the_members_that_took_them() {
+async fn messages_in_the_log_outlive_the_members_that_accepted_them() {
     const NAME: &str = NAMES[0];
     let options = Options {
         snapshot_entries: 100,
@@ -95,7 +92,7 @@ async fn messages_in_the_log_outlive_the_members_that_took_them() {
     let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
     append(&client, 0, 1_200).await;
     let first = leader(&cluster, NAME, &[0, 1, 2]).await;
-    until("a log that has forgotten something", async || {
+    until("a compacted log", async || {
         let status = status(cluster.service(first, NAME)).await?;
         (status.first_index > 300).then_some(())
     })
@@ -108,15 +105,16 @@ async fn messages_in_the_log_outlive_the_members_that_took_them() {
     change("added", async || asked.add_learner(&new_id, timeout).await.map(drop)).await;
     append(&client, 1_200, 100).await;
     change("promoted", async || asked.promote(&new_id, timeout).await.map(drop)).await;
-    change("made leader", async || asked.transfer(&new_id, timeout).await.map(drop)).await;
+    change("leadership transferred", async || asked.transfer(&new_id, timeout).await.map(drop))
+        .await;
     let installed = status(cluster.service(new, NAME)).await.unwrap().snapshots.installed;
-    assert_eq!(installed, 1, "it began with the whole log");
+    assert_eq!(installed, 1, "the new member must start from a snapshot");
     let asked = cluster.service(new, NAME);
     let old: Vec<usize> = (0..3).filter(|number| *number != first).collect();
     for number in &old {
         let id = cluster.id(*number).clone();
         change("removed", async || match asked.remove(&id, timeout).await {
-            // The first attempt was done, and its answer lost.
+            // The first attempt succeeded, but its reply was lost.
             Err(error) if error.code() == zmesh::ErrorCode::MemberUnknown => Ok(()),
             other => other.map(drop),
         })
@@ -132,14 +130,13 @@ async fn messages_in_the_log_outlive_the_members_that_took_them() {
             let answer = replica.read_stale(Bytes::new()).await.unwrap().response;
             (answer == RETAINED.to_string()).then_some(())
         };
-        until("everything that is retained on both", everything).await;
+        until("all retained messages on both members", everything).await;
     }
     let (_, answer) = client.query(Bytes::new()).await.unwrap();
     assert_eq!(answer.response, RETAINED.to_string());
 }
 
-/// The log in a test of one's own: groups beside the store, found by their label, each with its own
-/// directory, and as they were after a restart.
+/// `TestCluster` can run the log: its Raft groups run next to the store, are discovered by label, have one directory each, and survive a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_with_log_groups_keeps_topics_over_a_restart() {
     let mut cluster = TestCluster::builder(3).log_groups(4).start().await.unwrap();
@@ -151,7 +148,7 @@ async fn cluster_with_log_groups_keeps_topics_over_a_restart() {
         log.topic(name).append(Record::new(name.clone())).await.unwrap();
     }
     let groups: BTreeSet<u16> = names.iter().map(|name| group_of(name, 4)).collect();
-    assert!(groups.len() > 1, "the topics lie in one group");
+    assert!(groups.len() > 1, "all topics are in one Raft group");
     for number in 0..3 {
         assert_eq!(cluster.log_replicas(number).len(), 4);
         let dir = cluster.data_dir(number).parent().unwrap();
@@ -170,9 +167,9 @@ async fn cluster_with_log_groups_keeps_topics_over_a_restart() {
     }
 }
 
-/// A member that was set up with another number would look for topics where they are not.
+/// A member configured with another count would look for topics in the wrong Raft group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_disagree_on_the_number_of_groups_do_not_begin() {
+async fn members_that_disagree_on_the_number_of_raft_groups_do_not_start() {
     let dir = tempfile::tempdir().unwrap();
     let members = vec!["n1".parse().unwrap(), "n2".parse().unwrap()];
     let first = Node::builder("n1").bind("tcp://127.0.0.1:0").start().unwrap();
@@ -183,15 +180,15 @@ async fn members_that_disagree_on_the_number_of_groups_do_not_begin() {
         Host::start(node, &settings, groups).unwrap()
     };
     let (two, three) = (host(&first, 2), host(&second, 3));
-    // The store has all members it waits for, and does begin; the third group of the log does not.
-    let told = tokio::time::timeout(DEADLINE, three.disagreement(&second)).await.unwrap();
-    assert_eq!((told.node.as_str(), told.theirs.as_str(), told.ours), ("n1", "2", 3));
+    // The store has all its members and forms; the third Raft group of the log does not.
+    let conflict = tokio::time::timeout(DEADLINE, three.disagreement(&second)).await.unwrap();
+    assert_eq!((conflict.node.as_str(), conflict.theirs.as_str(), conflict.ours), ("n1", "2", 3));
     let again = Host::start(&first, &ReplicaSettings::new(dir.path().join("n1"), members), 3);
     assert!(matches!(again, Err(HostError::GroupsDiffer { found: 2, asked: 3, .. })));
     drop(two);
 }
 
-/// What runs twice would count twice in the quorum, and its files would belong to two.
+/// A replica that runs twice would count twice in the quorum, and its files would have two owners.
 #[tokio::test]
 async fn node_with_replicas_refuses_to_start_them_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -201,5 +198,5 @@ async fn node_with_replicas_refuses_to_start_them_again() {
     let again = Host::start(&node, &settings("other"), 4).unwrap_err();
     assert!(matches!(again, HostError::Started(_)), "{again}");
     assert_eq!(node.labels()["_log.groups"], "1", "others would look for topics elsewhere");
-    host.store().ready(DEADLINE).await.expect("the first goes on");
+    host.store().ready(DEADLINE).await.expect("the first host keeps running");
 }

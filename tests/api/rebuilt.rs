@@ -1,7 +1,6 @@
-//! A cluster is begun anew, empty and on the same nodes, while programs go on: what they remember of
-//! the former one is never taken for something of the present one.
+//! A cluster is rebuilt from empty directories on the same nodes while clients keep running. Their state from the old cluster is never mistaken for state of the new one.
 //!
-//! Nothing sleeps for a fixed time: every test waits for what it wants to see, with a deadline.
+//! No test sleeps for a fixed time: each waits for a condition with a deadline.
 
 use std::time::Duration;
 
@@ -11,16 +10,16 @@ use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode};
 use zmesh_testkit::waiting::{DEADLINE, status, until};
 
-/// Long enough that no busy machine loses it by itself.
+/// Long enough not to expire on a busy machine.
 const TTL: Duration = Duration::from_secs(120);
-/// Kept alive every few seconds, which is when its holder hears that it is lost.
+/// A lease with this TTL is renewed every few seconds, which is when its holder detects the loss.
 const SHORT: Duration = Duration::from_secs(15);
 
 fn kv(cluster: &TestCluster) -> Kv {
     cluster.kv().with_timeout(DEADLINE)
 }
 
-/// Stops every node, takes its disk away, and starts it again.
+/// Kills every node, deletes its data directory, and restarts it.
 async fn rebuild(cluster: &mut TestCluster) {
     for number in 0..cluster.nodes() {
         cluster.kill(number);
@@ -36,10 +35,9 @@ fn code<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorCode {
     result.unwrap_err().code()
 }
 
-/// Sessions have small numbers, which the new cluster gives out again: with the former one's serials a
-/// write would be answered with the result of somebody else's.
+/// Session ids are small numbers that the new cluster reuses. With sequence numbers from the old cluster, a write could get the cached response of another client's write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_write_acknowledged_after_the_rebuild_is_done_once() {
+async fn every_write_acknowledged_after_the_rebuild_is_applied_once() {
     let mut cluster = TestCluster::start(1).await.unwrap();
     let old = kv(&cluster);
     for _ in 0..50 {
@@ -53,9 +51,9 @@ async fn every_write_acknowledged_after_the_rebuild_is_done_once() {
     }
 }
 
-/// Revisions, leases and tokens are numbers as well.
+/// Revisions, lease ids and fencing tokens are reused too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_belongs_to_the_former_cluster_is_refused_and_the_rest_goes_on() {
+async fn state_of_the_old_cluster_is_refused_and_other_operations_continue() {
     let mut cluster = TestCluster::start(1).await.unwrap();
     let old = kv(&cluster);
     for _ in 0..50 {
@@ -69,7 +67,7 @@ async fn what_belongs_to_the_former_cluster_is_refused_and_the_rest_goes_on() {
     let guard = old.lock("l", SHORT).await.unwrap();
     rebuild(&mut cluster).await;
 
-    // Whoever has the lock now keeps it, whatever the former holder does.
+    // The new holder keeps the lock regardless of what the old holder does.
     let new = kv(&cluster);
     let present = new.lock("l", TTL).await.unwrap();
     assert_eq!(code(watch.next().await), ErrorCode::OtherCluster);
@@ -89,9 +87,9 @@ async fn what_belongs_to_the_former_cluster_is_refused_and_the_rest_goes_on() {
     present.release().await.unwrap();
 }
 
-/// The former cluster may have done it, and there is nobody left to ask.
+/// The old cluster may have applied the write, and can no longer be asked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_that_was_under_way_is_unknown_and_not_done_in_the_new_cluster() {
+async fn in_flight_write_has_unknown_effect_and_is_not_applied_in_the_new_cluster() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let old = kv(&cluster);
     old.set("k", "before").await.unwrap();
@@ -109,7 +107,7 @@ async fn write_that_was_under_way_is_unknown_and_not_done_in_the_new_cluster() {
     assert_eq!(old.get("k").await, Ok(None));
 }
 
-/// A handle that stays with a cluster says which of the two it is, and that nothing was done.
+/// The error of a pinned handle names both clusters and reports that nothing took effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn error_names_both_clusters() {
     let mut cluster = TestCluster::start(1).await.unwrap();

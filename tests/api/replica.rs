@@ -1,8 +1,7 @@
-//! Replicas of the key-value store on real nodes, sockets and disks, in one process: what clients
-//! are promised, what failures mean for them, and what strangers cannot do.
+//! Replicas of the key-value store on real nodes, sockets and disks, in one process: client guarantees, behaviour under failures, and input from non-members.
 //!
-//! Nothing sleeps for a fixed time: every test waits for what it wants to see, with a deadline.
-#![expect(clippy::disallowed_methods, reason = "measures how long a caller was kept waiting")]
+//! No test sleeps for a fixed time: each waits for a condition with a deadline.
+#![expect(clippy::disallowed_methods, reason = "measures how long a caller waited")]
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +20,7 @@ mod frozen;
 
 use frozen::FrozenDisk;
 
-/// What a busy machine may add to a caller's deadline.
+/// How far a busy machine may overrun a caller's deadline.
 const SLACK: Duration = Duration::from_secs(8);
 
 async fn read(kv: &Kv, key: &str) -> Option<Bytes> {
@@ -32,33 +31,33 @@ async fn status(replica: &Replica) -> Status {
     match replica.status().await {
         Progress::Running(status) => *status,
         other @ (Progress::Doubtful | Progress::Forming { .. } | Progress::Stopped(_)) => {
-            panic!("the replica does not run: {other:?}")
+            panic!("the replica is not running: {other:?}")
         }
     }
 }
 
-/// Why a replica has stopped.
+/// Waits for a replica to stop and returns the reason.
 async fn why_stopped(replica: &Replica) -> String {
     let stopped = tokio::time::timeout(DEADLINE, replica.stopped()).await;
-    stopped.expect("it stops").reason
+    stopped.expect("the replica stops").reason
 }
 
-/// A member of a cluster that is not the given one.
+/// Returns a member other than `number`.
 fn other_than(cluster: &TestCluster, number: usize) -> usize {
     (0..cluster.nodes()).find(|other| *other != number).unwrap()
 }
 
-/// A replica on a node that is started by hand.
+/// Starts a replica on a node outside a `TestCluster`.
 fn lone_replica(node: &Node, dir: &std::path::Path, members: &[&str]) -> Replica {
     let members = members.iter().map(|id| id.parse().unwrap()).collect();
     Replica::start(node, SERVICE, ReplicaSettings::new(dir, members), KvMachine::new())
 }
 
-// ---- the promise to clients ----------------------------------------------------------------
+// ---- client guarantees ---------------------------------------------------------------------
 
-/// Any node takes any client, and whoever was told that a write is done finds it, wherever it asks.
+/// Every node serves clients, and an acknowledged write is visible through all of them.
 #[tokio::test]
-async fn acknowledged_write_is_seen_through_every_node_at_once() {
+async fn acknowledged_write_is_immediately_visible_through_every_node() {
     let cluster = TestCluster::start(3).await.unwrap();
     let mut through = Vec::new();
     for number in 0..3 {
@@ -74,7 +73,7 @@ async fn acknowledged_write_is_seen_through_every_node_at_once() {
     }
 }
 
-/// Clients of other languages find the leader by asking anybody.
+/// Clients in other languages discover the leader by asking any member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn direct_subject_of_a_follower_names_the_leader_and_its_address() {
     let cluster = TestCluster::start(3).await.unwrap();
@@ -90,12 +89,12 @@ async fn direct_subject_of_a_follower_names_the_leader_and_its_address() {
     assert!(message.ends_with(&named), "{message}");
 
     let mut direct = Raw::join("other-stranger", leader_address).await;
-    assert!(direct.request("_kv.command.direct", set).await.is_ok(), "the leader itself takes it");
-    assert!(raw.request("_kv.command", set).await.is_ok(), "a follower passes it on");
+    assert!(direct.request("_kv.command.direct", set).await.is_ok(), "the leader accepts it");
+    assert!(raw.request("_kv.command", set).await.is_ok(), "a follower forwards it");
     assert_eq!(read(&cluster.kv(), "k").await.unwrap(), "v");
 }
 
-/// What a key may be and what a value may be, to the byte and on both sides.
+/// Checks the exact limits of keys and values, at both ends of the range.
 #[tokio::test]
 async fn keys_and_values_are_any_bytes_within_their_limits() {
     let cluster = TestCluster::start(3).await.unwrap();
@@ -106,8 +105,8 @@ async fn keys_and_values_are_any_bytes_within_their_limits() {
     assert_eq!((found.value.len(), found.revision), (0, empty.revision));
 
     let cleared = kv.clear("absent").await.unwrap();
-    assert_eq!(cleared.revision, empty.revision, "clearing what is not there changes nothing");
-    assert!(cleared.index > empty.index, "it is in the log nevertheless");
+    assert_eq!(cleared.revision, empty.revision, "clearing an absent key changes nothing");
+    assert!(cleared.index > empty.index, "the command is still logged");
     kv.clear("empty").await.unwrap();
     assert_eq!(kv.get("empty").await.unwrap(), None);
 
@@ -125,9 +124,7 @@ async fn keys_and_values_are_any_bytes_within_their_limits() {
     invalid(kv.set("k", vec![0; VALUE_BYTES_MAX + 1]).await.unwrap_err());
 }
 
-/// The largest write that is accepted reaches every disk: an entry that no message could carry would
-/// keep all later writes behind it. With what is around them, key and value are larger than any
-/// payload of an application.
+/// The largest accepted write reaches every disk: an entry too large for any message would block all later writes. With their framing, key and value exceed any application payload.
 #[tokio::test]
 async fn largest_key_and_value_are_replicated() {
     let cluster = TestCluster::start(3).await.unwrap();
@@ -135,7 +132,7 @@ async fn largest_key_and_value_are_replicated() {
     let (key, value) = (vec![b'k'; KEY_BYTES_MAX], vec![0xA5; VALUE_BYTES_MAX]);
     kv.set(key.clone(), value.clone()).await.unwrap();
     let found = kv.get(key).await.unwrap().unwrap();
-    assert!(found.value == value, "the value came back changed");
+    assert!(found.value == value, "the value differs");
     kv.set("next", "small").await.unwrap();
     cluster.wait_healthy(DEADLINE).await.unwrap();
 }
@@ -169,7 +166,7 @@ async fn hundred_concurrent_clients_each_read_what_they_wrote() {
     assert_eq!(status(cluster.replica(leader)).await.waiting, Default::default());
 }
 
-/// A cluster of one is its own quorum, and keeps what it wrote.
+/// A single-member cluster is its own quorum and persists its writes.
 #[tokio::test]
 async fn single_member_is_its_own_quorum() {
     let mut cluster = TestCluster::start(1).await.unwrap();
@@ -179,7 +176,7 @@ async fn single_member_is_its_own_quorum() {
     assert_eq!(read(&cluster.kv().with_timeout(DEADLINE), "k").await.unwrap(), "v");
 }
 
-/// A disk that stands still, however quick it was before, stops its replica and nothing else.
+/// A disk that hangs, however fast it was before, blocks only its replica.
 #[tokio::test]
 async fn frozen_disk_stops_its_replica_and_nothing_else() {
     freeze_and_thaw(SyncMode::Always).await;
@@ -201,7 +198,7 @@ async fn freeze_and_thaw(sync: SyncMode) {
     let shared = std::sync::Arc::new(disk.clone());
     let replica = Replica::start_on(shared, &node, SERVICE, settings, KvMachine::new());
     let kv = Kv::local(&node, &replica).with_timeout(DEADLINE);
-    // If it held up this thread too, nobody else could end the test.
+    // Thaw from another thread, so that the test ends even if this thread is blocked too.
     let (thaws, began) = (disk.clone(), Instant::now());
     std::thread::spawn(move || {
         std::thread::sleep(DEADLINE / 2);
@@ -213,18 +210,18 @@ async fn freeze_and_thaw(sync: SyncMode) {
     disk.freeze(true);
     let mut write = std::pin::pin!(kv.set("key", "thawed").into_future());
     assert!(tokio::time::timeout(Duration::from_millis(100), &mut write).await.is_err());
-    assert!(status(&replica).await.failure.is_none(), "it says how it is");
-    assert!(began.elapsed() < DEADLINE / 2, "everybody stood still");
+    assert!(status(&replica).await.failure.is_none(), "status is still available");
+    assert!(began.elapsed() < DEADLINE / 2, "the runtime was blocked");
     disk.freeze(false);
     write.await.unwrap();
     assert_eq!(read(&kv, "key").await.unwrap(), "thawed");
 }
 
-// ---- loss and return -----------------------------------------------------------------------
+// ---- failure and recovery ------------------------------------------------------------------
 
-/// The leader is the node that everything depends on; any of them may be it and may be lost.
+/// Everything depends on the leader, and any member can become leader and then fail.
 #[tokio::test]
-async fn writes_go_on_when_leaders_are_lost_one_after_the_other() {
+async fn writes_continue_across_successive_leader_failures() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
     for round in 0..3 {
@@ -244,14 +241,13 @@ async fn writes_go_on_when_leaders_are_lost_one_after_the_other() {
     }
 }
 
-/// A leader that stops in order is followed by another at once: so early that nobody can have missed
-/// it yet.
+/// After a graceful stop of the leader, a new one takes over before any election timeout could expire.
 #[tokio::test]
-async fn leader_that_stops_hands_over_before() {
-    let missed = Duration::from_secs(4);
+async fn stopping_leader_transfers_leadership_first() {
+    let timeout = Duration::from_secs(4);
     let mut options = zmesh::replica::Options::default();
-    options.consensus.election_timeout_min = missed;
-    options.consensus.election_timeout_max = missed * 2;
+    options.consensus.election_timeout_min = timeout;
+    options.consensus.election_timeout_max = timeout * 2;
     let builder = TestCluster::builder(3).options(options);
     let mut cluster = builder.start().await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
@@ -260,13 +256,13 @@ async fn leader_that_stops_hands_over_before() {
     let stopping = Instant::now();
     cluster.stop(leader).await;
     kv.set("key", "after").await.unwrap();
-    assert!(stopping.elapsed() < missed, "{:?}", stopping.elapsed());
+    assert!(stopping.elapsed() < timeout, "{:?}", stopping.elapsed());
     assert_ne!(cluster.leader().await.unwrap(), leader);
 }
 
-/// A reader that was answered by a new leader must not be answered by the old one later.
+/// Once the new leader has answered a reader, the old leader must not answer it.
 #[tokio::test]
-async fn reads_never_go_back_while_the_leadership_changes() {
+async fn reads_are_monotonic_across_a_leader_change() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let writer = cluster.kv().with_timeout(DEADLINE);
     let leader = cluster.leader().await.unwrap();
@@ -274,11 +270,11 @@ async fn reads_never_go_back_while_the_leadership_changes() {
     let reader = cluster.kv_through(follower).await.unwrap().timeout(DEADLINE);
     writer.set("count", "0").await.unwrap();
     let acknowledged = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
-    let floor = std::sync::Arc::clone(&acknowledged);
+    let observed = std::sync::Arc::clone(&acknowledged);
     let reading = tokio::spawn(async move {
         let mut highest = 0;
         while highest < 60 {
-            let least = floor.load(std::sync::atomic::Ordering::SeqCst).max(highest);
+            let least = observed.load(std::sync::atomic::Ordering::SeqCst).max(highest);
             let seen = read(&reader, "count").await.unwrap();
             let seen: u64 = std::str::from_utf8(&seen).unwrap().parse().unwrap();
             assert!(seen >= least, "read {seen} after {least} was acknowledged or read");
@@ -289,7 +285,7 @@ async fn reads_never_go_back_while_the_leadership_changes() {
         if count == 20 {
             cluster.kill(leader);
         }
-        // A write that the old leader took with it may have been done; doing it again is the same.
+        // A write in flight at the old leader may have been applied; retrying it is idempotent.
         while let Err(error) = writer.set("count", count.to_string()).await {
             assert_eq!(error.effect(), Effect::Unknown, "{error}");
         }
@@ -298,10 +294,9 @@ async fn reads_never_go_back_while_the_leadership_changes() {
     tokio::time::timeout(DEADLINE, reading).await.unwrap().unwrap();
 }
 
-/// Without a quorum nothing is acknowledged, and everybody hears so in time and with the truth
-/// about what may have happened.
+/// Without a quorum nothing is acknowledged. Callers get an error in time, which states correctly whether the write may have taken effect.
 #[tokio::test]
-async fn minority_refuses_in_time_and_says_whether_it_proposed() {
+async fn minority_refuses_in_time_and_reports_whether_it_proposed() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let timeout = Duration::from_millis(1_500);
     cluster.kv().set("k", "before").await.unwrap();
@@ -313,7 +308,7 @@ async fn minority_refuses_in_time_and_says_whether_it_proposed() {
         cluster.kill(number);
     }
 
-    // It still leads, so the write is in its log: it may yet be committed.
+    // The node is still leader, so the write is in its log and may yet be committed.
     let began = Instant::now();
     let first = kv.set("k", "proposed").await.unwrap_err();
     assert_eq!((first.code(), first.effect()), (ErrorCode::QuorumFailed, Effect::Unknown));
@@ -335,44 +330,43 @@ async fn minority_refuses_in_time_and_says_whether_it_proposed() {
     assert!(found == "before" || found == "proposed", "{found:?}");
 }
 
-/// A follower that was away is brought to the present by the leader alone, while writes go on, and
-/// the leader can tell how it went.
+/// The leader brings a restarted follower up to date while writes continue, and reports the progress in its status.
 #[tokio::test]
-async fn returning_follower_catches_up_while_writes_go_on() {
+async fn restarted_follower_catches_up_under_load() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
     let leader = cluster.leader().await.unwrap();
-    let away = other_than(&cluster, leader);
-    cluster.kill(away);
+    let absent = other_than(&cluster, leader);
+    cluster.kill(absent);
     let write = |number: usize| kv.set(format!("key-{number}"), vec![b'v'; 4_096]);
     for number in 0..200 {
         write(number).await.unwrap();
     }
-    until("seen to lag", async || {
+    until("reported as lagging", async || {
         let repair = status(cluster.replica(leader)).await.repair;
         (repair.rounds > 0 && repair.behind == 1).then_some(())
     })
     .await;
 
-    cluster.restart(away).await.unwrap();
+    cluster.restart(absent).await.unwrap();
     for number in 200..300 {
         write(number).await.unwrap();
     }
     cluster.wait_healthy(DEADLINE).await.unwrap();
-    let repaired = until("seen to have caught up", async || {
+    let repaired = until("reported as caught up", async || {
         let status = status(cluster.replica(leader)).await;
-        assert_eq!(status.role, Role::Leader, "nobody disturbed the leader");
+        assert_eq!(status.role, Role::Leader, "the leader was not disrupted");
         (status.repair.behind == 0).then_some(status.repair.entries)
     })
     .await;
     assert!(repaired >= 100, "{repaired} entries were counted");
-    // Its own state, not the leader's.
+    // Read the follower's local state, not the leader's.
     let query = zmesh::kv::Query::Get { key: "key-299".into() }.encode().unwrap();
-    let own = cluster.replica(away).read_stale(query).await.unwrap();
+    let own = cluster.replica(absent).read_stale(query).await.unwrap();
     assert!(matches!(Response::decode(&own.response), Ok(Response::Value { .. })), "{own:?}");
 }
 
-/// The disks alone are enough to go on, whether the nodes stopped in order or not.
+/// The disks are sufficient for recovery, after both a crash and a graceful stop.
 #[tokio::test]
 async fn every_acknowledged_write_survives_a_restart_of_all_nodes() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -402,8 +396,7 @@ async fn every_acknowledged_write_survives_a_restart_of_all_nodes() {
 
 // ---- directories ---------------------------------------------------------------------------
 
-/// A member that lost its disk has forgotten its votes: letting it vote again could elect a leader
-/// without the acknowledged writes. It must stay out, and the others must not need it.
+/// A member that lost its disk has lost its votes. Letting it vote again could elect a leader without the acknowledged writes, so it must not rejoin, and the others must not depend on it.
 #[tokio::test]
 async fn member_with_a_wiped_directory_stays_out_and_does_not_vote() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -417,27 +410,27 @@ async fn member_with_a_wiped_directory_stays_out_and_does_not_vote() {
     let reason = why_stopped(cluster.replica(wiped)).await;
     assert!(reason.contains("was formed without this directory"), "{reason}");
     let not_ready = cluster.replica(wiped).ready(DEADLINE).await.unwrap_err();
-    assert_eq!(not_ready, ReplicaError::Io { reason }, "whoever waits is told why");
+    assert_eq!(not_ready, ReplicaError::Io { reason }, "waiters get the reason");
 
     kv.set("k", "the others go on").await.unwrap();
     assert_eq!(read(&kv, "k").await.unwrap(), "the others go on");
 
-    // One member and one outsider are no quorum of three.
+    // One member and one wiped node are not a quorum of three.
     cluster.kill(leader);
     let remaining = (0..3).find(|number| ![leader, wiped].contains(number)).unwrap();
-    until("nobody leads", async || {
+    until("no leader", async || {
         let leader = cluster.replica(remaining).leadership().borrow().leader.clone();
         leader.is_none().then_some(())
     })
     .await;
-    let alone = cluster.kv_through(remaining).await.unwrap().timeout(Duration::from_secs(2));
-    let error = alone.set("k", "lost").await.unwrap_err();
+    let isolated = cluster.kv_through(remaining).await.unwrap().timeout(Duration::from_secs(2));
+    let error = isolated.set("k", "lost").await.unwrap_err();
     assert_eq!((error.code(), error.effect()), (ErrorCode::NoQuorum, Effect::None), "{error}");
 }
 
-/// A lost log is a lost disk, whatever else is left of the directory.
+/// Losing the WAL is equivalent to losing the disk, even if other files remain.
 #[tokio::test]
-async fn member_that_lost_its_log_only_does_not_come_back_as_its_former_self() {
+async fn member_that_lost_only_its_wal_does_not_rejoin() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
     kv.set("k", "v").await.unwrap();
@@ -454,10 +447,9 @@ async fn member_that_lost_its_log_only_does_not_come_back_as_its_former_self() {
     assert!(reason.contains("was formed without this directory"), "{reason}");
 }
 
-/// One member may begin, and another lose its disk, before the third has heard of everybody. The first
-/// tells the third how it began, since the second cannot any more.
+/// One member may bootstrap, and a second lose its disk, before the third has seen all members. The first then gives the third the initial membership, since the second no longer can.
 #[tokio::test]
-async fn member_that_comes_late_to_the_beginning_is_told_how_it_was() {
+async fn member_that_missed_the_bootstrap_learns_the_initial_membership() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
     kv.set("k", "v").await.unwrap();
@@ -468,7 +460,7 @@ async fn member_that_comes_late_to_the_beginning_is_told_how_it_was() {
     for number in [late, wiped] {
         std::fs::remove_dir_all(cluster.data_dir(number)).unwrap();
     }
-    // All that a directory has until its member begins.
+    // The only file in a directory before its member bootstraps.
     std::fs::create_dir_all(cluster.data_dir(late)).unwrap();
     std::fs::write(cluster.data_dir(late).join("raft-id"), raft_id).unwrap();
     for number in [wiped, late, early] {
@@ -480,7 +472,7 @@ async fn member_that_comes_late_to_the_beginning_is_told_how_it_was() {
     kv.set("k", "two are enough").await.unwrap();
 }
 
-/// Two processes on one log would be two voters with one name; a log under another name likewise.
+/// Two processes on one WAL would be two voters with one identity, as would a WAL used under another name.
 #[tokio::test]
 async fn directory_in_use_or_of_another_node_is_refused() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -501,10 +493,9 @@ async fn directory_in_use_or_of_another_node_is_refused() {
     cluster.wait_healthy(DEADLINE).await.unwrap();
 }
 
-// ---- before the beginning and after the end ------------------------------------------------
+// ---- before bootstrap and after shutdown ---------------------------------------------------
 
-/// As long as not every initial member was seen there is nothing to propose to: callers hear that
-/// within their own deadline, not when the cluster forms one day.
+/// Nothing can be proposed until all initial members have been seen. Callers get that error within their own deadline, instead of waiting for the cluster to form.
 #[tokio::test]
 async fn forming_replica_answers_within_the_deadline_that_nothing_was_proposed() {
     let dir = tempfile::tempdir().unwrap();
@@ -536,14 +527,13 @@ async fn forming_replica_answers_within_the_deadline_that_nothing_was_proposed()
     let _other = lone_replica(&second, &dir.path().join("n2"), &["n1", "n2"]);
     replica.ready(DEADLINE).await.unwrap();
     let kv = kv.timeout(DEADLINE);
-    assert_eq!(kv.get("k").await.unwrap(), None, "what was refused came back from the dead");
+    assert_eq!(kv.get("k").await.unwrap(), None, "a refused write was applied");
     kv.set("k", "v").await.unwrap();
 }
 
-/// A replica that has stopped on a node that lives on must send its clients away at once: it says
-/// that it has no replica, keeps no label, and they go elsewhere.
+/// A stopped replica on a running node must turn clients absent immediately: the node returns `NoReplica` and removes its labels, so that clients use another member.
 #[tokio::test]
-async fn stopped_replica_sends_its_clients_away() {
+async fn stopped_replica_refuses_clients_immediately() {
     let cluster = TestCluster::start(3).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let mut raw = Raw::join("stranger", cluster.node(leader).address().unwrap()).await;
@@ -567,9 +557,9 @@ async fn stopped_replica_sends_its_clients_away() {
     kv.set("k", "the others go on").await.unwrap();
 }
 
-/// A replica goes with its node, and says so to whoever waits for it.
+/// A replica stops with its node and notifies its waiters.
 #[tokio::test]
-async fn replica_ends_with_its_node_in_every_phase() {
+async fn replica_stops_with_its_node_in_every_phase() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::builder("n1").bind("tcp://127.0.0.1:0").start().unwrap();
     let forming = lone_replica(&node, &dir.path().join("forming"), &["n1", "n2"]);
@@ -583,11 +573,11 @@ async fn replica_ends_with_its_node_in_every_phase() {
     why_stopped(&running).await;
 }
 
-// ---- strangers -----------------------------------------------------------------------------
+// ---- non-members ---------------------------------------------------------------------------
 
-/// Input 28: what is no command is refused and changes nothing, on no replica.
+/// Input 28: a malformed command is refused and changes no replica.
 #[tokio::test]
-async fn bytes_that_are_no_command_are_refused_and_change_nothing() {
+async fn malformed_commands_are_refused_and_change_nothing() {
     let cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.kv();
     kv.set("k", "v").await.unwrap();
@@ -626,9 +616,9 @@ async fn bytes_that_are_no_command_are_refused_and_change_nothing() {
     cluster.wait_healthy(DEADLINE).await.unwrap();
 }
 
-/// Input 29: whoever is no member cannot take part, whatever it sends, and is counted.
+/// Input 29: a non-member cannot take part in Raft, whatever it sends, and its frames are counted.
 #[tokio::test]
-async fn frames_of_a_node_that_is_no_member_are_refused_and_counted() {
+async fn frames_of_a_non_member_are_refused_and_counted() {
     let cluster = TestCluster::start(3).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let before = status(cluster.replica(leader)).await;
@@ -647,8 +637,7 @@ async fn frames_of_a_node_that_is_no_member_are_refused_and_counted() {
     cluster.kv().set("k", "v").await.unwrap();
 }
 
-/// Somebody who takes a member's place in the mesh, and replays and garbles what the others send
-/// it, cannot disturb them: a frame is for one receiver of one cluster, and every field is checked.
+/// A node that takes a member's name and replays or corrupts the frames it receives cannot disrupt the others: a frame is bound to one receiver in one cluster, and every field is validated.
 #[tokio::test]
 async fn garbled_and_replayed_frames_under_a_members_name_do_no_harm() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -668,7 +657,7 @@ async fn garbled_and_replayed_frames_under_a_members_name_do_no_harm() {
     let mut sent = 0;
     for frame in &frames {
         raw.tick("_kv.raft", frame);
-        // From and to are swapped, so that only what is wrong on purpose is wrong.
+        // Swap sender and receiver, so that the frame has only the intended defects.
         let mut ours = frame.to_vec();
         ours[20..36].rotate_left(8);
         raw.tick("_kv.raft", &ours);
@@ -702,7 +691,7 @@ async fn garbled_and_replayed_frames_under_a_members_name_do_no_harm() {
     assert_eq!(read(&kv, "k").await.unwrap(), "still works");
 }
 
-/// Names in answers are those of the members.
+/// Every replica reports the same member names and leader.
 #[tokio::test]
 async fn status_names_the_members_and_the_leader() {
     let cluster = TestCluster::start(3).await.unwrap();
@@ -716,10 +705,9 @@ async fn status_names_the_members_and_the_leader() {
     }
 }
 
-/// A service that runs a replica itself needs no link to another one, whether it leads or follows;
-/// and what it wraps around its own handlers does not come between replicas.
+/// A node that runs a replica needs no link to another one as a client, whether it leads or follows. Its middleware does not apply to traffic between replicas.
 #[tokio::test]
-async fn node_uses_its_own_replica_and_middleware_stays_out_of_it() {
+async fn node_uses_its_local_replica_and_middleware_does_not_intercept_replication() {
     let cluster = TestCluster::start(3).await.unwrap();
     for number in 0..3 {
         cluster.node(number).wrap(async |_: Call, _: Next| -> Outcome {

@@ -1,8 +1,7 @@
-//! Retry-safe writes on real nodes: a counter that several clients increment while leaders are
-//! killed and answers are lost ends exact.
+//! Retry-safe writes on real nodes: a counter that several clients increment stays exact while leaders are killed and replies are lost.
 //!
 //! `ZMESH_KILLS=1000 cargo test --test api sessions::counter` kills that many leaders instead of the usual few.
-#![expect(clippy::disallowed_methods, reason = "waits for what it wants to see, with a deadline")]
+#![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::io::Read;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ const NAME: &str = "counter";
 const DEADLINE: Duration = Duration::from_secs(60);
 const CLIENTS: usize = 4;
 
-/// Counts its commands: whatever is applied twice is seen.
+/// Counts its commands, so that a command applied twice is visible.
 #[derive(Default)]
 struct Counter(u64);
 
@@ -39,7 +38,7 @@ impl Machine for Counter {
         Bytes::copy_from_slice(&self.0.to_le_bytes())
     }
 
-    /// Waits until the count is what the query says.
+    /// Waits until the count reaches the number in the query.
     fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
         (self.0 >= number(query)).then(|| self.query(query, past))
     }
@@ -73,7 +72,7 @@ fn increment() -> Bytes {
     Bytes::from_static(b"increment")
 }
 
-/// The node that leads the counter.
+/// Returns the node that leads the counter's Raft group.
 async fn leader(cluster: &TestCluster) -> usize {
     let end = Instant::now() + DEADLINE;
     loop {
@@ -83,13 +82,12 @@ async fn leader(cluster: &TestCluster) -> usize {
                 return node;
             }
         }
-        assert!(Instant::now() < end, "nobody leads the counter");
+        assert!(Instant::now() < end, "the counter has no leader");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Increments until it is told to stop, and returns how often. Every result must be new: a result
-/// that was given before would be that of another increment.
+/// Increments until stopped and returns the number of increments. Results must strictly increase: a repeated one would belong to another increment.
 async fn increment_until(client: Client, stop: Arc<AtomicBool>, done: Arc<AtomicU64>) -> u64 {
     let (mut increments, mut last) = (0, 0);
     while !stop.load(Ordering::SeqCst) {
@@ -103,10 +101,9 @@ async fn increment_until(client: Client, stop: Arc<AtomicBool>, done: Arc<Atomic
     increments
 }
 
-/// A query that waits is answered when what it waits for has happened, by whatever replica it was
-/// asked, or with what there is when its time is up.
+/// Any replica answers a waiting query once its condition holds, or with the current state at the deadline.
 #[tokio::test]
-async fn waiting_query_is_answered_when_it_happens_or_at_its_deadline() {
+async fn waiting_query_is_answered_when_its_condition_holds_or_at_its_deadline() {
     let cluster = cluster().await;
     leader(&cluster).await;
     let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
@@ -120,18 +117,17 @@ async fn waiting_query_is_answered_when_it_happens_or_at_its_deadline() {
     client.command(increment()).await.unwrap();
     let short = client.clone().timeout(Duration::from_millis(500));
     let (_, early) = short.wait(two.clone()).await.unwrap();
-    assert_eq!(number(&early.response), 1, "its time was up");
+    assert_eq!(number(&early.response), 1, "answered at the deadline");
     assert!(waiting.iter().all(|waiting| !waiting.is_finished()));
     client.command(increment()).await.unwrap();
     for waiting in waiting {
         let answer = tokio::time::timeout(DEADLINE, waiting).await.unwrap().unwrap().unwrap();
         assert_eq!(number(&answer.response), 2);
     }
-    assert_eq!(number(&client.wait(two).await.unwrap().1.response), 2, "it has happened already");
+    assert_eq!(number(&client.wait(two).await.unwrap().1.response), 2, "condition already holds");
 }
 
-/// The promise to users: no increment is lost and none is done twice, however many leaders are
-/// killed with answers in their hands.
+/// No increment is lost or applied twice, however many leaders are killed with replies pending.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counter_is_exact_after_many_leaders_were_killed() {
     let kills =
@@ -139,7 +135,7 @@ async fn counter_is_exact_after_many_leaders_were_killed() {
     let mut cluster = cluster().await;
     let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let clients = (0..CLIENTS).map(|at| {
-        // Sessions with one user and sessions with two.
+        // Some sessions are used by one task and some by two.
         let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
         let again = (client.clone(), Arc::clone(&stop), Arc::clone(&done));
         let first = tokio::spawn(increment_until(client, Arc::clone(&stop), Arc::clone(&done)));
@@ -149,7 +145,7 @@ async fn counter_is_exact_after_many_leaders_were_killed() {
     });
     let clients: Vec<_> = clients.flatten().flatten().collect();
     for _ in 0..kills {
-        // Each leader is killed with increments under way, and after some were done.
+        // Kill each leader with increments in flight, after some have completed.
         let before = done.load(Ordering::SeqCst);
         let end = Instant::now() + DEADLINE;
         while done.load(Ordering::SeqCst) < before + 10 {
@@ -169,9 +165,9 @@ async fn counter_is_exact_after_many_leaders_were_killed() {
     assert_eq!(count(&client).await, increments);
 }
 
-/// Time is up with the outcome unknown: the error has the id, and whoever asks with it is told.
+/// A timeout with an unknown outcome returns the command id, with which the outcome can be queried.
 #[tokio::test]
-async fn unknown_outcome_can_be_inquired_into() {
+async fn unknown_outcome_can_be_queried() {
     let mut cluster = cluster().await;
     let client = Client::new(cluster.client(), NAME);
     client.clone().timeout(DEADLINE).command(increment()).await.unwrap();
@@ -180,7 +176,7 @@ async fn unknown_outcome_can_be_inquired_into() {
     for node in &others {
         cluster.kill(*node);
     }
-    // The leader takes it and cannot commit it.
+    // The leader accepts the command but cannot commit it.
     let error = client.clone().timeout(Duration::from_secs(1)).command(increment()).await;
     let error = error.unwrap_err();
     let ClientError::Unknown { command: Some(id), .. } = error else { panic!("{error}") };
@@ -189,7 +185,7 @@ async fn unknown_outcome_can_be_inquired_into() {
         cluster.restart(*node).await.unwrap();
     }
     let patient = client.clone().timeout(DEADLINE);
-    // Whatever it came to, it came to it before this one, or it never will.
+    // The earlier command is either applied before this one or never.
     let (_, later) = patient.command(increment()).await.unwrap();
     match patient.inquire(id).await.unwrap() {
         Inquiry::Done { index, response } => {
@@ -203,8 +199,8 @@ async fn unknown_outcome_can_be_inquired_into() {
     }
 }
 
-/// Until the members have agreed on what this build understands.
-async fn agreed(client: &Client) {
+/// Waits until the members have agreed on this build's feature level.
+async fn wait_for_feature_level(client: &Client) {
     let end = Instant::now() + DEADLINE;
     while client.agreed_level() < FEATURE_LEVEL {
         assert!(Instant::now() < end, "still level {}", client.agreed_level());
@@ -212,12 +208,12 @@ async fn agreed(client: &Client) {
     }
 }
 
-/// Somebody who comes, writes and goes leaves one entry in the log, and whoever goes on writing one more.
+/// A short-lived client adds one log entry per write. A long-lived one adds one more, for its session.
 #[tokio::test]
 async fn write_is_one_entry_of_the_log() {
     let cluster = cluster().await;
     let client = || Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
-    agreed(&client()).await;
+    wait_for_feature_level(&client()).await;
     let end = async || client().query(Bytes::new()).await.unwrap().1.index;
     let before = end().await;
     for number in 1..=3 {
@@ -234,12 +230,12 @@ async fn write_is_one_entry_of_the_log() {
     assert_eq!(indexes, [1, 2, 3, 4, 5, 6, 7, 8, 10, 11], "the ninth write opens a session");
 }
 
-/// The answer to a write is lost, and its client asks others, who know what was done; also the next leaders.
+/// A client that lost a reply retries on other nodes and under later leaders, and gets the same outcome.
 #[tokio::test]
-async fn named_command_is_done_once_whoever_is_asked_and_whoever_leads() {
+async fn command_with_an_id_is_applied_once_across_nodes_and_leaders() {
     let mut cluster = cluster().await;
     let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
-    agreed(&client).await;
+    wait_for_feature_level(&client).await;
     let half = |number: u64| 1 << 63 | number;
     let id = CommandId { session: half(7), serial: half(9) };
     let submission = Submission::Numbered { id, lowest: 0, command: increment() }.encode();
@@ -247,9 +243,9 @@ async fn named_command_is_done_once_whoever_is_asked_and_whoever_leads() {
     for round in 0..3 {
         for node in 0..cluster.nodes() {
             let address = cluster.node(node).address().unwrap().clone();
-            let mut stranger = Raw::join(&format!("stranger-{round}-{node}"), &address).await;
-            let answer = stranger.request("_counter.command", &submission).await.unwrap();
-            // Behind the index and the term of the answer is the outcome.
+            let mut raw = Raw::join(&format!("stranger-{round}-{node}"), &address).await;
+            let answer = raw.request("_counter.command", &submission).await.unwrap();
+            // The outcome follows the index and the term in the reply.
             outcomes.push(answer.slice(17..));
         }
         let leader = leader(&cluster).await;
@@ -260,9 +256,9 @@ async fn named_command_is_done_once_whoever_is_asked_and_whoever_leads() {
     assert_eq!(count(&client).await, 1);
 }
 
-/// Programs that know of the same write do it once together.
+/// Clients that share an idempotency key apply the write only once.
 #[tokio::test]
-async fn write_with_a_key_is_done_once_by_several_programs() {
+async fn write_with_an_idempotency_key_is_applied_once_by_several_clients() {
     let cluster = cluster().await;
     let client = || Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
     let key = IdempotencyKey::new(7, 1);
@@ -281,21 +277,21 @@ async fn write_with_a_key_is_done_once_by_several_programs() {
     assert_eq!(count(&client()).await, 2);
 }
 
-/// A session that is over is replaced for a command that was not applied in it, without a word.
+/// If a session has ended, a command that was not applied in it is transparently retried in a new one.
 #[tokio::test]
-async fn command_after_the_end_of_its_session_is_done_in_another() {
+async fn command_of_an_ended_session_is_applied_in_a_new_one() {
     let cluster = cluster().await;
     let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
-    agreed(&client).await;
+    wait_for_feature_level(&client).await;
     for _ in 0..8 {
         client.command(increment()).await.unwrap();
     }
     let (_, ninth) = client.command(increment()).await.unwrap();
-    // The session was opened by the entry before; somebody else ends it.
+    // The previous entry opened the session. End it from another client.
     let end = Submission::End { session: ninth.index - 1 }.encode();
     let address = cluster.node(leader(&cluster).await).address().unwrap().clone();
-    let mut stranger = Raw::join("stranger", &address).await;
-    stranger.request("_counter.command", &end).await.unwrap();
+    let mut raw = Raw::join("stranger", &address).await;
+    raw.request("_counter.command", &end).await.unwrap();
     let (_, tenth) = client.command(increment()).await.unwrap();
     assert_eq!((number(&tenth.response), tenth.index), (10, ninth.index + 4));
     client.end().await.unwrap();
@@ -304,7 +300,7 @@ async fn command_after_the_end_of_its_session_is_done_in_another() {
     assert_eq!(number(&last.response), 11);
 }
 
-/// The replicas keep the responses behind a command whose outcome is still wanted, up to a number of bytes.
+/// Replicas retain the responses that follow an unresolved command only up to a byte limit.
 #[tokio::test]
 async fn lost_write_does_not_stop_writes_with_large_responses() {
     let cluster = cluster().await;
@@ -313,8 +309,8 @@ async fn lost_write_does_not_stop_writes_with_large_responses() {
     for _ in 0..10 {
         kv.set("large", vec![0_u8; 100_000]).await.unwrap();
     }
-    let given_up = futures_util::FutureExt::now_or_never(kv.set("lost", "").into_future());
-    assert!(given_up.is_none());
+    let cancelled = futures_util::FutureExt::now_or_never(kv.set("lost", "").into_future());
+    assert!(cancelled.is_none());
     for _ in 0..10 {
         kv.txn().then(zmesh::kv::Operation::get("large")).await.unwrap();
     }

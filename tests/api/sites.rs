@@ -1,4 +1,4 @@
-//! Meshes that span sites, with real nodes: most of them listen nowhere, so that nobody can dial them.
+//! Meshes that span sites, with real nodes. Some nodes do not listen, so they cannot be dialed.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ fn address(node: &Node) -> Address {
     node.address().unwrap().clone()
 }
 
-/// A handler that says who asked whom.
-fn greets(node: &Node) {
+/// Registers a handler whose reply names the callee and the caller.
+fn serve_greet(node: &Node) {
     let name = node.id().clone();
     let greet = move |from: Peer, (): ()| {
         let answer = format!("{} greets {}", name, from.id());
@@ -32,19 +32,19 @@ async fn greet(from: &Node, to: &str) -> Result<String, RequestError> {
     from.request(to, "greet", &()).await
 }
 
-/// Waits until a node can send to others, linked or not.
-async fn reaches(node: &Node, others: &[&str]) {
+/// Waits until a node can reach all of `others`, directly or through hubs.
+async fn wait_reachable(node: &Node, others: &[&str]) {
     for other in others {
         until(&format!("{} reaches {other}", node.id()), async || {
             let linked = node.peers().iter().any(|peer| peer.node.as_str() == *other);
-            let far = node.reachable().iter().any(|far| far.node.as_str() == *other);
-            (linked || far).then_some(())
+            let remote = node.reachable().iter().any(|remote| remote.node.as_str() == *other);
+            (linked || remote).then_some(())
         })
         .await;
     }
 }
 
-/// A hub with a colleague, and a site of two behind it.
+/// Two sites of two nodes each: `hub` and `api`, and behind an uplink `gateway` and `till`.
 struct Sites {
     hub: Node,
     api: Node,
@@ -54,10 +54,10 @@ struct Sites {
 
 async fn sites() -> Sites {
     let hub = listen("hub").start().unwrap();
-    // Otherwise it would take the place of the hub.
+    // Otherwise this node could replace the hub.
     let api = listen("api").connect(address(&hub)).uplinks_max(0).start().unwrap();
     let gateway = listen("gateway").uplink(address(&hub)).start().unwrap();
-    // It only dials, and nobody but the gateway.
+    // A dial-only node, linked only to the gateway.
     let till = Node::builder("till").connect(address(&gateway)).start().unwrap();
     for (node, others) in [
         (&hub, ["api", "gateway", "till"]),
@@ -65,8 +65,8 @@ async fn sites() -> Sites {
         (&gateway, ["hub", "api", "till"]),
         (&till, ["hub", "api", "gateway"]),
     ] {
-        greets(node);
-        reaches(node, &others).await;
+        serve_greet(node);
+        wait_reachable(node, &others).await;
     }
     Sites { hub, api, gateway, till }
 }
@@ -78,40 +78,42 @@ async fn nodes_of_two_sites_reach_each_other_and_are_not_linked() {
         let expected = format!("{} greets {}", to.id(), from.id());
         assert_eq!(greet(from, to.id().as_str()).await, Ok(expected));
     }
-    // The sites have not become one: nobody was told where the others are.
+    // The sites stay separate: addresses are not gossiped across the uplink.
     let names = |node: &Node| -> Vec<String> {
         node.peers().iter().map(|peer| peer.node.to_string()).collect()
     };
     assert_eq!(names(&api), ["hub"]);
     assert_eq!(names(&till), ["gateway"]);
-    let far = api.reachable();
-    let ways: Vec<_> =
-        far.iter().map(|far| (far.node.as_str(), far.via.as_str(), far.hops)).collect();
-    assert_eq!(ways, [("gateway", "hub", 1), ("till", "hub", 2)]);
+    let remote = api.reachable();
+    let routes: Vec<_> = remote
+        .iter()
+        .map(|remote| (remote.node.as_str(), remote.via.as_str(), remote.hops))
+        .collect();
+    assert_eq!(routes, [("gateway", "hub", 1), ("till", "hub", 2)]);
     let joined = Uplink::Joined { hub: hub.id().clone(), address: address(&hub) };
     assert_eq!(gateway.uplink(), Some(joined));
     assert_eq!(till.uplink(), None);
 
-    let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
-    let heard = move |from: Peer, line: u32| {
-        tell.send((from.id().to_string(), line)).unwrap();
+    let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
+    let handler = move |from: Peer, line: u32| {
+        sender.send((from.id().to_string(), line)).unwrap();
         async {}
     };
-    till.on_tick("chat", heard).unwrap();
+    till.on_tick("chat", handler).unwrap();
     for line in 0..100_u32 {
         api.tick("till", "chat", &line).unwrap();
     }
     for line in 0..100 {
-        assert_eq!(told.recv().await, Some(("api".to_owned(), line)));
+        assert_eq!(received.recv().await, Some(("api".to_owned(), line)));
     }
-    // As ticks that wait for their handler.
+    // The same with backpressure.
     api.tick_wait("till", "chat", &100_u32).await.unwrap();
-    assert_eq!(told.recv().await, Some(("api".to_owned(), 100)));
+    assert_eq!(received.recv().await, Some(("api".to_owned(), 100)));
 }
 
-/// The caller learns who failed, with which code, and whether anything may have happened.
+/// The caller learns which node failed, with which code, and whether the request may have had an effect.
 #[tokio::test]
-async fn errors_say_across_hops_what_they_say_at_home() {
+async fn errors_are_the_same_across_hops_as_within_a_site() {
     let Sites { hub, api, gateway, till } = sites().await;
     let refuse = async |_: Peer, (): ()| -> Result<(), HandlerError> {
         Err(HandlerError::new(ErrorCode::Other(0x8001), "two\nlines"))
@@ -123,14 +125,14 @@ async fn errors_say_across_hops_what_they_say_at_home() {
     let missing: RequestError = till.request::<_, ()>("api", "nothing", &()).await.unwrap_err();
     assert_eq!((missing.code(), missing.effect()), (ErrorCode::NoHandler, Effect::None));
 
-    // The time left shrinks, and a handler that takes longer hears that nobody waits.
-    let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+    // The time left shrinks along the route, and a handler that exceeds it is cancelled.
+    let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
     let slow = move |from: Peer, (): ()| {
-        let tell = tell.clone();
+        let sender = sender.clone();
         async move {
-            tell.send(from.time_left().unwrap()).unwrap();
+            sender.send(from.time_left().unwrap()).unwrap();
             from.cancelled().await;
-            tell.send(Duration::ZERO).unwrap();
+            sender.send(Duration::ZERO).unwrap();
             std::future::pending::<Result<(), HandlerError>>().await
         }
     };
@@ -138,44 +140,44 @@ async fn errors_say_across_hops_what_they_say_at_home() {
     let limit = Duration::from_millis(300);
     let late = till.request::<_, ()>("api", "slow", &()).timeout(limit).await.unwrap_err();
     assert_eq!((late.code(), late.effect()), (ErrorCode::RequestTimeout, Effect::Unknown));
-    assert!(told.recv().await.unwrap() <= limit);
-    assert_eq!(told.recv().await, Some(Duration::ZERO));
-    // So does one whose caller gives up.
+    assert!(received.recv().await.unwrap() <= limit);
+    assert_eq!(received.recv().await, Some(Duration::ZERO));
+    // A handler is also cancelled when its caller drops the request.
     let request = till.request::<_, ()>("api", "slow", &()).into_future();
-    let given_up = tokio::time::timeout(Duration::from_millis(50), request).await;
-    assert!(given_up.is_err());
-    told.recv().await.unwrap();
+    let cancelled = tokio::time::timeout(Duration::from_millis(50), request).await;
+    assert!(cancelled.is_err());
+    received.recv().await.unwrap();
     let began = tokio::time::Instant::now();
-    assert_eq!(told.recv().await, Some(Duration::ZERO));
-    assert!(began.elapsed() < Duration::from_secs(3), "it heard of it before the deadline");
+    assert_eq!(received.recv().await, Some(Duration::ZERO));
+    assert!(began.elapsed() < Duration::from_secs(3), "cancelled before the deadline");
 
-    // The hub dies with a request that the handler has.
+    // The hub stops while the handler is running.
     let request = tokio::spawn(till.request::<_, ()>("api", "slow", &()).into_future());
-    told.recv().await.unwrap();
+    received.recv().await.unwrap();
     hub.stop().await;
     let lost = request.await.unwrap().unwrap_err();
     assert_eq!((lost.code(), lost.effect()), (ErrorCode::PeerLost, Effect::Unknown), "{lost}");
-    // What comes now is refused at once, and had no effect.
-    until("the far site is gone", async || till.reachable().is_empty().then_some(())).await;
+    // Later requests are refused immediately and have no effect.
+    until("the remote site is gone", async || till.reachable().is_empty().then_some(())).await;
     let gone = greet(&till, "api").await.unwrap_err();
     assert_eq!((gone.code(), gone.effect()), (ErrorCode::NodeNotFound, Effect::None));
     assert!(matches!(till.tick("api", "chat", &1), Err(TickError::NoPeer { .. })));
-    assert!(greet(&till, "gateway").await.is_ok(), "the site goes on by itself");
+    assert!(greet(&till, "gateway").await.is_ok(), "the site keeps working in isolation");
     assert!(gateway.reachable().is_empty());
 }
 
-/// Any one is asked as near as possible; all are asked wherever they are.
+/// `request_any` prefers the nearest peer; `request_all` reaches peers in all sites.
 #[tokio::test]
-async fn any_prefers_the_zone_and_all_are_all() {
+async fn any_prefers_the_local_zone_and_all_reaches_every_site() {
     let worker = |name: &str, zone: &str| listen(name).label("role", "worker").label("zone", zone);
     let hub = worker("hub", "cloud").start().unwrap();
     let asker = listen("asker").label("zone", "shop").uplink(address(&hub)).start().unwrap();
     let near = worker("near", "shop").connect(address(&asker)).start().unwrap();
     let other = worker("other", "stock").connect(address(&asker)).start().unwrap();
     for node in [&hub, &near, &other] {
-        greets(node);
+        serve_greet(node);
     }
-    reaches(&asker, &["hub", "near", "other"]).await;
+    wait_reachable(&asker, &["hub", "near", "other"]).await;
     let workers = Filter::label("role", "worker");
     for choice in [Choice::Random, Choice::RoundRobin, Choice::LeastInFlight] {
         for _ in 0..5 {
@@ -188,13 +190,13 @@ async fn any_prefers_the_zone_and_all_are_all() {
     let names: Vec<&str> = all.iter().map(|(node, _)| node.as_str()).collect();
     assert_eq!(names, ["hub", "near", "other"]);
     assert!(all.iter().all(|(_, answer)| answer.is_ok()), "{all:?}");
-    // Whoever is busy there is left out, and the others take over.
+    // When the worker in the local zone stops, the others take over.
     near.stop().await;
     let elsewhere: String = asker.request_any(&workers, "greet", &()).await.unwrap();
     assert!(elsewhere != "near greets asker", "{elsewhere}");
 }
 
-/// Publishers and subscribers do not have to know where they are.
+/// Publishers and subscribers need not know each other's site.
 #[tokio::test]
 async fn subscriptions_reach_across_hubs() {
     let Sites { hub, api, gateway, till } = sites().await;
@@ -213,22 +215,22 @@ async fn subscriptions_reach_across_hubs() {
         }
     }
     gateway.stop().await;
-    until("the far subscriber is gone", async || {
+    until("the remote subscriber is gone", async || {
         (api.publish("chat.tea", &0).await == Ok(1)).then_some(())
     })
     .await;
 }
 
-/// Every node of a site has the same uplink. One is connected; when it dies, another one is.
+/// The nodes of a site share an uplink address. One connects, and another takes over when it fails.
 #[tokio::test]
-async fn site_stays_connected_while_one_of_its_uplinks_lives() {
+async fn site_stays_connected_while_one_of_its_uplinks_is_up() {
     let hub = listen("hub").start().unwrap();
-    greets(&hub);
+    serve_greet(&hub);
     let first = listen("first").uplink(address(&hub)).start().unwrap();
-    reaches(&first, &["hub"]).await;
+    wait_reachable(&first, &["hub"]).await;
     let second = listen("second").connect(address(&first)).uplink(address(&hub)).start().unwrap();
     let third = Node::builder("third").connect(address(&second)).start().unwrap();
-    reaches(&third, &["hub"]).await;
+    wait_reachable(&third, &["hub"]).await;
     until("the second stands by", async || {
         matches!(second.uplink(), Some(Uplink::StandingBy { .. })).then_some(())
     })
@@ -239,15 +241,14 @@ async fn site_stays_connected_while_one_of_its_uplinks_lives() {
     assert!(matches!(second.uplink(), Some(Uplink::Joined { .. })));
 }
 
-/// Three nodes are each behind the next. Whoever comes last is refused, since there is a way to it already; if all come
-/// at once, one gives up. All reach each other either way.
+/// Three nodes each have an uplink to the next. The last to connect is refused, since a route to it already exists; if all connect concurrently, one backs off. Either way all nodes reach each other.
 #[tokio::test]
-async fn circle_of_hubs_is_opened() {
+async fn cycle_of_hubs_is_broken() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| format!("ipc://{}/{name}", dir.path().display());
     let start = |name: &str, hub: &str| {
         let node = Node::builder(name).bind(at(name)).uplink(at(hub)).start().unwrap();
-        greets(&node);
+        serve_greet(&node);
         node
     };
     let nodes = [start("a", "b"), start("b", "c"), start("c", "a")];
@@ -259,7 +260,7 @@ async fn circle_of_hubs_is_opened() {
         let standing_by = is(|uplink| matches!(uplink, Uplink::StandingBy { .. }));
         ((joined, standing_by) == (2, 1)).then_some(())
     };
-    until("two uplinks are enough", is_tree).await;
+    until("exactly two uplinks are active", is_tree).await;
     for from in &nodes {
         for to in nodes.iter().filter(|to| to.id() != from.id()) {
             until("they reach each other", async || greet(from, to.id().as_str()).await.ok()).await;
@@ -267,29 +268,28 @@ async fn circle_of_hubs_is_opened() {
     }
 }
 
-/// A hub that has enough nodes sends others to its colleague, and both sites reach each other.
+/// A full hub redirects uplinks to another node of its site, and both sites reach each other.
 #[tokio::test]
-async fn full_hub_names_another_one() {
+async fn full_hub_redirects_to_another_one() {
     let hub = listen("hub").uplinks_max(1).start().unwrap();
     let colleague = listen("colleague").connect(address(&hub)).start().unwrap();
-    reaches(&hub, &["colleague"]).await;
+    wait_reachable(&hub, &["colleague"]).await;
     let first = Node::builder("first").uplink(address(&hub)).start().unwrap();
-    reaches(&colleague, &["first"]).await;
+    wait_reachable(&colleague, &["first"]).await;
     let second = Node::builder("second").uplink(address(&hub)).start().unwrap();
-    greets(&second);
-    reaches(&first, &["second"]).await;
+    serve_greet(&second);
+    wait_reachable(&first, &["second"]).await;
     assert_eq!(greet(&first, "second").await, Ok("second greets first".to_owned()));
     let joined = Uplink::Joined { hub: colleague.id().clone(), address: address(&colleague) };
     assert_eq!(second.uplink(), Some(joined));
-    // The hub dies, and its node goes to the colleague as well.
+    // When the hub stops, its uplinked node moves to the other hub too.
     hub.stop().await;
-    until("the first is back", async || greet(&first, "second").await.ok()).await;
+    until("the first node has reconnected", async || greet(&first, "second").await.ok()).await;
 }
 
-/// With keys, a node speaks for itself alone, unless the allow-list says for whom else. Nobody becomes a member of
-/// another site's replicas in this way.
+/// With keys, a node may speak only for itself, unless the allow-list names others. This never makes a node a member of another site's Raft groups.
 #[tokio::test]
-async fn hub_speaks_only_for_those_that_the_list_names() {
+async fn hub_speaks_only_for_the_nodes_in_the_allow_list() {
     let names = ["hub", "api", "gateway", "till", "mole"];
     let keys: Vec<KeyPair> = names.iter().map(|_| KeyPair::generate().unwrap()).collect();
     let started = |name: &str, may: &[(&str, Role)], speakers: &[&str]| {
@@ -313,14 +313,14 @@ async fn hub_speaks_only_for_those_that_the_list_names() {
         node.connect(address(&gateway)).start().unwrap()
     };
     let (till, mole) = (of_site("till"), of_site("mole"));
-    greets(&api);
-    reaches(&till, &["api"]).await;
-    reaches(&api, &["till"]).await;
+    serve_greet(&api);
+    wait_reachable(&till, &["api"]).await;
+    wait_reachable(&api, &["till"]).await;
     assert_eq!(greet(&till, "api").await, Ok("api greets till".to_owned()));
 
-    reaches(&mole, &["api"]).await;
+    wait_reachable(&mole, &["api"]).await;
     let refused = greet(&mole, "api").await.unwrap_err();
     assert_eq!((refused.code(), refused.effect()), (ErrorCode::Refused, Effect::None), "{refused}");
     assert!(refused.to_string().contains("hub refused"), "{refused}");
-    assert!(hub.reachable().iter().all(|far| far.node.as_str() != "mole"));
+    assert!(hub.reachable().iter().all(|remote| remote.node.as_str() != "mole"));
 }

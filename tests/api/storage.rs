@@ -1,9 +1,9 @@
-//! The log on a real disk and on one in memory: damage, faults, crashes.
+//! The WAL on a real disk and on an in-memory one: corruption, I/O faults and crashes.
 //!
-//! - `conformance`: both disks do what the log relies on, and the log does the same on both.
-//! - `damage`: what somebody or something did to the files while nobody was looking.
-//! - `faults`: every system call fails once, at every place.
-//! - `crashes`: random histories against a model.
+//! - `conformance`: both disks behave as the WAL requires, and the WAL behaves the same on both.
+//! - `damage`: files that were corrupted or modified externally.
+//! - `faults`: every system call fails once, at every point.
+//! - `crashes`: random histories checked against a model.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "every other outcome is a failed test")]
 
@@ -23,11 +23,11 @@ use zmesh::wal::{
     Disk, Entry, EntryKind, Identity, MemoryDisk, Options, RealDisk, Recovered, Wal, WalError,
 };
 
-/// Where the first record of a segment lies, and how many bytes a record of `entry` takes.
+/// Offset of the first record in a segment, and the size of a record created by `entry`.
 const START: usize = 80;
 const RECORD: usize = 72;
 
-/// An entry whose 37 bytes of data have no zero, so that a missing byte always shows.
+/// Returns an entry with 37 non-zero data bytes, so that a missing byte is always detectable.
 fn entry(index: u64, term: u64) -> Entry {
     let byte = u8::try_from(index % 200).unwrap() + 1;
     Entry { term, index, kind: EntryKind::Normal, data: Bytes::from(vec![byte; 37]) }
@@ -46,15 +46,15 @@ fn options() -> Options {
     Options { segment_bytes: (START + 20 * RECORD) as u64, reserve_bytes: 0, window_bytes_max: 1 }
 }
 
-/// A directory on one of the disks, with access to its files from outside.
-struct Site {
+/// A WAL directory on either disk, with direct access to its files.
+struct WalDir {
     disk: Arc<dyn Disk>,
     memory: Option<MemoryDisk>,
     dir: PathBuf,
     _temporary: Option<tempfile::TempDir>,
 }
 
-impl Site {
+impl WalDir {
     fn memory() -> Self {
         let memory = MemoryDisk::new();
         let disk = Arc::new(memory.clone());
@@ -100,20 +100,20 @@ impl Site {
         }
     }
 
-    /// Changes a file behind the log's back.
+    /// Modifies a file, bypassing the WAL.
     fn damage(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.read(path);
         change(&mut bytes);
         self.write(path, &bytes);
     }
 
-    /// All files.
+    /// Returns the contents of all files.
     fn image(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let files = self.disk.list(&self.dir).unwrap();
         files.into_iter().map(|path| (path.clone(), self.read(&path))).collect()
     }
 
-    /// Puts all files back.
+    /// Restores all files from `image`.
     fn restore(&self, image: &BTreeMap<PathBuf, Vec<u8>>) {
         for path in self.disk.list(&self.dir).unwrap() {
             if !image.contains_key(&path) {
@@ -127,7 +127,7 @@ impl Site {
         }
     }
 
-    /// A log of `count` entries, one batch and one sync each.
+    /// Writes a WAL of `count` entries, with one batch and one sync each.
     fn filled(&self, count: u64) -> Vec<Entry> {
         let (mut wal, _) = self.open().unwrap();
         let all = entries(1..=count, 1);
@@ -139,7 +139,7 @@ impl Site {
     }
 }
 
-/// Everything the log has.
+/// Returns all entries of the WAL.
 fn contents(wal: &Wal) -> Vec<Entry> {
     wal.entries(wal.first_index(), wal.last_index() + 1, u64::MAX).unwrap()
 }

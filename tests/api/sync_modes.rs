@@ -1,6 +1,5 @@
-//! Replicas that do not sync every write: what their answers say, what a killed process and a machine
-//! without power lose, and how they come back.
-#![expect(clippy::disallowed_methods, reason = "waits for what it wants to see, with a deadline")]
+//! Replicas that do not sync every write: the levels they report, what a process crash and a power loss lose, and how they recover.
+#![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::time::{Duration, Instant};
 
@@ -21,10 +20,10 @@ async fn status(cluster: &TestCluster, number: usize) -> Option<Status> {
     }
 }
 
-async fn until(what: &str, mut look: impl AsyncFnMut() -> bool) {
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let end = Instant::now() + DEADLINE;
-    while !look().await {
-        assert!(Instant::now() < end, "never {what}");
+    while !condition().await {
+        assert!(Instant::now() < end, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -39,23 +38,23 @@ async fn has(cluster: &TestCluster, key: &str) -> bool {
     kv.get(key.to_owned()).await.unwrap().is_some()
 }
 
-/// A follower, and the other one.
+/// Returns the two followers.
 fn followers(leader: usize) -> (usize, usize) {
     ((leader + 1) % 3, (leader + 2) % 3)
 }
 
-/// Raft ids and votes of the members, as one node knows them.
+/// Returns the name, raft id and voter flag of each member, as seen by one node.
 async fn members(cluster: &TestCluster, number: usize) -> Vec<(String, u64, bool)> {
     let Some(status) = status(cluster, number).await else { return Vec::new() };
     let members = status.members.into_iter();
     members.map(|member| (member.node.to_string(), member.raft_id, member.voter)).collect()
 }
 
-/// Waits until all three vote, and returns the raft id of one.
+/// Waits until all three members are voters and node `number` has a raft id other than `not`. Returns that id.
 async fn until_voter(cluster: &TestCluster, number: usize, not: u64) -> u64 {
     let id = cluster.id(number).to_string();
     let mut found = 0;
-    until("a voter again", async || {
+    until("the node is a voter again", async || {
         let leader = cluster.leader().await.unwrap();
         let members = members(cluster, leader).await;
         let own = members.iter().find(|(node, raft_id, _)| *node == id && *raft_id != not);
@@ -66,9 +65,9 @@ async fn until_voter(cluster: &TestCluster, number: usize, not: u64) -> u64 {
     found
 }
 
-/// Nobody who reads an answer can believe that it is worth what a synced one is.
+/// A client must not be able to mistake an unsynced acknowledgement for a durable one.
 #[tokio::test]
-async fn every_answer_of_a_replica_that_does_not_sync_says_so() {
+async fn replica_that_does_not_sync_reports_unsynced_levels() {
     for mode in [SyncMode::Never, SyncMode::Interval(Duration::from_millis(100))] {
         let cluster = start(mode).await;
         for (acks, level) in [
@@ -82,9 +81,9 @@ async fn every_answer_of_a_replica_that_does_not_sync_says_so() {
     }
 }
 
-/// A killed process leaves what it wrote to the system, which still runs: it goes on as itself.
+/// The writes of a killed process survive in the page cache, so the replica keeps its identity.
 #[tokio::test]
-async fn killed_replica_comes_back_as_itself_with_everything() {
+async fn killed_replica_keeps_its_identity_and_data() {
     let mut cluster = start(SyncMode::Never).await;
     let raft_ids = members(&cluster, cluster.leader().await.unwrap()).await;
     for number in 0..3 {
@@ -94,7 +93,7 @@ async fn killed_replica_comes_back_as_itself_with_everything() {
         cluster.restart(number).await.unwrap();
         cluster.wait_healthy(DEADLINE).await.unwrap();
     }
-    // All at once: nothing but the logs is left, and nothing is lost.
+    // Kill all nodes together: only the WALs remain, and nothing is lost.
     (0..3).for_each(|number| cluster.kill(number));
     for number in 0..3 {
         cluster.restart(number).await.unwrap();
@@ -108,10 +107,9 @@ async fn killed_replica_comes_back_as_itself_with_everything() {
     }
 }
 
-/// One machine after the other loses power, the leader's as well: each comes back as somebody else,
-/// votes again, and nothing that was acknowledged is lost.
+/// The machines lose power one at a time, including the leader's. Each replica rejoins with a new raft id and votes again, and no acknowledged write is lost.
 #[tokio::test]
-async fn replica_whose_machine_lost_power_begins_anew_and_votes_again() {
+async fn replica_rejoins_with_a_new_identity_after_power_loss() {
     let mut cluster = start(SyncMode::Never).await;
     for round in 0..3 {
         for number in 0..20 {
@@ -131,7 +129,7 @@ async fn replica_whose_machine_lost_power_begins_anew_and_votes_again() {
         assert_ne!(raft_id, former);
         cluster.wait_healthy(DEADLINE).await.unwrap();
         let disk = cluster.disk(down).unwrap().clone();
-        until("what was set aside is deleted", async || {
+        until("the quarantined files are deleted", async || {
             let files = zmesh::wal::Disk::list(&disk, cluster.data_dir(down)).unwrap();
             !files.iter().any(|file| {
                 let name = file.file_name().unwrap().to_string_lossy().into_owned();
@@ -145,9 +143,9 @@ async fn replica_whose_machine_lost_power_begins_anew_and_votes_again() {
     }
 }
 
-/// A replica that stops in order has synced everything, and a power cut after it changes nothing.
+/// A graceful stop syncs everything, so a later power loss changes nothing.
 #[tokio::test]
-async fn replica_that_stopped_in_order_is_not_in_doubt() {
+async fn gracefully_stopped_replica_is_not_in_doubt() {
     let mut cluster = start(SyncMode::Never).await;
     write(&cluster, Acks::All { min_insync: 3 }, "k".to_owned()).await;
     let raft_ids = members(&cluster, cluster.leader().await.unwrap()).await;
@@ -163,10 +161,9 @@ async fn replica_that_stopped_in_order_is_not_in_doubt() {
     assert_eq!(members(&cluster, cluster.leader().await.unwrap()).await, raft_ids);
 }
 
-/// When all lose power at once nobody can be believed. They stay out and say so, and the directories
-/// are as they were, for an operator to recover one.
+/// If all machines lose power together, no replica can be trusted. They report that and do not rejoin, and their directories stay unchanged so that an operator can recover from one.
 #[tokio::test]
-async fn cluster_that_lost_power_as_a_whole_stays_out_and_changes_nothing() {
+async fn cluster_wide_power_loss_leaves_replicas_in_doubt_and_unchanged() {
     let mut cluster = start(SyncMode::Never).await;
     write(&cluster, Acks::Quorum, "k".to_owned()).await;
     (0..3).for_each(|number| cluster.cut_power(number));
@@ -174,7 +171,7 @@ async fn cluster_that_lost_power_as_a_whole_stays_out_and_changes_nothing() {
         cluster.restart(number).await.unwrap();
     }
     for number in 0..3 {
-        until("in doubt", async || {
+        until("the replica is in doubt", async || {
             matches!(cluster.replica(number).status().await, Progress::Doubtful)
         })
         .await;
@@ -190,9 +187,9 @@ async fn cluster_that_lost_power_as_a_whole_stays_out_and_changes_nothing() {
     }
 }
 
-/// A cluster of one has nobody to mislead: it goes on with what is left, which is what was synced.
+/// A single member has no peers to mislead, so it continues with the data that was synced.
 #[tokio::test]
-async fn lone_replica_goes_on_with_what_is_left() {
+async fn single_replica_continues_with_the_synced_data() {
     let builder = TestCluster::builder(1).memory_disks();
     let mut cluster = builder.sync(SyncMode::Never).start().await.unwrap();
     assert_eq!(write(&cluster, Acks::Quorum, "lost".to_owned()).await, AckLevel::QuorumUnsynced);
@@ -208,9 +205,9 @@ async fn lone_replica_goes_on_with_what_is_left() {
     assert!(has(&cluster, "kept").await);
 }
 
-/// A follower that loses power in the middle of coming back begins once more.
+/// A follower that loses power while rejoining starts over.
 #[tokio::test]
-async fn second_power_cut_on_the_way_back_is_survived() {
+async fn second_power_loss_while_rejoining_is_survived() {
     let options = replica::Options { promote_lag_max: 0, ..Default::default() };
     let builder = TestCluster::builder(3).memory_disks().sync(SyncMode::Never);
     let mut cluster = builder.options(options).start().await.unwrap();
@@ -227,14 +224,14 @@ async fn second_power_cut_on_the_way_back_is_survived() {
     cluster.cut_power(down);
     cluster.restart(down).await.unwrap();
     let mut second = first;
-    until("replaced", async || {
+    until("the raft id is replaced", async || {
         second = former(members(&cluster, leader).await).unwrap_or(first);
         second != first
     })
     .await;
     cluster.cut_power(down);
     cluster.restart(down).await.unwrap();
-    // It had come to its end before the power went, or it begins anew once more.
+    // Either the rejoin completed before the power loss, or it starts over.
     until_voter(&cluster, down, first).await;
     cluster.wait_healthy(DEADLINE).await.unwrap();
     for number in 0..50 {
@@ -242,10 +239,9 @@ async fn second_power_cut_on_the_way_back_is_survived() {
     }
 }
 
-/// The power fails again and again before the new self has its place: which of its former selves is
-/// the member does not matter.
+/// Power fails repeatedly before the new identity replaces the old one. It does not matter which of the earlier identities is the member.
 #[tokio::test]
-async fn power_cuts_before_the_place_is_taken_are_survived() {
+async fn repeated_power_loss_before_the_replacement_is_survived() {
     let mut cluster = start(SyncMode::Never).await;
     for number in 0..20 {
         write(&cluster, Acks::Quorum, number.to_string()).await;
@@ -259,7 +255,7 @@ async fn power_cuts_before_the_place_is_taken_are_survived() {
         cluster.cut_power(down);
         cluster.restart(down).await.unwrap();
         let (disk, dir) = (cluster.disk(down).unwrap().clone(), cluster.data_dir(down));
-        until("it begins anew", async || {
+        until("the rejoin starts", async || {
             let files = zmesh::wal::Disk::list(&disk, dir).unwrap();
             files.contains(&dir.join("rejoin")) && files.contains(&dir.join("unsynced"))
         })

@@ -1,4 +1,4 @@
-//! The store and a topic over plain TCP, as clients of ten lines use them.
+//! The store and a topic over plain TCP, as minimal clients use them.
 #![cfg(all(feature = "tcp", feature = "testing"))]
 
 use std::net::SocketAddr;
@@ -39,16 +39,16 @@ fn serve_log(cluster: &TestCluster) -> Server {
     Server::log(cluster.client(), None, &anywhere(), Options::default()).unwrap()
 }
 
-/// Some bytes of the other side; fewer if it ends.
+/// Reads `bytes` bytes, or fewer if the connection is closed.
 async fn read(stream: &mut TcpStream, bytes: usize) -> Vec<u8> {
     let mut found = Vec::new();
     let mut part = stream.take(bytes as u64);
-    // Whoever is sent away may also find the connection reset.
-    let _reset = timeout(DEADLINE, part.read_to_end(&mut found)).await.expect("an answer");
+    // A rejected client may also see a connection reset.
+    let _reset = timeout(DEADLINE, part.read_to_end(&mut found)).await.expect("a response");
     found
 }
 
-/// A request for the store, whose command has this many bytes.
+/// Encodes a store request with `command_bytes` zero bytes before the command.
 fn request(command_bytes: usize, command: u8, texts: &[&[u8]]) -> Vec<u8> {
     let mut out = vec![0; command_bytes];
     out.push(command);
@@ -59,7 +59,7 @@ fn request(command_bytes: usize, command: u8, texts: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// Status and text of an answer of the store; none at the end.
+/// Reads the status and text of a store response, or `None` at the end of the stream.
 async fn answer(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
     let head = read(stream, 6).await;
     let bytes = u32::from_be_bytes(head.get(2..)?.try_into().ok()?);
@@ -69,10 +69,10 @@ async fn answer(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
 
 async fn ask(stream: &mut TcpStream, command: u8, texts: &[&[u8]]) -> (u8, Vec<u8>) {
     stream.write_all(&request(4, command, texts)).await.unwrap();
-    answer(stream).await.expect("an answer")
+    answer(stream).await.expect("a response")
 }
 
-/// A packet for the log, and the next one from there; no type at the end.
+/// Sends a log packet and returns the response. The type is `None` at the end of the stream.
 async fn packet(stream: &mut TcpStream, kind: u8, payload: &[u8]) -> (Option<u8>, Vec<u8>) {
     let mut out = BytesMut::new();
     out.put_u32_le(u32::try_from(payload.len()).unwrap() + 1);
@@ -92,10 +92,10 @@ fn record(value: &str) -> Vec<u8> {
     out
 }
 
-/// The clients that the document shows are programs, and print what it says.
+/// The example clients in the documentation run and print the documented output.
 #[tokio::test]
 #[ignore = "full tier: needs python3"]
-async fn clients_of_the_document_work() {
+async fn documented_clients_work() {
     let cluster = cluster(1).await;
     let document = include_str!("../../docs/reference/tcp.md");
     let block = |kind: &str, name: &str| {
@@ -115,7 +115,7 @@ async fn clients_of_the_document_work() {
     }
 }
 
-/// Programs that were written for either server find what they expect.
+/// Clients written for either reply format get the replies they expect.
 #[tokio::test]
 async fn both_kinds_of_clients_are_served() {
     let cluster = cluster(1).await;
@@ -147,9 +147,9 @@ async fn both_kinds_of_clients_are_served() {
     }
 }
 
-/// TCP has no messages: they come in pieces, and several at once.
+/// TCP has no message boundaries: requests arrive fragmented or pipelined.
 #[tokio::test]
-async fn requests_may_come_in_any_pieces() {
+async fn requests_may_be_fragmented_or_pipelined() {
     let cluster = cluster(1).await;
     let server = serve_kv(&cluster, Replies::Blog);
     let mut client = TcpStream::connect(server.address()).await.unwrap();
@@ -166,20 +166,20 @@ async fn requests_may_come_in_any_pieces() {
     client.write_all(&all).await.unwrap();
     for at in 0..100 {
         assert_eq!(answer(&mut client).await, Some((b'0', b"OK".to_vec())));
-        assert_eq!(answer(&mut client).await, Some((b'0', number(at))), "not in their order");
+        assert_eq!(answer(&mut client).await, Some((b'0', number(at))), "out of order");
     }
 }
 
-/// The largest value comes back, and what is larger is refused before it comes.
+/// The largest value round-trips, and a larger one is refused before its body is read.
 #[tokio::test]
-async fn limits_are_told() {
+async fn limits_are_reported() {
     let cluster = cluster(1).await;
     let server = serve_kv(&cluster, Replies::Blog);
     let mut client = TcpStream::connect(server.address()).await.unwrap();
     let large = vec![7; zmesh::kv::VALUE_BYTES_MAX - 4_096];
-    // A busy disk may take longer than the server waits for it.
+    // Retry, since a busy disk may exceed the server's timeout.
     let set = async { while ask(&mut client, SET, &[b"large", &large]).await.0 != b'0' {} };
-    timeout(DEADLINE, set).await.expect("the largest value is taken");
+    timeout(DEADLINE, set).await.expect("the largest value is accepted");
     assert!(ask(&mut client, GET, &[b"large"]).await == (b'0', large));
     let (status, message) = ask(&mut client, GET, &[b""]).await;
     let message = String::from_utf8(message).unwrap();
@@ -196,11 +196,11 @@ async fn limits_are_told() {
         let (status, message) = answer(&mut client).await.unwrap();
         let message = String::from_utf8(message).unwrap();
         assert!(status == b'1' && message.contains(expected), "{message}");
-        assert_eq!(answer(&mut client).await, None, "it goes on after {expected}");
+        assert_eq!(answer(&mut client).await, None, "still open after {expected}");
     }
 }
 
-/// A thousand clients have one thread, and none waits for those that are silent or do not read.
+/// A thousand clients share one thread, and idle or non-reading clients block no others.
 #[tokio::test]
 async fn thousand_clients_share_a_thread() {
     // The descriptor limit and the list of threads are process-wide.
@@ -237,7 +237,7 @@ async fn thousand_clients_share_a_thread() {
     let names = threads.filter_map(|it| std::fs::read_to_string(it.path().join("comm")).ok());
     assert!(
         names.filter(|name| name.starts_with("zmesh-tcp-kv")).count() <= 2,
-        "tests run at once"
+        "tests run concurrently"
     );
     for number in [0, 999] {
         let value = cluster.kv().get(number.to_string()).await.unwrap().unwrap().value;
@@ -267,28 +267,28 @@ async fn errors_of_the_log_have_their_codes() {
     error(read(&mut client, 3).await, Code::InvalidOffset, "the next record gets the offset 3");
     cluster.log().topic("log").trim(1).await.unwrap();
     error(read(&mut client, 0).await, Code::RecordNotFound, "the oldest retained offset is 1");
-    // What is wrong with one packet does not matter to the next.
+    // An invalid packet does not affect the next one.
     error(packet(&mut client, 0x01, b"?").await, Code::InvalidMessage, "no record");
     error(packet(&mut client, 0x20, &[0; 16]).await, Code::InvalidMessage, "over the mesh");
     error(packet(&mut client, 0x77, b"").await, Code::InvalidMessage, "none that a client sends");
     assert_eq!(read(&mut client, 2).await, (Some(0x04), record("r2")));
     client.write_all(&[0; 4]).await.unwrap();
     let (kind, _) = packet(&mut client, 0x03, &offset(2)).await;
-    assert_eq!(kind, Some(0xff), "without a length nobody knows where the next packet begins");
+    assert_eq!(kind, Some(0xff), "a zero length makes the next packet boundary unknown");
 }
 
-/// What was acknowledged is there, once. Whoever gets an error is told what is known.
+/// Acknowledged writes are stored exactly once, and every error states whether it had an effect.
 #[tokio::test]
-async fn nothing_is_lost_with_the_leader() {
+async fn no_write_is_lost_when_the_leader_fails() {
     let mut cluster = cluster(3).await;
     let (kv, log) = (serve_kv(&cluster, Replies::Blog), serve_log(&cluster));
     let store_leader = cluster.leader().await.unwrap();
     let mut store = TcpStream::connect(kv.address()).await.unwrap();
     let mut topic = TcpStream::connect(log.address()).await.unwrap();
-    let told = |message: &[u8]| {
+    let assert_effect_stated = |message: &[u8]| {
         let message = String::from_utf8_lossy(message).into_owned();
-        let is_told = ["(nothing was done)", "(it may have been done)"];
-        assert!(is_told.iter().any(|known| message.ends_with(known)), "{message}");
+        let endings = ["(nothing was done)", "(it may have been done)"];
+        assert!(endings.iter().any(|known| message.ends_with(known)), "{message}");
     };
     let (mut values, mut records) = (Vec::new(), Vec::new());
     for number in 0..300_u32 {
@@ -303,11 +303,11 @@ async fn nothing_is_lost_with_the_leader() {
         let (name, value) = (format!("k{number}"), format!("r{number}"));
         match ask(&mut store, SET, &[name.as_bytes(), value.as_bytes()]).await {
             (b'0', _) => values.push((name, value.clone())),
-            (_, message) => told(&message),
+            (_, message) => assert_effect_stated(&message),
         }
         match packet(&mut topic, 0x01, &record(&value)).await {
             (Some(0x02), offset) => records.push((offset, value)),
-            (_, payload) => told(&payload[5..]),
+            (_, payload) => assert_effect_stated(&payload[5..]),
         }
     }
     assert!(values.len() > 250 && records.len() > 250, "hardly anything was written");
@@ -321,9 +321,9 @@ async fn nothing_is_lost_with_the_leader() {
     assert!(end <= 300, "{end} records of 300: some were appended twice");
 }
 
-/// Any node serves any client, unless that would rather go to the leader itself.
+/// Any node serves any client, unless redirects to the leader are enabled.
 #[tokio::test]
-async fn who_wants_to_is_sent_to_the_leader() {
+async fn clients_are_redirected_to_the_leader_if_enabled() {
     let cluster = cluster(3).await;
     let leader = cluster.log_leader(0).await.unwrap();
     let serve = |number: usize, redirect: bool| {
@@ -332,45 +332,45 @@ async fn who_wants_to_is_sent_to_the_leader() {
         Server::log(node, Some(host), &anywhere(), options).unwrap()
     };
     let follower = (leader + 1) % 3;
-    let (patient, direct) = (serve(follower, false), serve(follower, true));
+    let (forwarding, direct) = (serve(follower, false), serve(follower, true));
     let append = async |address: SocketAddr, value: &str| {
         packet(&mut TcpStream::connect(address).await.unwrap(), 0x01, &record(value)).await
     };
     let appended = |offset: u64| (Some(0x02), offset.to_le_bytes().to_vec());
-    assert_eq!(append(patient.address(), "a").await, appended(0));
-    assert_eq!(append(direct.address(), "b").await, appended(1), "the leader serves nobody");
+    assert_eq!(append(forwarding.address(), "a").await, appended(0));
+    assert_eq!(append(direct.address(), "b").await, appended(1), "the leader has no TCP server");
 
     let at_leader = serve(leader, true);
     let expected = at_leader.address().to_string();
-    let sent_on = async || {
+    let redirected = async || {
         let (kind, payload) = append(direct.address(), "c").await;
         (kind == Some(0xff)).then_some(payload)
     };
     let payload = timeout(DEADLINE, async {
         loop {
-            // The other node has to hear of it first.
-            if let Some(payload) = sent_on().await {
+            // The follower has to learn the leader's TCP address first.
+            if let Some(payload) = redirected().await {
                 return payload;
             }
         }
     });
-    let payload = payload.await.expect("it is sent on");
+    let payload = payload.await.expect("the client is redirected");
     assert_eq!((payload[0], &payload[5..]), (Code::NotLeader as u8, expected.as_bytes()));
     let (kind, _) = append(expected.parse().unwrap(), "d").await;
     assert_eq!(kind, Some(0x02));
     at_leader.stop().await;
 }
 
-/// A request that has come is answered, although the server ends.
+/// A request that was received is answered even if the server is stopping.
 #[tokio::test]
-async fn server_ends_after_its_answers() {
+async fn server_sends_pending_responses_before_it_stops() {
     let cluster = cluster(1).await;
     let server = serve_kv(&cluster, Replies::Blog);
     let mut client = TcpStream::connect(server.address()).await.unwrap();
     let idle = TcpStream::connect(server.address()).await.unwrap();
     client.write_all(&request(4, SET, &[b"last", b"words"])).await.unwrap();
     while cluster.kv().get("last").await.unwrap().is_none() {}
-    timeout(Duration::from_secs(5), server.stop()).await.expect("it waits for nobody");
+    timeout(Duration::from_secs(5), server.stop()).await.expect("stop ignores idle clients");
     assert_eq!(answer(&mut client).await, Some((b'0', b"OK".to_vec())));
     assert_eq!(answer(&mut client).await, None);
     drop(idle);

@@ -1,4 +1,4 @@
-//! Nodes with either transport, in all four combinations, through the public API alone.
+//! Nodes on both transports, in all four combinations, using only the public API.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use zmesh::transport::memory::Network;
 use zmesh::transport::{self, Kind};
 use zmesh::{Address, Builder, Event, HandlerError, Node, Peer, RequestError};
 
-/// What never takes so long unless it is broken.
+/// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 const KINDS: [Kind; 2] = [Kind::Libzmq, Kind::Native];
@@ -33,7 +33,7 @@ async fn pair(server: Kind, client: Kind) -> (Node, Node) {
     (server, client)
 }
 
-/// Whoever runs which transport, a mesh is one mesh.
+/// Nodes interoperate regardless of their transports.
 #[tokio::test]
 async fn requests_are_answered_between_all_transports() {
     for server in KINDS {
@@ -48,9 +48,9 @@ async fn requests_are_answered_between_all_transports() {
     }
 }
 
-/// For a minute no whole message comes, either way, and neither end takes the other for dead.
+/// No complete message arrives in either direction for a minute, yet neither end times out the other.
 #[tokio::test(start_paused = true)]
-async fn large_messages_over_a_slow_line_are_signs_of_life() {
+async fn large_messages_over_a_slow_link_count_as_activity() {
     let network = Network::new(1);
     let describe = |id: &str| {
         let transport = network.transport(transport::Options::default());
@@ -68,17 +68,18 @@ async fn large_messages_over_a_slow_line_are_signs_of_life() {
     assert!(begun.elapsed() >= Duration::from_secs(120), "{:?}", begun.elapsed());
 }
 
-/// Passes bytes on between whoever connects and `to`, so many in a second each way.
-async fn slow_line(to: &Address, bytes_per_second: u32) -> Address {
+/// Starts a proxy to `to` that forwards `bytes_per_second` in each direction.
+async fn slow_proxy(to: &Address, bytes_per_second: u32) -> Address {
     let to = to.to_string().trim_start_matches("tcp://").to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("tcp://{}", listener.local_addr().unwrap()).parse().unwrap();
     tokio::spawn(async move {
-        while let Ok((near, _)) = listener.accept().await {
-            let far = TcpStream::connect(&to).await.unwrap();
-            let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-            tokio::spawn(trickle(near_in, far_out, bytes_per_second));
-            tokio::spawn(trickle(far_in, near_out, bytes_per_second));
+        while let Ok((client, _)) = listener.accept().await {
+            let server = TcpStream::connect(&to).await.unwrap();
+            let ((client_in, client_out), (server_in, server_out)) =
+                (client.into_split(), server.into_split());
+            tokio::spawn(trickle(client_in, server_out, bytes_per_second));
+            tokio::spawn(trickle(server_in, client_out, bytes_per_second));
         }
     });
     address
@@ -94,9 +95,9 @@ async fn trickle(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, bytes_per_seco
     }
 }
 
-/// libzmq shows only whole messages, so nodes over it ask for large ones in parts.
+/// libzmq delivers only complete messages, so nodes that use it request large ones in parts.
 #[tokio::test]
-async fn large_message_may_take_longer_than_a_peer_may_be_silent() {
+async fn large_message_may_take_longer_than_the_ghost_timeout() {
     let ghost_timeout = Duration::from_secs(1);
     let ping_interval = ghost_timeout / 4;
     let heartbeat = Heartbeat { ping_interval, ghost_timeout, ..Heartbeat::default() };
@@ -105,8 +106,9 @@ async fn large_message_may_take_longer_than_a_peer_may_be_silent() {
         let server = describe("server", server).heartbeat(heartbeat).bind("tcp://127.0.0.1:0");
         let server = server.start().unwrap();
         server.serve("echo", echo).unwrap();
-        let line = slow_line(server.address().unwrap(), 500_000).await;
-        let client = describe("client", client).heartbeat(heartbeat).connect(line).start().unwrap();
+        let proxy = slow_proxy(server.address().unwrap(), 500_000).await;
+        let client =
+            describe("client", client).heartbeat(heartbeat).connect(proxy).start().unwrap();
         client.wait_for_peers(&Filter::any().up(), 1, DEADLINE).await.unwrap();
         let (sent, begun) = ("x".repeat(1_500_000), tokio::time::Instant::now());
         let reply: Result<String, RequestError> = client.request("server", "echo", &sent).await;
@@ -119,9 +121,9 @@ async fn large_message_may_take_longer_than_a_peer_may_be_silent() {
     }
 }
 
-/// A peer that vanishes without a goodbye is noticed by its connection, not by its silence.
+/// A peer that vanishes without a goodbye is detected by the closed connection, not by a timeout.
 #[tokio::test]
-async fn a_lost_server_is_noticed_at_once() {
+async fn lost_server_is_detected_immediately() {
     for server in KINDS {
         for client in KINDS {
             let thread = tokio::runtime::Runtime::new().unwrap();
@@ -141,24 +143,23 @@ async fn a_lost_server_is_noticed_at_once() {
                     }
                 }
             });
-            // Sooner than any heartbeat could tell.
-            let reason = left.await.expect("it is noticed at once");
+            // Faster than any heartbeat could detect it.
+            let reason = left.await.expect("the loss is detected immediately");
             assert_eq!(reason, LeaveReason::ConnectionLost);
         }
     }
 }
 
-/// What was sent before a node stops still arrives, and then that it has stopped: nothing may be
-/// left in the buffers of a transport that is dropped.
+/// Messages sent before a stop arrive, followed by the goodbye: a dropped transport must leave nothing in its buffers.
 #[tokio::test]
-async fn what_a_stopping_node_sent_arrives_before_its_goodbye() {
+async fn messages_of_a_stopping_node_arrive_before_its_goodbye() {
     const TICKS: u64 = 1_000;
     for server in KINDS {
         for client in KINDS {
             let (server, client) = pair(server, client).await;
             let (sender, mut ticks) = tokio::sync::mpsc::unbounded_channel();
             let count = move |_from: Peer, number: u64| {
-                // After the test nobody takes them any more.
+                // The receiver is dropped at the end of the test.
                 let _ = sender.send(number);
                 async {}
             };
@@ -173,7 +174,7 @@ async fn what_a_stopping_node_sent_arrives_before_its_goodbye() {
                     }
                 }
             });
-            assert_eq!(left.await.expect("it leaves"), LeaveReason::Goodbye);
+            assert_eq!(left.await.expect("the client leaves"), LeaveReason::Goodbye);
             let arrived: Vec<u64> = std::iter::from_fn(|| ticks.try_recv().ok()).collect();
             assert_eq!(arrived, Vec::from_iter(0..TICKS));
         }

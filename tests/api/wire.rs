@@ -1,6 +1,4 @@
-//! The bytes of the protocol: `docs/internals/wire.md` and `docs/internals/wire-store.md` are read here, table by table and
-//! vector by vector, so that the documents and the code cannot drift apart; and what a stranger may
-//! send is refused.
+//! The wire format. These tests check every table and test vector of `docs/internals/wire.md` and `docs/internals/wire-store.md` against the code, so that the two cannot drift apart. They also check that malformed input is refused.
 
 use std::time::Duration;
 
@@ -31,7 +29,7 @@ const ALPHA: Incarnation = Incarnation(0x1111_1111_1111_1111);
 const BETA: Incarnation = Incarnation(0x2222_2222_2222_2222);
 const REQUEST: RequestId = RequestId(0x0000_0001_0000_0000);
 
-/// The rows of the table under this heading, without its head, as cells without backquotes.
+/// Returns the body rows of the table under `heading`, as cells without backquotes.
 fn table(heading: &str) -> Vec<Vec<String>> {
     let (_, section) = DOCUMENT.split_once(&format!("\n## {heading}\n")).expect(heading);
     let section = section.split("\n## ").next().unwrap_or_default();
@@ -40,7 +38,7 @@ fn table(heading: &str) -> Vec<Vec<String>> {
     rows.map(|row| row.trim_matches('|').split('|').map(cell).collect()).collect()
 }
 
-/// The bytes of the block that begins with ```` ```hex name ````; what follows `;` is for people.
+/// Returns the bytes of the block that starts with ```` ```hex name ````; `;` starts a comment.
 fn vector(name: &str) -> Bytes {
     vector_of(DOCUMENT, name)
 }
@@ -51,7 +49,7 @@ fn vector_of(document: &str, name: &str) -> Bytes {
 
 fn block(document: &str, name: &str) -> Bytes {
     let (_, block) = document.split_once(&format!("\n```{name}\n")).expect(name);
-    let (block, _) = block.split_once("\n```").expect("the block ends");
+    let (block, _) = block.split_once("\n```").expect("the block is terminated");
     let digits: String = block
         .lines()
         .flat_map(|line| line.split(';').next())
@@ -94,7 +92,7 @@ fn from_beta(envelope: Envelope) -> Envelope {
     Envelope { from: BETA, to: ALPHA, ..envelope }
 }
 
-fn greetings() -> [Greeting; 2] {
+fn handshakes() -> [Greeting; 2] {
     let node = |name: &str| NodeId::new(name).unwrap();
     let alpha = Greeting {
         version: PROTOCOL_VERSION,
@@ -118,7 +116,7 @@ fn greetings() -> [Greeting; 2] {
 
 /// The system messages of the document, by the name of their vector.
 fn system_vectors() -> Vec<(&'static str, System, Envelope)> {
-    let [alpha, beta] = greetings();
+    let [alpha, beta] = handshakes();
     let known = KnownPeer {
         node: beta.node.clone(),
         incarnation: BETA,
@@ -188,7 +186,7 @@ fn all_vectors() -> Vec<(&'static str, Envelope)> {
 
 /// Golden bytes, in both directions: another implementation was written from this document.
 #[test]
-fn every_vector_is_what_the_code_sends_and_understands() {
+fn every_vector_encodes_and_decodes() {
     let vectors = all_vectors();
     for (name, expected) in &vectors {
         let frame = vector(name);
@@ -198,13 +196,13 @@ fn every_vector_is_what_the_code_sends_and_understands() {
     }
     assert_eq!(DOCUMENT.matches("\n```hex ").count(), vectors.len(), "a vector is not checked");
     for kind in Kind::ALL {
-        assert!(vectors.iter().any(|(_, envelope)| envelope.kind == *kind), "{kind:?} has none");
+        assert!(vectors.iter().any(|(_, envelope)| envelope.kind == *kind), "no {kind:?} vector");
     }
 }
 
-/// A build that does not understand headers refuses such an envelope, and nobody sends it one.
+/// A build without header support refuses such an envelope, and is never sent one.
 #[test]
-fn vector_with_headers_is_what_the_code_sends_and_understands() {
+fn vector_with_headers_encodes_and_decodes() {
     let (_, request) = application_vectors().swap_remove(0);
     let traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let pairs = [("traceparent", traceparent), ("tenant", "a")];
@@ -216,16 +214,16 @@ fn vector_with_headers_is_what_the_code_sends_and_understands() {
     assert_eq!(Envelope::decode_with_headers(frame, &limits), Ok((request, headers)));
 }
 
-/// The payloads of system messages mean what the document says they mean.
+/// The payloads of system messages decode to the documented values.
 #[test]
-fn every_system_vector_is_understood() {
+fn every_system_vector_decodes() {
     for (name, expected, _) in system_vectors() {
         let envelope = Envelope::decode(&vector(name), &Limits::default()).unwrap();
         assert_eq!(System::decode(envelope.kind, &envelope.payload).unwrap(), expected, "{name}");
     }
 }
 
-/// A frame that was cut or damaged anywhere is refused whole.
+/// A frame that is truncated or corrupted anywhere is refused entirely.
 #[test]
 fn every_truncation_and_flipped_bit_of_every_vector_is_refused() {
     for (name, _) in all_vectors() {
@@ -242,7 +240,7 @@ fn every_truncation_and_flipped_bit_of_every_vector_is_refused() {
     }
 }
 
-/// The tables of the document list what the code has: nothing is missing and nothing made up.
+/// The documented tables list exactly the kinds and error codes of the code.
 #[test]
 fn tables_of_kinds_and_codes_are_complete() {
     let kinds: Vec<_> = table("Kinds").into_iter().map(|row| row[..2].to_vec()).collect();
@@ -261,9 +259,9 @@ fn tables_of_kinds_and_codes_are_complete() {
     assert_eq!(codes, ErrorCode::ALL.iter().map(expected).collect::<Vec<_>>());
 }
 
-/// Which fields a kind has: each mark of the table is tried with the field set and not set.
+/// Checks each mark of the table with the field set and unset.
 #[test]
-fn table_of_kinds_says_which_fields_each_kind_has() {
+fn table_of_kinds_lists_the_fields_of_each_kind() {
     let fields = ["request id", "time left", "subject", "code"];
     for (row, kind) in table("Kinds").iter().zip(Kind::ALL) {
         let is = |column: usize, mark: &str| row[2 + column] == mark;
@@ -293,9 +291,9 @@ fn frame_with(kind: u8, [request, time_left, subject, code]: [bool; 4]) -> Bytes
     frame.into()
 }
 
-/// A reason is its name on the wire, so each name of the document must be understood.
+/// A reason is encoded as its name, so every documented name must decode.
 #[test]
-fn table_of_refusals_is_understood() {
+fn every_documented_refusal_decodes() {
     let rows = table("Refusals");
     assert_eq!(rows.len(), 10);
     for row in rows {
@@ -306,7 +304,7 @@ fn table_of_refusals_is_understood() {
     }
 }
 
-/// The table of sessions, row by row: what the code proposes and what replicas answer.
+/// Checks each row of the sessions table: submissions, and the responses of replicas.
 #[test]
 fn table_of_sessions_has_the_bytes_of_the_code() {
     let (session, index, bytes) = (7, 3, Bytes::from_static(&[0xaa]));
@@ -337,7 +335,7 @@ fn table_of_sessions_has_the_bytes_of_the_code() {
     for (row, expected) in rows.iter().zip(&expected) {
         assert_eq!(row[2], hex(expected).replace(' ', ""), "{}", row[0]);
     }
-    // The code of a refusal stands in its row.
+    // The row of each refusal names its error code.
     for (row, error) in rows[8..13].iter().zip([
         SessionError::Expired,
         SessionError::Full,
@@ -349,7 +347,7 @@ fn table_of_sessions_has_the_bytes_of_the_code() {
     }
 }
 
-/// A command without a session looks like one of a session that nobody has opened.
+/// A command without a session is encoded like one of a session that was never opened.
 #[test]
 fn table_of_names_has_the_bytes_of_the_code() {
     let half = |number: u64| 1 << 63 | number;
@@ -362,7 +360,7 @@ fn table_of_names_has_the_bytes_of_the_code() {
     assert_eq!(examples, expected);
 }
 
-/// The tables of the log, row by row: what clients send and what replicas answer.
+/// Checks each row of the log's tables: client requests, and the responses of replicas.
 #[test]
 fn tables_of_the_log_have_the_bytes_of_the_code() {
     use zmesh::log::{Answer, Append, Command, Expected, Page, Query, Read, Record, TopicView};
@@ -432,7 +430,7 @@ fn check_rows(heading: &str, expected: impl Iterator<Item = Bytes>) {
     }
 }
 
-/// Every refusal of the log has its row, with the code and the number that the code has.
+/// Every refusal of the log has a row with the right error code and number.
 #[test]
 fn table_of_refusals_of_the_log_is_complete() {
     use zmesh::log::Answer;
@@ -443,18 +441,18 @@ fn table_of_refusals_of_the_log_is_complete() {
         let mut bytes = vec![0xff, number];
         bytes.extend([0; 8].repeat(if number == 19 { 2 } else { 1 }));
         let Ok(Answer::Refused(refusal)) = Answer::decode(&Bytes::from(bytes)) else {
-            panic!("{} is no refusal", row[0])
+            panic!("{} is not a refusal", row[0])
         };
         assert_eq!(row[2], refusal.code().name(), "{}", row[0]);
     }
     let mut beyond = vec![0xff, 20];
     beyond.extend([0; 8]);
-    assert!(Answer::decode(&Bytes::from(beyond)).is_err(), "one has no row");
+    assert!(Answer::decode(&Bytes::from(beyond)).is_err(), "a refusal has no row");
 }
 
-/// A client in another language has to look for a topic where it is.
+/// Clients in other languages must map a topic to the same Raft group.
 #[test]
-fn table_of_topics_has_the_groups_of_the_code() {
+fn table_of_topics_has_the_raft_groups_of_the_code() {
     for row in table("Topics and their groups") {
         let topic = row[0].as_str();
         assert_eq!(row[1], format!("{:08x}", crc32c::crc32c(topic.as_bytes())));
@@ -464,7 +462,7 @@ fn table_of_topics_has_the_groups_of_the_code() {
     }
 }
 
-/// Limits are part of the protocol: whoever exceeds them is not understood.
+/// Limits are part of the protocol: messages that exceed them are refused.
 #[test]
 fn table_of_limits_has_the_numbers_of_the_code() {
     let limits = [
@@ -488,9 +486,9 @@ fn table_of_limits_has_the_numbers_of_the_code() {
     }
 }
 
-/// What reaches an open port before any peer does.
+/// Tests typical foreign traffic that reaches an open port.
 #[test]
-fn what_is_not_an_envelope_is_refused() {
+fn non_envelope_input_is_refused() {
     let limits = Limits::default();
     let decode = |bytes: &[u8]| Envelope::decode(&Bytes::copy_from_slice(bytes), &limits);
     for bytes in [
@@ -506,7 +504,7 @@ fn what_is_not_an_envelope_is_refused() {
     assert_eq!(decode(b"ZM\xff"), Err(EnvelopeError::Version(255)));
 }
 
-/// A peer's payload must not take the process down, however it is built.
+/// No payload from a peer, however crafted, may crash the process.
 #[test]
 fn payload_bombs_are_refused_on_a_small_stack() {
     let bombs = || {

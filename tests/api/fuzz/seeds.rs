@@ -1,6 +1,4 @@
-//! Valid inputs, from which the corpora begin. They are those of the present code, or fuzzing would
-//! begin with what is refused at once: after a change of what is on the wire or on the disk,
-//! `ZMESH_FUZZ_WRITE=1 cargo test --test api fuzz::seeds` writes them anew.
+//! Valid inputs that seed the corpora. They must match the current code, or fuzzing would start from inputs that are rejected immediately. After a change to a wire or disk format, regenerate them with `ZMESH_FUZZ_WRITE=1 cargo test --test api fuzz::seeds`.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +18,7 @@ use zmesh::{Incarnation, RequestId, Time, log};
 use zmesh_testkit::fuzz::replica;
 
 #[test]
-fn seeds_are_those_of_the_present_code() {
+fn seeds_match_the_current_code() {
     let corpora = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
     let writes = std::env::var_os("ZMESH_FUZZ_WRITE").is_some();
     for (target, inputs) in seeds() {
@@ -31,7 +29,11 @@ fn seeds_are_those_of_the_present_code() {
                 fs::write(&file, input).unwrap();
             } else {
                 let found = fs::read(&file).unwrap_or_default();
-                assert!(found == input, "{} is old: see the head of this file", file.display());
+                assert!(
+                    found == input,
+                    "{} is outdated: see the header of this file",
+                    file.display()
+                );
             }
         }
     }
@@ -46,7 +48,7 @@ fn seeds() -> [(&'static str, Vec<Vec<u8>>); 11] {
         ("metadata", vec![vec![0, 1, 2, 3], vec![], [&[9][..], &[0; 256]].concat()]),
         ("model", vec![b"\x00\x01\x02\x02\x01\x00\x03\x00\x00\x01\x02\x04\x00\x07\x09".to_vec()]),
         ("payload", payloads()),
-        // Where, how, and what is written there.
+        // Position, kind of corruption, and the bytes written there.
         (
             "segment",
             vec![
@@ -77,7 +79,7 @@ const CONFIGS: &[&str] = &[
     "^(a|b)+[0-9]{1,3}$",
 ];
 
-/// Requests of both protocols over plain TCP, after the size of the pieces in which they come.
+/// Requests of both plain TCP protocols, each prefixed with the chunk size in which it arrives.
 const TCP: &[&[u8]] = &[
     b"\x03\0\0\0\0\x01\0\0\0\x01k\0\0\0\x01v\0\0\0\0\0\0\0\0\x01k",
     b"\x01\0\0\0\0\0\0\x01k\0\0\x02\0\0\0\x01k\0\0\x03\0\0\0\0",
@@ -148,11 +150,11 @@ fn payloads() -> Vec<Vec<u8>> {
     ]
 }
 
-/// What the second replica says to the first while three elect a leader and write.
+/// Frames from replica 2 to replica 1 while three replicas elect a leader and write.
 fn frames() -> Vec<Vec<u8>> {
     let mut now = Time::from_start(Duration::ZERO);
     let mut replicas: Vec<_> = (1..=3).map(|raft_id| replica(raft_id, now)).collect();
-    let mut said = Vec::new();
+    let mut captured = Vec::new();
     for step in 0..200 {
         now = now + Duration::from_millis(20);
         let mut sent = Vec::new();
@@ -167,7 +169,7 @@ fn frames() -> Vec<Vec<u8>> {
         }
         for (from, to, frame) in sent {
             if (from, to) == (2, 1) {
-                said.push(frame.clone());
+                captured.push(frame.clone());
             }
             let (core, _) = &mut replicas[usize::try_from(to).unwrap() - 1];
             let _ = core.handle_frame(from, &frame);
@@ -178,12 +180,12 @@ fn frames() -> Vec<Vec<u8>> {
         let length = u16::try_from(body.len()).unwrap().to_le_bytes();
         [&[frame[0] - 1, frame[1], frame[2], frame[3]], &length[..], body].concat()
     };
-    let mut inputs: Vec<Vec<u8>> = said.iter().map(as_input).collect();
+    let mut inputs: Vec<Vec<u8>> = captured.iter().map(as_input).collect();
     inputs.sort();
     inputs.dedup_by_key(|input| (input.len(), input.get(7).copied()));
     inputs.truncate(24);
     inputs.push(inputs.concat());
-    // Ask, part and end of a snapshot.
+    // Snapshot request, part and end.
     for (kind, rest) in [(1, &[0; 12][..]), (2, &[0; 20]), (3, &[1, 0])] {
         let body = [&[5, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0][..], rest].concat();
         let length = u16::try_from(body.len()).unwrap().to_le_bytes();

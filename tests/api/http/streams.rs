@@ -33,7 +33,7 @@ impl Stream {
     }
 }
 
-/// Watchers come while keys change, widen the feed, and read nothing until there is more than may wait for them.
+/// Watchers join while keys change, widen the shared feed, and read nothing until their buffers overflow.
 #[tokio::test]
 async fn every_watcher_gets_each_change_once_and_in_order() {
     let served = serve(None).await;
@@ -61,17 +61,17 @@ async fn every_watcher_gets_each_change_once_and_in_order() {
     }
     let long = format!("/v1/keys?prefix={}", "k".repeat(5_000));
     assert_eq!(
-        ask(&served, "GET", &long, &[("Accept", "text/event-stream")], b"").await.status / 100,
+        request(&served, "GET", &long, &[("Accept", "text/event-stream")], b"").await.status / 100,
         4
     );
 }
 
 #[tokio::test]
-async fn subscribers_hear_programs_and_each_other() {
+async fn http_and_native_subscribers_receive_each_others_messages() {
     let served = serve(None).await;
     let mut program = served.nodes[1].subscribe("orders.>").await.unwrap();
     let mut client = Stream::open(&served, "/v1/publications/orders.*").await;
-    let sent = ask(&served, "POST", "/v1/publications/orders.new", &[], b"[7]").await;
+    let sent = request(&served, "POST", "/v1/publications/orders.new", &[], b"[7]").await;
     assert_eq!(sent.json(), json!({ "subscribers": 2 }));
     assert_eq!(program.next().await.unwrap().unwrap().decode::<Vec<u32>>().unwrap(), [7]);
     assert_eq!(client.next().await["value"], json!([7]));
@@ -80,16 +80,19 @@ async fn subscribers_hear_programs_and_each_other() {
     let back = events(&served, "/v1/publications/orders.*", Some("live"), 1).await;
     assert_eq!(back[0].1, json!({ "count": null }));
     for method in ["GET", "POST"] {
-        assert_eq!(ask(&served, method, "/v1/publications/_kv.raft", &[], b"").await.status, 400);
+        assert_eq!(
+            request(&served, method, "/v1/publications/_kv.raft", &[], b"").await.status,
+            400
+        );
     }
 }
 
 #[tokio::test]
-async fn subscribers_of_a_topic_go_on_after_a_cut() {
+async fn subscribers_of_a_topic_resume_after_a_disconnect() {
     let served = serve(None).await;
     for (subject, value) in [("a.x", "1"), ("b", "2"), ("a.y", "3"), ("a.x", "4")] {
         let path = format!("/v1/publications/{subject}?topic=kept");
-        assert_eq!(ask(&served, "POST", &path, &[], value.as_bytes()).await.status, 200);
+        assert_eq!(request(&served, "POST", &path, &[], value.as_bytes()).await.status, 200);
     }
     for (from, values) in [("first", &[1, 3, 4][..]), ("latest", &[3, 4])] {
         let (path, mut last) = (format!("/v1/publications/a.*?topic=kept&from={from}"), None);

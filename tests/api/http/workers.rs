@@ -4,8 +4,8 @@ use zmesh::kv::Kv;
 
 use super::*;
 
-async fn call(served: &Served, method: &str, path: &str) -> Answer {
-    ask(served, method, path, &[], b"").await
+async fn call(served: &Served, method: &str, path: &str) -> Response {
+    request(served, method, path, &[], b"").await
 }
 
 async fn lease(served: &Served) -> String {
@@ -13,14 +13,14 @@ async fn lease(served: &Served) -> String {
 }
 
 #[tokio::test]
-async fn lock_has_one_holder_among_clients_and_programs() {
+async fn lock_has_one_holder_among_http_and_native_clients() {
     let served = serve(None).await;
     let kv = Kv::new(&served.nodes[1]);
     let (ada, bob) = (lease(&served).await, lease(&served).await);
     let lock =
         async |query: &str| call(&served, "PUT", &format!("/v1/locks/a/b?lease={query}")).await;
     let first = lock(&ada).await.json();
-    assert_eq!(lock(&ada).await.json(), first, "a repetition has the same answer");
+    assert_eq!(lock(&ada).await.json(), first, "a retry gets the same response");
     assert_eq!(lock(&format!("{bob}&wait=50ms")).await.status, 409);
     assert_eq!(call(&served, "POST", &format!("/v1/leases/{bob}")).await.json()["keys"], 0);
     assert!(kv.try_lock("a/b", DEADLINE).await.unwrap().is_none());
@@ -44,7 +44,7 @@ async fn lock_has_one_holder_among_clients_and_programs() {
 async fn workers_share_a_topic() {
     let served = serve(None).await;
     let append =
-        async |value: &[u8]| ask(&served, "POST", "/v1/topics/t/records", &[], value).await;
+        async |value: &[u8]| request(&served, "POST", "/v1/topics/t/records", &[], value).await;
     let fetch = async |query: &str| {
         let path = format!("/v1/topics/t/groups/g/deliveries?member={query}");
         call(&served, "POST", &path).await.json()["records"].as_array().unwrap().clone()
@@ -59,7 +59,7 @@ async fn workers_share_a_topic() {
     append(b"small").await;
     let (large, small) = (fetch("ada&limit=9").await, fetch("bob&limit=9").await);
     assert_eq!((large.len(), small.len(), &small[0]["tries"]), (2, 1, &json!(1)));
-    assert!(fetch("ada&wait=50ms").await.is_empty(), "to ask again takes nothing from a member");
+    assert!(fetch("ada&wait=50ms").await.is_empty(), "a second fetch redelivers nothing");
     assert_eq!([settle(&large[0], "extend").await, settle(&large[0], "ack").await], [204, 204]);
     assert_eq!(settle(&large[1], "ack").await, 204);
 

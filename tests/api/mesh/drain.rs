@@ -1,4 +1,4 @@
-//! Nodes that stop while they are needed.
+//! Draining nodes under load.
 
 use tokio::task::JoinSet;
 use zmesh::transport::memory::{Faults, Network};
@@ -8,9 +8,9 @@ use super::*;
 
 const WORKERS: usize = 8;
 
-/// What a worker has in hand is answered before it goes, and what comes later had no effect.
+/// A draining worker answers its pending requests, and later requests are refused without effect.
 #[tokio::test]
-async fn drained_node_answers_what_it_has_and_takes_no_more() {
+async fn draining_node_answers_pending_requests_and_refuses_new_ones() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let held = Arc::clone(&gate);
@@ -24,7 +24,7 @@ async fn drained_node_answers_what_it_has_and_takes_no_more() {
             let (held, own) = (Arc::clone(&held), own.clone());
             async move {
                 held.acquire().await.unwrap().forget();
-                // It still needs its own node, and the others.
+                // The handler can still use its node while it drains.
                 Ok::<u64, HandlerError>(own.request("server", "echo", &number).await?)
             }
         })
@@ -33,13 +33,13 @@ async fn drained_node_answers_what_it_has_and_takes_no_more() {
     for number in 0..10_u64 {
         jobs.spawn(client.request::<_, u64>("server", "job", &number).into_future());
     }
-    assert_eq!(soon(client.request("server", "echo", &1_u64)).await, Ok(1_u64));
+    assert_eq!(bounded(client.request("server", "echo", &1_u64)).await, Ok(1_u64));
     let draining = tokio::spawn({
         let server = server.clone();
         async move { server.drain(DEADLINE).await }
     });
-    // At first it still takes what was on its way.
-    let refused = soon(async {
+    // At first the node still accepts requests that were in flight.
+    let refused = bounded(async {
         loop {
             if let Err(error) = client.request::<_, u64>("server", "echo", &1_u64).await {
                 return error;
@@ -48,20 +48,20 @@ async fn drained_node_answers_what_it_has_and_takes_no_more() {
     });
     let refused = refused.await;
     assert_eq!((code(&refused), refused.effect()), (ErrorCode::ShuttingDown, Effect::None));
-    let any = soon(client.request_any::<_, u64>(&Filter::any(), "echo", &1_u64)).await;
-    assert_eq!(any, Err(RequestError::NoNodesMatchFilter), "it is not chosen");
-    assert_eq!(client.peers().len(), 1, "it is still there");
+    let any = bounded(client.request_any::<_, u64>(&Filter::any(), "echo", &1_u64)).await;
+    assert_eq!(any, Err(RequestError::NoNodesMatchFilter), "a draining node is not chosen");
+    assert_eq!(client.peers().len(), 1, "a draining node is still a peer");
     gate.add_permits(10);
-    while let Some(done) = soon(jobs.join_next()).await {
+    while let Some(done) = bounded(jobs.join_next()).await {
         assert!(done.unwrap().is_ok());
     }
-    assert_eq!(soon(draining).await.unwrap(), 0);
+    assert_eq!(bounded(draining).await.unwrap(), 0);
     assert!(server.is_stopped());
 }
 
-/// A handler that never ends does not keep the process.
+/// A handler that never returns does not keep the process alive.
 #[tokio::test]
-async fn drain_has_an_end() {
+async fn drain_times_out() {
     let (client, server) = pair().await;
     let (began, mut begun) = mpsc::unbounded_channel();
     server
@@ -71,15 +71,14 @@ async fn drain_has_an_end() {
         })
         .unwrap();
     let never = tokio::spawn(client.request::<_, ()>("server", "never", &()).into_future());
-    soon(begun.recv()).await;
-    assert_eq!(soon(server.drain(Duration::from_millis(300))).await, 1);
-    assert_eq!(code(&soon(never).await.unwrap().unwrap_err()), ErrorCode::PeerLost);
+    bounded(begun.recv()).await;
+    assert_eq!(bounded(server.drain(Duration::from_millis(300))).await, 1);
+    assert_eq!(code(&bounded(never).await.unwrap().unwrap_err()), ErrorCode::PeerLost);
 }
 
 const CALLERS: usize = 16;
 
-/// Callers that ask any worker, one request after the other, until the front stops. They return how many were
-/// answered, and the errors of the others.
+/// Spawns callers that send sequential requests to any worker until the front node stops. Each returns the number of replies and the errors.
 fn load(front: &Node) -> JoinSet<(usize, Vec<RequestError>)> {
     let mut callers = JoinSet::new();
     for _ in 0..CALLERS {
@@ -103,7 +102,7 @@ fn load(front: &Node) -> JoinSet<(usize, Vec<RequestError>)> {
     callers
 }
 
-/// Ends the load, and returns the errors.
+/// Stops the load and returns the errors.
 async fn end(front: &Node, callers: JoinSet<(usize, Vec<RequestError>)>) -> Vec<RequestError> {
     front.stop().await;
     let (answered, errors): (Vec<usize>, Vec<Vec<_>>) =
@@ -118,19 +117,19 @@ async fn work(_: Peer, number: usize) -> Result<usize, HandlerError> {
     Ok(number)
 }
 
-/// Waits until the front may choose this worker.
-async fn is_chosen(front: &Node, name: String) {
+/// Waits until the front node can select this worker.
+async fn wait_until_selectable(front: &Node, name: String) {
     let is_it = Filter::predicate(move |peer| peer.node.as_str() == name);
     front.wait_for_peers(&is_it.and(Filter::label("role", "worker")), 1, DEADLINE).await.unwrap();
 }
 
-/// Each worker of a pool is drained and started again while the pool is in use.
+/// Drains and restarts each worker of a pool under load.
 async fn roll(front: Node, describe: impl Fn(&str) -> Builder) {
     let start = async |number: usize| {
         let name = format!("w{number}");
         let worker = describe(&name).label("role", "worker").start().unwrap();
         worker.serve("job", work).unwrap();
-        is_chosen(&front, name).await;
+        wait_until_selectable(&front, name).await;
         worker
     };
     let mut pool = Vec::new();
@@ -149,20 +148,20 @@ async fn roll(front: Node, describe: impl Fn(&str) -> Builder) {
 async fn rolling_restart_fails_no_request() {
     let front = start("front");
     let address = front.address().unwrap().clone();
-    soon(roll(front, |id| describe(id).connect(&address))).await;
+    bounded(roll(front, |id| describe(id).connect(&address))).await;
 }
 
-/// As operators have it: everybody knows everybody, so that there are two links between any two.
+/// The usual deployment: a full mesh by gossip, with two links between any two nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_of_a_full_mesh_fails_no_request() {
     let front = describe("front").gossip(true).start().unwrap();
     let address = front.address().unwrap().clone();
-    soon(roll(front, |id| describe(id).gossip(true).connect(&address))).await;
+    bounded(roll(front, |id| describe(id).gossip(true).connect(&address))).await;
 }
 
-/// On slow lines whose delay changes all the time.
+/// Uses slow links with jitter.
 #[tokio::test(start_paused = true)]
-async fn rolling_restart_over_slow_lines_fails_no_request() {
+async fn rolling_restart_over_slow_links_fails_no_request() {
     for seed in 0..8 {
         let network = Network::new(seed);
         let (delay_min, delay_max) = (Duration::from_millis(1), Duration::from_millis(30));
@@ -177,10 +176,9 @@ async fn rolling_restart_over_slow_lines_fails_no_request() {
     }
 }
 
-/// A pool is restarted while one of its hosts dies and another member hardly gets on. Only what the dead one had in hand
-/// fails, for it may have been done.
+/// A pool is restarted while one worker crashes and another is very slow. Only the requests in flight at the crashed worker fail, because they may have been executed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pool_under_load_survives_a_death_a_restart_and_a_slow_member() {
+async fn pool_under_load_survives_a_crash_a_restart_and_a_slow_worker() {
     let front = describe("front").gossip(true).start().unwrap();
     let address = front.address().unwrap().clone();
     let describe = |name: &str| {
@@ -201,7 +199,7 @@ async fn pool_under_load_survives_a_death_a_restart_and_a_slow_member() {
         } else {
             worker.serve("job", work).unwrap();
         }
-        is_chosen(&front, name.to_owned()).await;
+        wait_until_selectable(&front, name.to_owned()).await;
         worker
     };
     let mut pool = Vec::new();
@@ -210,7 +208,7 @@ async fn pool_under_load_survives_a_death_a_restart_and_a_slow_member() {
     }
     let dies = Process::start(describe("dies"));
     dies.node.serve("job", work).unwrap();
-    is_chosen(&front, "dies".to_owned()).await;
+    wait_until_selectable(&front, "dies".to_owned()).await;
     let (mut dies, callers) = (Some(dies), load(&front));
     for (number, worker) in pool.iter_mut().enumerate() {
         assert_eq!(worker.drain(DEADLINE).await, 0);

@@ -1,4 +1,4 @@
-//! Nodes that come, go, die, stall and take each other's names.
+//! Nodes that join, leave, crash, stall and reuse each other's names.
 
 use tokio::runtime::Runtime;
 use zmesh::Address;
@@ -6,7 +6,7 @@ use zmesh::link::dialer::DialerEvent;
 
 use super::*;
 
-/// Quick enough for a test, slow enough for a machine that does other things too.
+/// Heartbeat settings that are fast enough for a test but tolerate a busy machine.
 fn quick() -> Heartbeat {
     Heartbeat {
         ping_interval: Duration::from_millis(250),
@@ -16,7 +16,7 @@ fn quick() -> Heartbeat {
     }
 }
 
-/// A node with a runtime of its own, so that it can die without a goodbye.
+/// A node on a dedicated runtime, so that it can be killed without sending a goodbye.
 pub(super) struct Process {
     runtime: Runtime,
     pub(super) node: Node,
@@ -33,15 +33,14 @@ impl Process {
         Self { runtime, node }
     }
 
-    /// Its sockets are closed, and it says nothing. Returns the handle, which outlives it.
+    /// Closes the node's sockets without a goodbye. Returns the handle, which outlives the node.
     pub(super) fn kill(self) -> Node {
         self.runtime.shutdown_background();
         self.node
     }
 }
 
-/// A node that has joined a peer and then stops running, with its sockets open. Ends when it is
-/// dropped.
+/// A node that joins a peer and then hangs with its sockets open. Dropping it stops the node.
 struct Stalled {
     address: Address,
     joined: oneshot::Receiver<()>,
@@ -49,14 +48,14 @@ struct Stalled {
 }
 
 impl Stalled {
-    /// One that has dialed `server` and stands still.
+    /// Starts a node that dials `server` and then hangs.
     async fn join(id: &'static str, server: &Node) -> Self {
         let mut stalled = Self::start(describe(id).connect(server.address().unwrap())).await;
-        soon(&mut stalled.joined).await.unwrap();
+        bounded(&mut stalled.joined).await.unwrap();
         stalled
     }
 
-    /// One that stands still as soon as it has a peer.
+    /// Starts a node that hangs as soon as it has a peer.
     async fn start(description: Builder) -> Self {
         let (release, released) = std::sync::mpsc::channel::<()>();
         let (listen, listening) = oneshot::channel();
@@ -68,11 +67,11 @@ impl Stalled {
                 listen.send(node.address().unwrap().clone()).unwrap();
                 node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
                 join.send(()).unwrap();
-                // Holds the only thread that the node runs on.
+                // Blocks the only thread that the node runs on.
                 let _ = released.recv();
             });
         });
-        Self { address: soon(listening).await.unwrap(), joined, _release: release }
+        Self { address: bounded(listening).await.unwrap(), joined, _release: release }
     }
 }
 
@@ -82,9 +81,9 @@ async fn left(events: &mut Events) -> (String, Direction, LeaveReason) {
     (peer.to_string(), direction, reason)
 }
 
-/// Who dialed notices the end of a process by its connection: at once, requests included.
+/// The dialer detects a crash immediately from the closed connection, and pending requests fail.
 #[tokio::test]
-async fn dead_server_is_noticed_at_once() {
+async fn dead_server_is_detected_immediately() {
     let server = Process::start(describe("server"));
     let arrived = Arc::new(Notify::new());
     let arrives = Arc::clone(&arrived);
@@ -96,24 +95,23 @@ async fn dead_server_is_noticed_at_once() {
     let client = dial("client", &server.node).await;
     let mut events = client.events();
     let asked = tokio::spawn(client.request::<_, ()>("server", "never", &()).into_future());
-    soon(arrived.notified()).await;
+    bounded(arrived.notified()).await;
     let killed = Instant::now();
-    let corpse = server.kill();
+    let crashed = server.kill();
     let gone = ("server".to_owned(), Direction::Upstream, LeaveReason::ConnectionLost);
     assert_eq!(left(&mut events).await, gone);
-    // Sooner than the transport's heartbeat could tell.
+    // Faster than the transport's heartbeat could detect it.
     assert!(killed.elapsed() < Duration::from_secs(2), "{:?}", killed.elapsed());
-    let lost = RequestError::PeerLost { peer: corpse.id().clone() };
-    assert_eq!(soon(asked).await.unwrap(), Err(lost));
-    let error = soon(corpse.request::<_, ()>("client", "x", &())).await.unwrap_err();
-    assert_eq!(error, RequestError::Stopped, "handles of a dead node say so");
-    soon(corpse.stop()).await;
+    let lost = RequestError::PeerLost { peer: crashed.id().clone() };
+    assert_eq!(bounded(asked).await.unwrap(), Err(lost));
+    let error = bounded(crashed.request::<_, ()>("client", "x", &())).await.unwrap_err();
+    assert_eq!(error, RequestError::Stopped, "a dead node's handle reports that it stopped");
+    bounded(crashed.stop()).await;
 }
 
-/// Who was dialed has nothing to send when he waits for an answer. He is told all the same, whether messages wait
-/// for the dead one or not, and nobody else is affected.
+/// The listener sends nothing while it waits for a reply, but still detects the crash, with or without queued messages for the dead peer. Other peers are unaffected.
 #[tokio::test]
-async fn dead_client_is_noticed_at_once() {
+async fn dead_client_is_detected_immediately() {
     for waiting in [0, 2_000] {
         let server = start("server");
         let silent = |id: &str| Node::builder(id).connect(server.address().unwrap());
@@ -130,26 +128,26 @@ async fn dead_client_is_noticed_at_once() {
         server.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
         let _alive = join(silent("alive"), &server).await;
         let asked = tokio::spawn(server.request::<_, ()>("dead", "never", &()).into_future());
-        soon(arrived).await.unwrap();
+        bounded(arrived).await.unwrap();
         for _ in 0..waiting {
             server.tick_raw("dead", "load", vec![0; 4_096]).unwrap();
         }
         let mut events = server.events();
         let killed = Instant::now();
-        // Its handle says goodbye when it is dropped, if its runtime still runs.
-        let corpse = dead.kill();
+        // Keep the handle: dropping it would send a goodbye if the runtime were still running.
+        let crashed = dead.kill();
         let gone = ("dead".to_owned(), Direction::Downstream, LeaveReason::ConnectionLost);
         assert_eq!(left(&mut events).await, gone);
-        let lost = RequestError::PeerLost { peer: corpse.id().clone() };
-        assert_eq!(soon(asked).await.unwrap(), Err(lost));
+        let lost = RequestError::PeerLost { peer: crashed.id().clone() };
+        assert_eq!(bounded(asked).await.unwrap(), Err(lost));
         assert!(killed.elapsed() < Duration::from_secs(1), "{:?}", killed.elapsed());
         assert_eq!(server.peers().len(), 1);
     }
 }
 
-/// The cause is there for whoever asks and for whoever listens, and goes when the link comes.
+/// The cause is available both on request and as an event, and is cleared once the link is up.
 #[tokio::test]
-async fn addresses_without_a_link_are_named_with_the_cause() {
+async fn unlinked_addresses_are_reported_with_a_cause() {
     let (client, server) = pair().await;
     let unknown = "tcp://nobody.invalid:1";
     let own = client.address().unwrap().to_string();
@@ -157,30 +155,30 @@ async fn addresses_without_a_link_are_named_with_the_cause() {
     let listens = describe("node").connect(unknown).connect(server.address().unwrap());
     let node = listens.insecure(true).start().unwrap();
     let mut events = node.events();
-    let told = next(&mut events, |event| matches!(event, Event::Unlinked(_))).await;
-    let Event::Unlinked(told) = told else { unreachable!() };
-    assert_eq!(node.unlinked(), std::slice::from_ref(&told), "the other one is linked");
-    assert_eq!(told.address.to_string(), unknown);
-    assert!(told.cause.starts_with("unknown host nobody.invalid"), "{}", told.cause);
+    let unlinked = next(&mut events, |event| matches!(event, Event::Unlinked(_))).await;
+    let Event::Unlinked(unlinked) = unlinked else { unreachable!() };
+    assert_eq!(node.unlinked(), std::slice::from_ref(&unlinked), "the other address is linked");
+    assert_eq!(unlinked.address.to_string(), unknown);
+    assert!(unlinked.cause.starts_with("unknown host nobody.invalid"), "{}", unlinked.cause);
 
-    // Its own address is nothing to miss, in whatever spelling.
+    // The node's own address is never reported as unlinked, however it is spelled.
     for spelling in spellings.iter().chain([&own]) {
         client.connect(spelling.parse().unwrap()).unwrap();
     }
-    soon(async {
+    bounded(async {
         while !client.unlinked().is_empty() {
             tokio::task::yield_now().await;
         }
     })
     .await;
-    let namesake = describe("client").connect(server.address().unwrap()).start().unwrap();
-    let mut events = namesake.events();
-    let told = next(&mut events, |event| matches!(event, Event::Unlinked(_))).await;
-    let Event::Unlinked(told) = told else { unreachable!() };
-    assert_eq!(told.cause, "refused: another node with this id has joined");
+    let duplicate = describe("client").connect(server.address().unwrap()).start().unwrap();
+    let mut events = duplicate.events();
+    let unlinked = next(&mut events, |event| matches!(event, Event::Unlinked(_))).await;
+    let Event::Unlinked(unlinked) = unlinked else { unreachable!() };
+    assert_eq!(unlinked.cause, "refused: another node with this id has joined");
 }
 
-/// A process that is started again has a new incarnation and its old name.
+/// A restarted process has a new incarnation and the same name.
 #[tokio::test]
 async fn restarted_client_takes_its_name_back() {
     let server = describe("server").heartbeat(quick()).start().unwrap();
@@ -190,7 +188,7 @@ async fn restarted_client_takes_its_name_back() {
     let mut events = server.events();
     let _first = first.kill();
     let second = client().start().unwrap();
-    soon(async {
+    bounded(async {
         while let Ok(Some(peer)) = events.next_joined().await {
             if peer.incarnation == second.incarnation() {
                 break;
@@ -200,7 +198,7 @@ async fn restarted_client_takes_its_name_back() {
     .await;
     server.on_request("echo", echo).unwrap();
     second.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
-    assert_eq!(soon(second.request("server", "echo", &1_u64)).await, Ok(1_u64));
+    assert_eq!(bounded(second.request("server", "echo", &1_u64)).await, Ok(1_u64));
 }
 
 async fn refusal(node: &Node) -> RefuseReason {
@@ -215,33 +213,33 @@ async fn refusal(node: &Node) -> RefuseReason {
 }
 
 #[tokio::test]
-async fn namesakes_and_other_clusters_are_refused() {
+async fn duplicate_names_and_other_clusters_are_refused() {
     let (client, server) = pair().await;
     let address = server.address().unwrap();
-    let namesake = describe("client").connect(address).start().unwrap();
-    assert_eq!(refusal(&namesake).await, RefuseReason::DuplicateId);
+    let duplicate = describe("client").connect(address).start().unwrap();
+    assert_eq!(refusal(&duplicate).await, RefuseReason::DuplicateId);
     let foreign = describe("foreign").cluster("other").connect(address).start().unwrap();
     assert_eq!(refusal(&foreign).await, RefuseReason::Cluster);
     let itself = describe("server").connect(address).start().unwrap();
     assert_eq!(refusal(&itself).await, RefuseReason::DuplicateId);
     server.on_request("echo", echo).unwrap();
-    assert_eq!(soon(client.request("server", "echo", &1_u64)).await, Ok(1_u64), "unharmed");
+    assert_eq!(bounded(client.request("server", "echo", &1_u64)).await, Ok(1_u64), "still works");
     assert_eq!(server.peers().len(), 1);
     assert_eq!(server.peers()[0].incarnation, client.incarnation());
 }
 
-/// The link comes back by itself, and the new server is a new incarnation of the same peer.
+/// The link is restored automatically, and the new server is a new incarnation of the same peer.
 #[tokio::test]
-async fn client_reconnects_when_its_server_is_started_again() {
+async fn client_reconnects_when_its_server_restarts() {
     let first = Process::start(describe("server"));
     let address = first.node.address().unwrap().clone();
     let client = dial("client", &first.node).await;
     let mut events = client.events();
     let _first = first.kill();
     left(&mut events).await;
-    let second = soon(async {
+    let second = bounded(async {
         loop {
-            // The system may take a moment to free the address.
+            // The OS may take a moment to release the address.
             match Node::builder("server").bind(&address).start() {
                 Ok(node) => return node,
                 Err(StartError::Bind(_)) => tokio::task::yield_now().await,
@@ -251,12 +249,12 @@ async fn client_reconnects_when_its_server_is_started_again() {
     })
     .await;
     second.on_request("echo", echo).unwrap();
-    let joined = soon(events.next_joined()).await.unwrap().unwrap();
+    let joined = bounded(events.next_joined()).await.unwrap().unwrap();
     assert_eq!(joined.incarnation, second.incarnation());
-    assert_eq!(soon(client.request("server", "echo", &1_u64)).await, Ok(1_u64));
+    assert_eq!(bounded(client.request("server", "echo", &1_u64)).await, Ok(1_u64));
 }
 
-/// The last handle is the node's owner; those who hold a request or events are not.
+/// Only node handles keep the node alive; requests and event streams do not.
 #[tokio::test]
 async fn dropping_the_last_handle_stops_the_node() {
     let (client, server) = pair().await;
@@ -264,17 +262,17 @@ async fn dropping_the_last_handle_stops_the_node() {
     let mut own = client.events();
     drop(client.clone());
     server.on_request("echo", echo).unwrap();
-    assert_eq!(soon(client.request("server", "echo", &1_u64)).await, Ok(1_u64), "one is left");
+    assert_eq!(bounded(client.request("server", "echo", &1_u64)).await, Ok(1_u64), "still alive");
     drop(client);
     let gone = ("client".to_owned(), Direction::Downstream, LeaveReason::Goodbye);
     assert_eq!(left(&mut events).await, gone);
     next(&mut own, |event| *event == Event::Stopped).await;
-    assert_eq!(soon(own.next()).await, Ok(None));
+    assert_eq!(bounded(own.next()).await, Ok(None));
 }
 
-/// Handlers often hold a handle of their node; the end of the node must end that circle.
+/// Handlers often hold a handle to their node. Stopping the node must break that reference cycle.
 #[tokio::test]
-async fn stopped_node_lets_go_of_its_handlers() {
+async fn stopped_node_drops_its_handlers() {
     let node = start("node");
     let held = Arc::new(());
     let (inner, weak) = (node.clone(), Arc::downgrade(&held));
@@ -283,45 +281,45 @@ async fn stopped_node_lets_go_of_its_handlers() {
         async {}
     })
     .unwrap();
-    soon(node.stop()).await;
+    bounded(node.stop()).await;
     assert!(weak.upgrade().is_none());
-    // A runtime that ends right after the start leaves nobody waiting and nothing broken.
+    // Shutting down the runtime right after startup causes neither a hang nor a panic.
     let description = describe("short").connect("tcp://127.0.0.1:9");
     let short = Process::start(description).kill();
-    soon(short.stop()).await;
+    bounded(short.stop()).await;
 }
 
-/// Goodbyes cannot be forced upon a peer that does not read.
+/// A goodbye cannot be delivered to a peer that does not read.
 #[tokio::test]
-async fn stop_takes_at_most_two_seconds_whatever_a_peer_does() {
+async fn stop_takes_at_most_two_seconds_with_a_stalled_peer() {
     let server = start("server");
     let _stalled = Stalled::join("stalled", &server).await;
-    soon(server.wait_for_peers(&Filter::any(), 1, DEADLINE)).await.unwrap();
+    bounded(server.wait_for_peers(&Filter::any(), 1, DEADLINE)).await.unwrap();
     let load = vec![0; 16 * 1024];
-    soon(async {
+    bounded(async {
         while server.tick_raw("stalled", "load", load.clone()).is_ok() {
             tokio::task::yield_now().await;
         }
     })
     .await;
     let began = Instant::now();
-    soon(server.stop()).await;
+    bounded(server.stop()).await;
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
 }
 
 /// Nothing else wakes the node: its next ping is ten seconds away.
 #[tokio::test]
-async fn request_on_a_link_that_is_full_times_out_in_time() {
+async fn request_on_a_full_link_times_out_on_time() {
     let stalled = Stalled::start(describe("stalled")).await;
     let client = describe("client").heartbeat(Heartbeat::efficient()).connect(&stalled.address);
     let client = client.start().unwrap();
     client.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
-    soon(stalled.joined).await.unwrap();
+    bounded(stalled.joined).await.unwrap();
     let load = vec![0; 16 * 1024];
     let waiting = || client.peers().first().map_or(0, |peer| peer.queued);
-    soon(async {
+    bounded(async {
         let mut seen = 0;
-        // The queue grows over many turns of the driver: the transport takes no more.
+        // Growth over many driver turns shows that the transport accepts no more.
         while seen < 20 {
             client.tick_raw("stalled", "load", load.clone()).ok();
             tokio::task::yield_now().await;
@@ -331,14 +329,14 @@ async fn request_on_a_link_that_is_full_times_out_in_time() {
     .await;
     let after = Duration::from_millis(100);
     let began = Instant::now();
-    let late = soon(client.request_raw("stalled", "x", "").timeout(after)).await.unwrap_err();
+    let late = bounded(client.request_raw("stalled", "x", "").timeout(after)).await.unwrap_err();
     assert_eq!(code(&late), ErrorCode::RequestTimeout, "{late:?}");
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
 }
 
 /// More than a hundred clients of one node, one of which stalls after the handshake.
 #[tokio::test]
-async fn hundred_clients_are_served_beside_one_that_stalls() {
+async fn hundred_clients_are_served_while_one_stalls() {
     const CLIENTS: usize = 105;
     zmesh::transport::libzmq::check_descriptors();
     let server = start("server");
@@ -350,8 +348,8 @@ async fn hundred_clients_are_served_beside_one_that_stalls() {
     };
     let clients: Vec<Node> =
         (0..CLIENTS).map(|number| start_one(number).start().unwrap()).collect();
-    soon(server.wait_for_peers(&Filter::any(), CLIENTS + 1, DEADLINE)).await.unwrap();
-    // What waits for the stalled one is its own trouble.
+    bounded(server.wait_for_peers(&Filter::any(), CLIENTS + 1, DEADLINE)).await.unwrap();
+    // Fill the stalled peer's queue, which must not affect the others.
     while server.tick_raw("stalled", "load", vec![0; 16 * 1024]).is_ok() {}
     let (done, mut finished) = mpsc::unbounded_channel();
     for (number, client) in (0_u64..).zip(clients) {
@@ -367,7 +365,7 @@ async fn hundred_clients_are_served_beside_one_that_stalls() {
     }
     drop(done);
     let mut served = Vec::new();
-    while let Some(client) = soon(finished.recv()).await {
+    while let Some(client) = bounded(finished.recv()).await {
         served.push(client);
     }
     assert_eq!(served.len(), CLIENTS, "a client failed");

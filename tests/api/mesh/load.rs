@@ -1,10 +1,10 @@
-//! Requests under load: side by side, to whoever has room, and to the node itself.
+//! Requests under load: concurrency, load balancing, and requests to the local node.
 
 use zmesh_testkit::rerun_in_own_process;
 
 use super::*;
 
-/// A handler that waits until the test lets it go on.
+/// Returns a handler that waits for a permit from `gate`.
 fn gated(
     gate: &Arc<Semaphore>,
 ) -> impl Fn(Peer, u64) -> BoxedReply + Clone + Send + Sync + 'static {
@@ -20,7 +20,7 @@ fn gated(
 
 type BoxedReply = std::pin::Pin<Box<dyn Future<Output = Result<u64, HandlerError>> + Send>>;
 
-fn ask(
+fn send_request(
     from: &Node,
     to: &str,
     subject: &str,
@@ -29,46 +29,47 @@ fn ask(
     tokio::spawn(from.request(to, subject, &number).into_future())
 }
 
-/// A slow subject holds up neither itself nor others, of the same caller.
+/// A slow subject blocks neither its own requests nor other subjects from the same caller.
 #[tokio::test]
-async fn served_requests_run_side_by_side() {
+async fn served_requests_run_concurrently() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     server.serve("job", gated(&gate)).unwrap();
     server.serve("health", echo).unwrap();
-    let jobs: Vec<_> = (0..30).map(|number| ask(&client, "server", "job", number)).collect();
-    assert_eq!(soon(client.request("server", "health", &7_u64)).await, Ok(7_u64));
+    let jobs: Vec<_> =
+        (0..30).map(|number| send_request(&client, "server", "job", number)).collect();
+    assert_eq!(bounded(client.request("server", "health", &7_u64)).await, Ok(7_u64));
     gate.add_permits(30);
     for (number, job) in (0..).zip(jobs) {
-        assert_eq!(soon(job).await.unwrap(), Ok(number));
+        assert_eq!(bounded(job).await.unwrap(), Ok(number));
     }
 }
 
-/// What finds no place waits for one, up to the backlog; senders take turns.
+/// Requests beyond the concurrency limit are queued up to the backlog, and senders take turns.
 #[tokio::test]
 async fn requests_beyond_the_limit_wait_and_senders_take_turns() {
     let server = start("server");
     let (flood, other) = (dial("flood", &server).await, dial("other", &server).await);
     let gate = Arc::new(Semaphore::new(0));
     server.on("job").concurrent(1).backlog(5).request(gated(&gate)).unwrap();
-    let all: Vec<_> = (0..6).map(|number| ask(&flood, "server", "job", number)).collect();
-    let busy = soon(ask(&flood, "server", "job", 6)).await.unwrap().unwrap_err();
+    let all: Vec<_> = (0..6).map(|number| send_request(&flood, "server", "job", number)).collect();
+    let busy = bounded(send_request(&flood, "server", "job", 6)).await.unwrap().unwrap_err();
     assert_eq!(code(&busy), ErrorCode::Busy);
-    let one = ask(&other, "server", "job", 7);
+    let one = send_request(&other, "server", "job", 7);
     server.serve("echo", echo).unwrap();
-    // One link keeps its order: what was sent before has arrived.
-    assert_eq!(soon(other.request("server", "echo", &1_u64)).await, Ok(1_u64));
+    // A link preserves order, so the earlier request has arrived.
+    assert_eq!(bounded(other.request("server", "echo", &1_u64)).await, Ok(1_u64));
     gate.add_permits(3);
-    assert_eq!(soon(one).await.unwrap(), Ok(7), "it is third at the latest");
+    assert_eq!(bounded(one).await.unwrap(), Ok(7), "served third at the latest");
     gate.add_permits(4);
     for (number, job) in (0..).zip(all) {
-        assert_eq!(soon(job).await.unwrap(), Ok(number));
+        assert_eq!(bounded(job).await.unwrap(), Ok(number));
     }
 }
 
-/// a asks b, whose handler asks a, whose handler asks b: nobody is busy, so nobody may wait.
+/// Node a calls b, whose handler calls a, whose handler calls b. No limit is reached, so no call may block.
 #[tokio::test]
-async fn handlers_that_ask_each_other_do_not_stand_still() {
+async fn mutually_recursive_handlers_do_not_deadlock() {
     let (client, server) = pair().await;
     for (node, other) in [(&client, "server"), (&server, "client")] {
         let own = node.clone();
@@ -83,14 +84,14 @@ async fn handlers_that_ask_each_other_do_not_stand_still() {
         };
         node.serve("down", count_down).unwrap();
     }
-    assert_eq!(soon(client.request("server", "down", &20_u64)).await, Ok(20_u64));
-    soon(client.stop()).await;
-    soon(server.stop()).await;
+    assert_eq!(bounded(client.request("server", "down", &20_u64)).await, Ok(20_u64));
+    bounded(client.stop()).await;
+    bounded(server.stop()).await;
 }
 
-/// Order on request, and only among the messages of that handler.
+/// Ordering is opt-in, and applies only to the messages of that handler.
 #[tokio::test]
-async fn ordered_handler_waits_for_itself_alone() {
+async fn ordered_handler_blocks_only_its_own_messages() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let running = Arc::new(AtomicUsize::new(0));
@@ -106,15 +107,16 @@ async fn ordered_handler_waits_for_itself_alone() {
     };
     server.on("step").ordered().request(counted).unwrap();
     server.on("other").ordered().request(echo).unwrap();
-    let steps: Vec<_> = (0..5).map(|number| ask(&client, "server", "step", number)).collect();
-    assert_eq!(soon(client.request("server", "other", &7_u64)).await, Ok(7_u64));
+    let steps: Vec<_> =
+        (0..5).map(|number| send_request(&client, "server", "step", number)).collect();
+    assert_eq!(bounded(client.request("server", "other", &7_u64)).await, Ok(7_u64));
     gate.add_permits(5);
     for step in steps {
-        assert_eq!(soon(step).await.unwrap(), Ok(0), "another one ran");
+        assert_eq!(bounded(step).await.unwrap(), Ok(0), "two requests ran concurrently");
     }
 }
 
-/// Sends each line of the log to the test.
+/// Sends each line of log output to the test.
 #[derive(Clone)]
 struct Lines(mpsc::UnboundedSender<String>);
 
@@ -129,9 +131,9 @@ impl std::io::Write for Lines {
     }
 }
 
-/// Programs for earlier releases keep the order that they rely on, and are told what it costs.
+/// Programs written for earlier releases keep their ordering, with a warning about head-of-line blocking.
 #[tokio::test]
-async fn subject_that_holds_up_another_is_named() {
+async fn subject_that_blocks_another_is_logged() {
     // Whether a tracing callsite is enabled is cached for the whole process.
     if rerun_in_own_process() {
         return;
@@ -143,9 +145,9 @@ async fn subject_that_holds_up_another_is_named() {
     let gate = Arc::new(Semaphore::new(0));
     server.on_request("job", gated(&gate)).unwrap();
     server.on_request("health", echo).unwrap();
-    let job = ask(&client, "server", "job", 1);
-    let health = ask(&client, "server", "health", 2);
-    let warning = soon(async {
+    let job = send_request(&client, "server", "job", 1);
+    let health = send_request(&client, "server", "health", 2);
+    let warning = bounded(async {
         loop {
             let line = written.recv().await.unwrap();
             if line.contains("WARN") {
@@ -156,12 +158,12 @@ async fn subject_that_holds_up_another_is_named() {
     let warning = warning.await;
     assert!(warning.contains("waiting=health running=job"), "{warning}");
     gate.add_permits(1);
-    assert_eq!((soon(job).await.unwrap(), soon(health).await.unwrap()), (Ok(1), Ok(2)));
+    assert_eq!((bounded(job).await.unwrap(), bounded(health).await.unwrap()), (Ok(1), Ok(2)));
 }
 
-/// Each reason for which a node cannot take a request is one to ask the next.
+/// If a node cannot accept a request, for any reason, the next node is tried.
 #[tokio::test]
-async fn any_of_them_finds_one_that_can() {
+async fn request_any_fails_over_to_a_capable_peer() {
     let hub = start("hub");
     let mut workers = Vec::new();
     for id in ["a-empty", "b-full", "c-works", "d-refuses"] {
@@ -176,42 +178,42 @@ async fn any_of_them_finds_one_that_can() {
     for choice in [Choice::LeastInFlight, Choice::Random, Choice::RoundRobin] {
         for number in 0..12 {
             let one = hub.request_any(&able, "job", &number).choose(choice.clone());
-            assert_eq!(soon(one).await, Ok(number), "{choice:?}");
+            assert_eq!(bounded(one).await, Ok(number), "{choice:?}");
         }
     }
     for key in 0..12_u8 {
         let one = hub.request_any(&able, "job", &7_u64).choose(Choice::Sticky(vec![key]));
-        assert_eq!(soon(one).await, Ok(7_u64));
+        assert_eq!(bounded(one).await, Ok(7_u64));
     }
-    // A refusal is an answer, and the last error is told when nobody can.
+    // A handler's refusal is final, and the last error is returned if no peer is capable.
     let refuses = Filter::predicate(|peer| peer.node.as_str() > "d");
-    let refused = soon(hub.request_any::<_, u64>(&refuses, "job", &7_u64)).await.unwrap_err();
+    let refused = bounded(hub.request_any::<_, u64>(&refuses, "job", &7_u64)).await.unwrap_err();
     assert_eq!(code(&refused), ErrorCode::Refused);
     let unable = Filter::predicate(|peer| peer.node.as_str() < "c");
-    let error = soon(hub.request_any::<_, u64>(&unable, "job", &7_u64)).await.unwrap_err();
+    let error = bounded(hub.request_any::<_, u64>(&unable, "job", &7_u64)).await.unwrap_err();
     assert!([ErrorCode::Busy, ErrorCode::NoHandler].contains(&code(&error)), "{error}");
     assert_eq!(error.effect(), Effect::None);
 }
 
 /// A peer that does not answer gets no further requests while others do.
 #[tokio::test]
-async fn slow_peer_is_passed_over() {
+async fn slow_peer_is_skipped() {
     let hub = start("hub");
     let (slow, quick) = (dial("slow", &hub).await, dial("quick", &hub).await);
     let gate = Arc::new(Semaphore::new(0));
     slow.serve("job", gated(&gate)).unwrap();
     quick.serve("job", echo).unwrap();
     let any = Filter::any();
-    let ask = || hub.request_any::<_, u64>(&any, "job", &7_u64).into_future();
-    let (first, second) = (ask(), ask());
+    let send_request = || hub.request_any::<_, u64>(&any, "job", &7_u64).into_future();
+    let (first, second) = (send_request(), send_request());
     for _ in 0..20 {
-        assert_eq!(soon(ask()).await, Ok(7));
+        assert_eq!(bounded(send_request()).await, Ok(7));
     }
     gate.add_permits(1);
-    assert_eq!((soon(first).await, soon(second).await), (Ok(7), Ok(7)));
+    assert_eq!((bounded(first).await, bounded(second).await), (Ok(7), Ok(7)));
 }
 
-/// By name always; among others if the filter says so, and always for a key, which has one node whoever asks.
+/// A node can always address itself by name. Filters include it on request, and sticky choices always do, since a key must map to the same node for every caller.
 #[tokio::test]
 async fn node_reaches_itself() {
     let hub = describe("hub").label("role", "shard").start().unwrap();
@@ -229,67 +231,67 @@ async fn node_reaches_itself() {
         })
         .unwrap();
     }
-    assert_eq!(soon(hub.request::<_, String>("hub", "who", &())).await.as_deref(), Ok("hub"));
+    assert_eq!(bounded(hub.request::<_, String>("hub", "who", &())).await.as_deref(), Ok("hub"));
     hub.tick("hub", "note", &()).unwrap();
-    assert_eq!(soon(taken.recv()).await, Some(("hub".to_owned(), "hub".to_owned())));
-    let missing = soon(hub.request::<_, ()>("hub", "nothing", &())).await.unwrap_err();
+    assert_eq!(bounded(taken.recv()).await, Some(("hub".to_owned(), "hub".to_owned())));
+    let missing = bounded(hub.request::<_, ()>("hub", "nothing", &())).await.unwrap_err();
     assert_eq!(code(&missing), ErrorCode::NoHandler);
 
     let shards = Filter::label("role", "shard");
     let all = async |filter: &Filter| {
-        let all = soon(hub.request_all::<_, String>(filter, "who", &())).await.unwrap();
+        let all = bounded(hub.request_all::<_, String>(filter, "who", &())).await.unwrap();
         all.into_iter().map(|(_, name)| name.unwrap()).collect::<Vec<_>>()
     };
-    assert_eq!(all(&shards).await, ["other"], "as it always was");
+    assert_eq!(all(&shards).await, ["other"], "the local node is excluded by default");
     assert_eq!(all(&shards.clone().with_self()).await, ["hub", "other"]);
     assert_eq!(all(&Filter::label("role", "none").or(shards.clone()).with_self()).await.len(), 2);
     assert_eq!(hub.tick_all(&"role=shard,@self".parse().unwrap(), "note", &()), Ok(2));
-    let both = [soon(taken.recv()).await.unwrap().1, soon(taken.recv()).await.unwrap().1];
+    let both = [bounded(taken.recv()).await.unwrap().1, bounded(taken.recv()).await.unwrap().1];
     assert!(both.contains(&"hub".to_owned()) && both.contains(&"other".to_owned()), "{both:?}");
 
     let mut owners = std::collections::BTreeSet::new();
     for key in 0..30_u8 {
         let owner = async |node: &Node| {
             let request = node.request_any::<_, String>(&shards, "who", &());
-            soon(request.choose(Choice::Sticky(vec![key]))).await.unwrap()
+            bounded(request.choose(Choice::Sticky(vec![key]))).await.unwrap()
         };
         let named = owner(&hub).await;
-        assert_eq!(named, owner(&other).await, "each means another owner");
+        assert_eq!(named, owner(&other).await, "the nodes disagree on the owner");
         owners.insert(named);
     }
     assert_eq!(owners.len(), 2);
-    soon(hub.stop()).await;
-    let stopped = soon(hub.request::<_, String>("hub", "who", &())).await;
+    bounded(hub.stop()).await;
+    let stopped = bounded(hub.request::<_, String>("hub", "who", &())).await;
     assert_eq!(stopped, Err(RequestError::Stopped));
 }
 
-/// By deadline, by a dropped request, and by the end of the link.
+/// Cancellation is triggered by a deadline, a dropped request, or a closed link.
 #[tokio::test]
-async fn handler_learns_that_its_caller_has_given_up() {
+async fn handler_is_notified_of_cancellation() {
     let (client, server) = pair().await;
-    let (told, mut heard) = mpsc::unbounded_channel();
+    let (notify, mut notified) = mpsc::unbounded_channel();
     let (began, mut begun) = mpsc::unbounded_channel();
     server
         .serve("long", move |from: Peer, number: u64| {
-            let (told, began) = (told.clone(), began.clone());
+            let (notify, began) = (notify.clone(), began.clone());
             async move {
                 began.send(()).unwrap();
                 from.cancelled().await;
-                told.send(number).unwrap();
+                notify.send(number).unwrap();
                 Ok::<_, HandlerError>(number)
             }
         })
         .unwrap();
     let after = Duration::from_millis(20);
-    let late = soon(client.request::<_, u64>("server", "long", &1_u64).timeout(after)).await;
+    let late = bounded(client.request::<_, u64>("server", "long", &1_u64).timeout(after)).await;
     assert!(matches!(late, Err(RequestError::Timeout { .. })), "{late:?}");
-    assert_eq!((soon(begun.recv()).await, soon(heard.recv()).await), (Some(()), Some(1)));
-    let dropped = ask(&client, "server", "long", 2);
-    soon(begun.recv()).await;
+    assert_eq!((bounded(begun.recv()).await, bounded(notified.recv()).await), (Some(()), Some(1)));
+    let dropped = send_request(&client, "server", "long", 2);
+    bounded(begun.recv()).await;
     dropped.abort();
-    assert_eq!(soon(heard.recv()).await, Some(2));
-    let _lost = ask(&client, "server", "long", 3);
-    soon(begun.recv()).await;
-    soon(client.stop()).await;
-    assert_eq!(soon(heard.recv()).await, Some(3));
+    assert_eq!(bounded(notified.recv()).await, Some(2));
+    let _lost = send_request(&client, "server", "long", 3);
+    bounded(begun.recv()).await;
+    bounded(client.stop()).await;
+    assert_eq!(bounded(notified.recv()).await, Some(3));
 }

@@ -1,8 +1,8 @@
-//! Ticks that come quicker than they are handled.
+//! Ticks that arrive faster than they are handled.
 
 use super::*;
 
-/// Registers a handler that waits for the gate before it says which tick it got.
+/// Registers a handler that waits for the gate and then reports the tick it received.
 fn collect(on: zmesh::On<'_>, gate: &Arc<Semaphore>) -> mpsc::UnboundedReceiver<(String, u64)> {
     let (took, taken) = mpsc::unbounded_channel();
     let gate = Arc::clone(gate);
@@ -20,56 +20,56 @@ fn collect(on: zmesh::On<'_>, gate: &Arc<Semaphore>) -> mpsc::UnboundedReceiver<
 async fn numbers(taken: &mut mpsc::UnboundedReceiver<(String, u64)>, count: usize) -> Vec<u64> {
     let mut numbers = Vec::new();
     for _ in 0..count {
-        numbers.push(soon(taken.recv()).await.unwrap().1);
+        numbers.push(bounded(taken.recv()).await.unwrap().1);
     }
     numbers
 }
 
-/// Ticks sent before an answer came by the same link have arrived.
+/// Waits for a round trip, after which earlier ticks on the same link have arrived.
 async fn arrived(client: &Node, server: &Node) {
     if server.serve("echo", echo).is_ok() {
-        assert_eq!(soon(client.request("server", "echo", &1_u64)).await, Ok(1_u64));
+        assert_eq!(bounded(client.request("server", "echo", &1_u64)).await, Ok(1_u64));
     }
 }
 
-/// The queue of the handler has room for four, and each of the 500 arrives.
+/// The handler's backlog holds four ticks, yet all 500 arrive.
 #[tokio::test]
-async fn tick_that_waits_for_room_is_not_dropped() {
+async fn tick_wait_applies_backpressure_instead_of_dropping() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let mut taken = collect(server.on("n").backlog(4), &gate);
     let mut sent = 0;
     let short = Duration::from_millis(100);
     let full = loop {
-        match soon(client.tick_wait("server", "n", &sent).timeout(short)).await {
+        match bounded(client.tick_wait("server", "n", &sent).timeout(short)).await {
             Ok(()) => sent += 1,
             Err(error) => break error,
         }
     };
     assert_eq!(full, TickError::Full { peer: server.id().clone() });
-    assert!(sent < 100, "{sent} wait for a handler that stands still");
-    // Another subject has its own places.
+    assert!(sent < 100, "{sent} ticks are queued for a blocked handler");
+    // Another subject has a separate budget.
     let mut others = collect(server.on("other"), &gate);
-    soon(client.tick_wait("server", "other", &0_u64)).await.unwrap();
+    bounded(client.tick_wait("server", "other", &0_u64)).await.unwrap();
     gate.add_permits(1_000);
     for number in sent..500 {
-        soon(client.tick_wait("server", "n", &number)).await.unwrap();
+        bounded(client.tick_wait("server", "n", &number)).await.unwrap();
     }
     assert_eq!(numbers(&mut taken, 500).await, (0..500).collect::<Vec<_>>());
     assert_eq!(numbers(&mut others, 1).await, [0]);
     assert_eq!(server.status().counters.handlers_busy, 0);
-    let missing = soon(client.tick_wait("nobody", "n", &0)).await;
+    let missing = bounded(client.tick_wait("nobody", "n", &0)).await;
     assert_eq!(missing, Err(TickError::NoPeer { peer: "nobody".to_owned() }));
-    let system = soon(client.tick_wait("server", "_kv.raft", &0)).await;
+    let system = bounded(client.tick_wait("server", "_kv.raft", &0)).await;
     assert!(matches!(system, Err(TickError::Invalid(_))), "{system:?}");
     let mut own = collect(client.on("n"), &gate);
-    soon(client.tick_wait("client", "n", &7_u64)).await.unwrap();
+    bounded(client.tick_wait("client", "n", &7_u64)).await.unwrap();
     assert_eq!(numbers(&mut own, 1).await, [7]);
 }
 
-/// Nobody who is concerned has to look for it: both programs get an event.
+/// Neither side has to poll: both get an event.
 #[tokio::test]
-async fn both_ends_are_told_of_dropped_ticks() {
+async fn both_ends_are_notified_of_dropped_ticks() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let mut taken = collect(server.on("n").backlog(2), &gate);
@@ -84,21 +84,21 @@ async fn both_ends_are_told_of_dropped_ticks() {
         assert_eq!((peer.as_str(), subject.as_str()), ("client", "n"));
         dropped += ticks;
     }
-    let mut told = 0;
-    while told < 7 {
+    let mut reported = 0;
+    while reported < 7 {
         let event = next(&mut there, |event| matches!(event, Event::PeerDroppedTicks { .. })).await;
         let Event::PeerDroppedTicks { peer, subject, ticks } = event else { unreachable!() };
         assert_eq!((peer.as_str(), subject.as_str()), ("server", "n"));
-        told += ticks;
+        reported += ticks;
     }
-    assert_eq!((dropped, told, server.status().counters.handlers_busy), (7, 7, 7));
+    assert_eq!((dropped, reported, server.status().counters.handlers_busy), (7, 7, 7));
     gate.add_permits(3);
-    assert_eq!(numbers(&mut taken, 3).await, [0, 1, 2], "the oldest stay");
+    assert_eq!(numbers(&mut taken, 3).await, [0, 1, 2], "the oldest are kept");
 }
 
-/// A subscriber that is too slow need not live in the past.
+/// A slow handler can keep the newest ticks instead of the oldest.
 #[tokio::test]
-async fn handler_chooses_which_ticks_stay() {
+async fn handler_chooses_which_ticks_are_kept() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let mut newest = collect(server.on("newest").backlog(2).keep(Keep::Newest), &gate);
@@ -111,8 +111,9 @@ async fn handler_chooses_which_ticks_stay() {
     }
     arrived(&client, &server).await;
     gate.add_permits(6);
-    assert_eq!(numbers(&mut newest, 3).await, [0, 8, 9], "the first one was at work");
-    let prices = [soon(latest.recv()).await, soon(latest.recv()).await, soon(latest.recv()).await];
+    assert_eq!(numbers(&mut newest, 3).await, [0, 8, 9], "the first was already running");
+    let prices =
+        [bounded(latest.recv()).await, bounded(latest.recv()).await, bounded(latest.recv()).await];
     let price = |subject: &str, number| Some((subject.to_owned(), number));
     assert_eq!(prices, [price("price.tea", 0), price("price.milk", 9), price("price.tea", 9)]);
 }

@@ -1,4 +1,4 @@
-//! A real disk that can be frozen, as a backup freezes one: whoever writes stands still until it thaws.
+//! A real disk that can be frozen, as during a backup: writes block until it is thawed.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use zmesh::wal::{Disk, DiskFile, DiskLock, OpenMode, RealDisk};
 
-/// Clones share the frost.
+/// Clones share the frozen state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FrozenDisk(Arc<(Mutex<bool>, Condvar)>);
 

@@ -1,4 +1,4 @@
-//! One suite for both disks, and the log on top of each.
+//! One conformance suite for both disks, and for the WAL on top of each.
 
 use std::io::ErrorKind;
 
@@ -6,15 +6,15 @@ use zmesh::wal::{Fault, HardState, Keep, OpenMode, Operation, Point};
 
 use super::*;
 
-/// What the log relies on holds on both disks; the simulation is worth as much as this.
+/// Both disks provide what the WAL relies on. The simulation is only valid if they agree.
 #[test]
 fn disks_agree_about_files_and_names() {
-    for site in Site::both() {
-        let (disk, dir) = (&site.disk, &site.dir);
+    for wal_dir in WalDir::both() {
+        let (disk, dir) = (&wal_dir.disk, &wal_dir.dir);
         assert_eq!(disk.list(dir).unwrap_err().kind(), ErrorKind::NotFound);
         disk.create_dir(dir).unwrap();
         disk.create_dir(dir).unwrap();
-        let (a, b) = (site.path("a"), site.path("b"));
+        let (a, b) = (wal_dir.path("a"), wal_dir.path("b"));
         let missing = disk.open(&a, OpenMode::Existing).unwrap_err();
         assert_eq!(missing.kind(), ErrorKind::NotFound);
         let file = disk.open(&b, OpenMode::CreateNew).unwrap();
@@ -40,9 +40,9 @@ fn disks_agree_about_files_and_names() {
 /// Gaps and allocated bytes are zero, allocation never shortens, reading past the end fails.
 #[test]
 fn disks_agree_about_contents() {
-    for site in Site::both() {
-        site.disk.create_dir(&site.dir).unwrap();
-        let file = site.disk.open(&site.path("a"), OpenMode::CreateNew).unwrap();
+    for wal_dir in WalDir::both() {
+        wal_dir.disk.create_dir(&wal_dir.dir).unwrap();
+        let file = wal_dir.disk.open(&wal_dir.path("a"), OpenMode::CreateNew).unwrap();
         file.allocate(16).unwrap();
         file.allocate(4).unwrap();
         assert_eq!(file.len().unwrap(), 16);
@@ -62,39 +62,38 @@ fn disks_agree_about_contents() {
     }
 }
 
-/// The lock is exclusive even within one process, and ends with its guard.
+/// The lock is exclusive even within one process, and is released with its guard.
 #[test]
 fn disks_agree_about_locks() {
-    for site in Site::both() {
-        site.disk.create_dir(&site.dir).unwrap();
-        let path = site.path("lock");
-        let guard = site.disk.try_lock(&path).unwrap();
+    for wal_dir in WalDir::both() {
+        wal_dir.disk.create_dir(&wal_dir.dir).unwrap();
+        let path = wal_dir.path("lock");
+        let guard = wal_dir.disk.try_lock(&path).unwrap();
         assert!(guard.is_some());
-        assert!(site.disk.try_lock(&path).unwrap().is_none());
+        assert!(wal_dir.disk.try_lock(&path).unwrap().is_none());
         drop(guard);
-        assert!(site.disk.try_lock(&path).unwrap().is_some());
+        assert!(wal_dir.disk.try_lock(&path).unwrap().is_some());
     }
 }
 
-/// Somebody takes the file for a leftover, and deletes or renames it: the directory stays locked, for
-/// those who only read as well.
+/// If the lock file is deleted or renamed as a supposed leftover, the directory stays locked, for readers too.
 #[test]
 fn lock_outlives_its_file() {
-    let site = Site::real();
-    let (wal, _) = site.open().unwrap();
+    let wal_dir = WalDir::real();
+    let (wal, _) = wal_dir.open().unwrap();
     for round in 0..2 {
         match round {
-            0 => fs::remove_file(site.path("lock")).unwrap(),
-            _ => fs::rename(site.path("lock"), site.path("lock.old")).unwrap(),
+            0 => fs::remove_file(wal_dir.path("lock")).unwrap(),
+            _ => fs::rename(wal_dir.path("lock"), wal_dir.path("lock.old")).unwrap(),
         }
-        assert!(site.disk.try_lock_shared(&site.path("lock")).unwrap().is_none());
-        assert!(matches!(site.open().unwrap_err(), WalError::Locked { .. }));
+        assert!(wal_dir.disk.try_lock_shared(&wal_dir.path("lock")).unwrap().is_none());
+        assert!(matches!(wal_dir.open().unwrap_err(), WalError::Locked { .. }));
     }
     drop(wal);
-    site.open().unwrap();
+    wal_dir.open().unwrap();
 }
 
-/// A crash takes what was not synced: bytes and names apart from each other.
+/// A crash loses unsynced state. File contents and directory entries are synced independently.
 #[test]
 fn crash_keeps_exactly_what_was_synced() {
     let mut rng = fastrand::Rng::with_seed(1);
@@ -139,12 +138,11 @@ fn sync_after_a_failed_sync_saves_nothing() {
     assert_eq!(disk.contents(path).as_deref(), Some(&b""[..]));
 }
 
-/// The life of a log, once through: over several segments, with replacement, compaction, a
-/// snapshot from elsewhere, and reopening after each.
+/// A full WAL lifecycle: several segments, overwritten entries, compaction and a reset to a received snapshot, with a reopen after each.
 #[test]
-fn log_comes_back_as_it_was_left() {
-    for site in Site::both() {
-        let (mut wal, found) = site.open().unwrap();
+fn wal_is_unchanged_after_reopening() {
+    for wal_dir in WalDir::both() {
+        let (mut wal, found) = wal_dir.open().unwrap();
         assert!(found.created);
         assert_eq!((found.first_index, found.last_index, found.last_term), (1, 0, 0));
         wal.append(&entries(1..=50, 1)).unwrap();
@@ -159,7 +157,7 @@ fn log_comes_back_as_it_was_left() {
         assert_eq!(contents(&wal), all);
         drop(wal);
 
-        let (mut wal, found) = site.open().unwrap();
+        let (mut wal, found) = wal_dir.open().unwrap();
         assert_eq!((found.created, found.torn_bytes, found.last_term), (false, 0, 3));
         assert_eq!(found.hard_state, hard_state);
         assert_eq!((contents(&wal), wal.bootstrap().as_ref()), (all.clone(), &b"members"[..]));
@@ -167,21 +165,21 @@ fn log_comes_back_as_it_was_left() {
             wal.append(batch).unwrap();
             wal.sync().unwrap();
         }
-        let segments = site.segments().len();
+        let segments = wal_dir.segments().len();
         wal.compact(120).unwrap();
-        assert!(site.segments().len() < segments, "no segment was deleted");
+        assert!(wal_dir.segments().len() < segments, "no segment was deleted");
         drop(wal);
 
-        let (mut wal, found) = site.open().unwrap();
+        let (mut wal, found) = wal_dir.open().unwrap();
         assert_eq!((found.first_index, found.last_index), (121, 200));
         assert_eq!(contents(&wal), entries(121..=200, 3));
         assert_eq!((wal.term(119), wal.term(120), wal.term(121)), (None, Some(3), Some(3)));
         wal.reset_to(Point { index: 1_000, term: 7 }).unwrap();
         assert_eq!((wal.first_index(), wal.last_index()), (1_001, 1_000));
-        assert_eq!(site.segments().len(), 1);
+        assert_eq!(wal_dir.segments().len(), 1);
         drop(wal);
 
-        let (mut wal, found) = site.open().unwrap();
+        let (mut wal, found) = wal_dir.open().unwrap();
         assert_eq!((found.first_index, found.last_index, found.last_term), (1_001, 1_000, 7));
         assert_eq!(found.hard_state.commit, 1_000);
         wal.append(&[entry(1_001, 7)]).unwrap();
@@ -189,33 +187,33 @@ fn log_comes_back_as_it_was_left() {
     }
 }
 
-/// A segment may hold replacements of entries whose own segments were compacted away.
+/// A segment may hold replacements for entries whose original segments were deleted by compaction.
 #[test]
-fn replacement_outlives_the_segment_of_what_it_replaced() {
-    for site in Site::both() {
-        let (mut wal, _) = site.open().unwrap();
+fn replacement_outlives_the_segment_of_the_replaced_entry() {
+    for wal_dir in WalDir::both() {
+        let (mut wal, _) = wal_dir.open().unwrap();
         wal.append(&entries(1..=20, 1)).unwrap();
         wal.append(&entries(21..=25, 1)).unwrap();
         wal.append(&entries(15..=19, 2)).unwrap();
         wal.sync().unwrap();
         wal.compact(14).unwrap();
-        assert_eq!(site.segments().len(), 1);
+        assert_eq!(wal_dir.segments().len(), 1);
         drop(wal);
-        let (mut wal, found) = site.open().unwrap();
+        let (mut wal, found) = wal_dir.open().unwrap();
         assert_eq!((found.first_index, found.last_index), (15, 19));
         assert_eq!(contents(&wal), entries(15..=19, 2));
         assert_eq!(wal.term(14), Some(1));
         wal.compact(17).unwrap();
         drop(wal);
-        assert_eq!(contents(&site.open().unwrap().0), entries(18..=19, 2));
+        assert_eq!(contents(&wal_dir.open().unwrap().0), entries(18..=19, 2));
     }
 }
 
-/// Refusals say why, and leave the log as it was.
+/// Each refusal has a specific error and leaves the WAL unchanged.
 #[test]
 fn batch_that_does_not_fit_the_log_is_refused() {
-    for site in Site::both() {
-        let (mut wal, _) = site.open().unwrap();
+    for wal_dir in WalDir::both() {
+        let (mut wal, _) = wal_dir.open().unwrap();
         wal.append(&entries(1..=10, 2)).unwrap();
         wal.sync().unwrap();
         wal.store_hard_state(HardState { term: 2, vote: 0, commit: 5 }).unwrap();
@@ -239,13 +237,13 @@ fn batch_that_does_not_fit_the_log_is_refused() {
     }
 }
 
-/// At least one entry, no more than the budget otherwise, from disk as from memory.
+/// A read returns at least one entry and otherwise stays within the budget, from disk and from memory.
 #[test]
 fn entries_stay_within_their_budget() {
-    for (site, window_bytes_max) in Site::both().into_iter().zip([1, 1 << 20]) {
+    for (wal_dir, window_bytes_max) in WalDir::both().into_iter().zip([1, 1 << 20]) {
         let options = Options { window_bytes_max, ..options() };
         let (mut wal, _) =
-            Wal::open(Arc::clone(&site.disk), &site.dir, options, identity()).unwrap();
+            Wal::open(Arc::clone(&wal_dir.disk), &wal_dir.dir, options, identity()).unwrap();
         wal.append(&entries(1..=70, 1)).unwrap();
         let budget = RECORD as u64;
         assert_eq!(wal.entries(1, 71, 0).unwrap(), entries(1..=1, 1));
@@ -265,27 +263,27 @@ fn entries_stay_within_their_budget() {
 /// A batch is never split, so one that is larger than a segment gets a larger segment.
 #[test]
 fn batch_larger_than_a_segment_is_written_whole() {
-    for site in Site::both() {
-        let (mut wal, _) = site.open().unwrap();
+    for wal_dir in WalDir::both() {
+        let (mut wal, _) = wal_dir.open().unwrap();
         let big = Entry { data: Bytes::from(vec![7; 100_000]), ..entry(1, 1) };
         wal.append(&[big.clone(), entry(2, 1)]).unwrap();
         wal.append(&[entry(3, 1)]).unwrap();
         wal.sync().unwrap();
         drop(wal);
-        let (wal, _) = site.open().unwrap();
+        let (wal, _) = wal_dir.open().unwrap();
         assert_eq!(contents(&wal), [big, entry(2, 1), entry(3, 1)]);
     }
 }
 
-/// Two logs in one directory would overwrite each other.
+/// Two WALs in one directory would overwrite each other.
 #[test]
-fn second_opener_is_refused_until_the_first_is_gone() {
-    for site in Site::both() {
-        let (wal, _) = site.open().unwrap();
-        let refused = site.open().unwrap_err();
-        assert!(matches!(&refused, WalError::Locked { dir } if *dir == site.dir), "{refused}");
+fn second_open_is_refused_until_the_first_is_closed() {
+    for wal_dir in WalDir::both() {
+        let (wal, _) = wal_dir.open().unwrap();
+        let refused = wal_dir.open().unwrap_err();
+        assert!(matches!(&refused, WalError::Locked { dir } if *dir == wal_dir.dir), "{refused}");
         assert!(refused.is_retryable());
         drop(wal);
-        site.open().unwrap();
+        wal_dir.open().unwrap();
     }
 }

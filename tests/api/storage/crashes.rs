@@ -1,8 +1,6 @@
-//! Random histories on the disk in memory against a model of what must survive.
+//! Random histories on the in-memory disk, checked against a model of what must survive.
 //!
-//! The model knows what was synced, and the entries written since, one by one. After a crash the
-//! log must be what was synced with the first so many of those applied: everything acknowledged,
-//! nothing invented, no hole. An operation that failed may or may not have taken effect.
+//! The model tracks the synced log and each entry written since. After a crash the WAL must hold the synced log with a prefix of those entries applied: everything acknowledged, nothing spurious, no gap. An operation that failed may or may not have taken effect.
 
 use proptest::prelude::*;
 use zmesh::wal::{Fault, HardState, Keep, Operation, Point};
@@ -13,7 +11,7 @@ use super::*;
 /// One step of a history.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// Append this many entries, after going back by so many.
+    /// Append `count` entries, overwriting the last `back`.
     Append {
         back: u64,
         count: u64,
@@ -31,9 +29,9 @@ pub(super) enum Step {
     Reset {
         above: u64,
     },
-    /// The process dies and another opens the log.
+    /// The process crashes and a new one opens the WAL.
     Restart,
-    /// The machine dies.
+    /// The machine loses power.
     Crash {
         keep: Keep,
         seed: u64,
@@ -69,17 +67,17 @@ impl Log {
     }
 }
 
-/// A log, its disk, and what must be true of it.
+/// A WAL, its disk, and the model of its expected state.
 pub(super) struct History {
-    pub(super) site: Site,
+    pub(super) wal_dir: WalDir,
     wal: Option<Wal>,
     synced: Log,
     unsynced: Vec<Entry>,
     hard_state: HardState,
-    /// What else may be found because the operation that leads there failed.
+    /// Other states that recovery may find, because an operation leading to them failed.
     also_logs: Vec<Log>,
     also_hard_states: Vec<HardState>,
-    /// Compactions that found no room. The log goes on without them, but they may be on the disk.
+    /// Compactions that failed for lack of space. The WAL continues without them, but they may be on disk.
     also_compactions: Vec<u64>,
     term: u64,
 }
@@ -88,7 +86,7 @@ impl History {
     pub(super) fn start() -> Self {
         let synced = Log { base: Point::default(), entries: Vec::new() };
         Self {
-            site: Site::memory(),
+            wal_dir: WalDir::memory(),
             wal: None,
             synced,
             unsynced: Vec::new(),
@@ -101,10 +99,10 @@ impl History {
     }
 
     fn memory(&self) -> &MemoryDisk {
-        self.site.memory.as_ref().unwrap()
+        self.wal_dir.memory.as_ref().unwrap()
     }
 
-    /// Every log that may be found.
+    /// Returns every log that recovery may find.
     fn possible(&self) -> Vec<Log> {
         let mut log = self.synced.clone();
         let mut possible = vec![log.clone()];
@@ -126,10 +124,10 @@ impl History {
         log
     }
 
-    /// Opens the log and checks that it is one of those that may be found.
+    /// Opens the WAL and checks that it is in one of the possible states.
     pub(super) fn open(&mut self) -> Result<(), WalError> {
         assert!(self.wal.is_none());
-        let (wal, found) = self.site.open()?;
+        let (wal, found) = self.wal_dir.open()?;
         let base = wal.compaction();
         let log = Log { base, entries: contents(&wal) };
         let possible = self.possible();
@@ -153,14 +151,14 @@ impl History {
         Ok(())
     }
 
-    /// The metadata was written, so no operation that failed before can have an effect any more.
+    /// Called after a metadata write, when earlier failed operations can no longer take effect.
     fn forget_failures(&mut self) {
         self.also_logs.clear();
         self.also_hard_states.clear();
         self.also_compactions.clear();
     }
 
-    /// Takes one step; on an error the model has taken note of what may have happened.
+    /// Executes one step. On an error, the model records the possible outcomes.
     pub(super) fn step(&mut self, step: &Step) -> Result<(), WalError> {
         if self.wal.is_none() {
             self.open()?;
@@ -191,7 +189,7 @@ impl History {
         self.wal.as_mut().unwrap()
     }
 
-    /// Everything written is synced.
+    /// Marks all written entries as synced.
     fn settle(&mut self) {
         self.synced = self.written();
         self.unsynced.clear();
@@ -200,8 +198,8 @@ impl History {
     fn append(&mut self, back: u64, count: u64) -> Result<(), WalError> {
         let written = self.written();
         let commits = self.also_hard_states.iter().map(|state| state.commit);
-        let floor = commits.fold(self.hard_state.commit.max(written.base.index), u64::max);
-        let first = (written.last().index + 1).saturating_sub(back).max(floor + 1);
+        let committed = commits.fold(self.hard_state.commit.max(written.base.index), u64::max);
+        let first = (written.last().index + 1).saturating_sub(back).max(committed + 1);
         self.term += u64::from(back > 0);
         let batch = entries(first..=first + count - 1, self.term);
         let before = self.unsynced.len();
@@ -216,10 +214,10 @@ impl History {
     fn store(&mut self, below: u64) -> Result<(), WalError> {
         let commit = self.written().last().index.saturating_sub(below);
         let (synced, stored) = (self.wal().synced_index(), self.hard_state.commit);
-        let asked = HardState { term: self.term, vote: 7, commit };
-        let stored = HardState { commit: commit.min(synced).max(stored), ..asked };
+        let requested = HardState { term: self.term, vote: 7, commit };
+        let stored = HardState { commit: commit.min(synced).max(stored), ..requested };
         self.also_hard_states.push(stored);
-        self.wal().store_hard_state(asked)?;
+        self.wal().store_hard_state(requested)?;
         // A hard state that is unchanged is not written.
         if std::mem::replace(&mut self.hard_state, stored) != stored {
             self.forget_failures();
@@ -252,7 +250,7 @@ impl History {
         self.replaced(log, hard_state, |wal| wal.reset_to(base))
     }
 
-    /// Runs an operation that leads to `log`, or leaves everything as it was.
+    /// Runs an operation that either results in `log` or changes nothing.
     fn replaced(
         &mut self,
         log: Log,
@@ -279,7 +277,7 @@ impl History {
         result
     }
 
-    /// What can be read is what was written, and nothing else is accepted after a failure.
+    /// Checks that the WAL returns exactly the entries that were written.
     pub(super) fn check(&mut self) {
         let written = self.written();
         if let Some(wal) = &mut self.wal {
@@ -288,7 +286,7 @@ impl History {
         }
     }
 
-    /// The log stays closed after a failed write or sync.
+    /// Checks that the WAL refuses all writes after a failed write or sync.
     pub(super) fn assert_poisoned(&mut self) {
         let next = entry(self.written().last().index + 1, self.term);
         if let Some(wal) = &mut self.wal {
@@ -303,7 +301,7 @@ impl History {
         }
     }
 
-    /// Ends the process, and with `Some` the machine.
+    /// Simulates a process crash, and also a power loss if `crash` is `Some`.
     pub(super) fn die(&mut self, crash: Option<(Keep, u64)>) {
         self.wal = None;
         self.memory().heal();
@@ -330,7 +328,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// As many histories as `PROPTEST_CASES` says, or as the tier says.
+/// Takes the number of histories from `PROPTEST_CASES`, or else from the test tier.
 fn config() -> ProptestConfig {
     let cases = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
     ProptestConfig {
@@ -353,7 +351,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 proptest! {
     #![proptest_config(config())]
 
-    /// No order of operations and crashes loses what was synced, or refuses to open.
+    /// No sequence of operations and crashes loses synced entries or prevents opening.
     #[test]
     fn synced_entries_survive_any_history(steps in proptest::collection::vec(step(), 1..60)) {
         let mut history = History::start();
@@ -363,8 +361,7 @@ proptest! {
         }
     }
 
-    /// The same with operations that fail: the log is closed, or was not touched, and whoever
-    /// opens it next, with or without a crash between, finds everything that was synced.
+    /// The same with failing operations: the WAL is either poisoned or unchanged, and the next open finds all synced entries, with or without a crash in between.
     #[test]
     fn synced_entries_survive_failing_disks(
         steps in proptest::collection::vec(step(), 1..80),
@@ -397,8 +394,8 @@ proptest! {
     }
 }
 
-/// Runs steps that may fail; after a failure the process dies, with `Some` the machine too.
-fn live(history: &mut History, steps: &[Step], crash: Option<(Keep, u64)>) {
+/// Runs steps that may fail. A failure crashes the process, and also the machine if `crash` is `Some`.
+fn run_steps(history: &mut History, steps: &[Step], crash: Option<(Keep, u64)>) {
     for step in steps {
         match history.step(step) {
             Ok(()) => history.check(),
@@ -408,22 +405,21 @@ fn live(history: &mut History, steps: &[Step], crash: Option<(Keep, u64)>) {
     }
 }
 
-/// A cut whose sync failed is zeros in the system's memory only. What it was to cut must not come
-/// back behind records that were written since.
+/// If the sync after truncating a torn tail fails, the zeros exist only in the page cache. The torn bytes must not reappear after records written later.
 #[test]
-fn torn_tail_stays_cut_after_a_cut_whose_sync_failed() {
+fn torn_tail_stays_truncated_after_a_failed_sync() {
     let append = |count| Step::Append { back: 0, count };
     let (seeds, mut cuts) = (scale(40, 400), 0);
     for seed in 0..seeds {
         for syncs in 0..2 {
             let mut history = History::start();
-            live(&mut history, &[append(3), Step::Sync, append(9)], None);
+            run_steps(&mut history, &[append(3), Step::Sync, append(9)], None);
             history.die(Some((Keep::Torn, seed)));
             history.memory().fail(Operation::Sync, syncs, Fault::Broken);
-            live(&mut history, &[append(1)], None);
+            run_steps(&mut history, &[append(1)], None);
             cuts += u64::from(history.wal.is_none());
             history.memory().heal();
-            live(&mut history, &[append(2)], None);
+            run_steps(&mut history, &[append(2)], None);
             history.die(Some((Keep::Torn, seed)));
             history.open().unwrap_or_else(|error| panic!("seed {seed}, {syncs} syncs: {error}"));
         }
@@ -431,20 +427,19 @@ fn torn_tail_stays_cut_after_a_cut_whose_sync_failed() {
     assert!(cuts > seeds / 4, "{cuts} failures are too few to prove anything");
 }
 
-/// A half-made segment that was deleted is back after a crash if the sync of the directory had
-/// failed; meanwhile another has its place.
+/// A deleted, partially created segment reappears after a crash if the directory sync failed, although another segment has replaced it.
 #[test]
-fn deleted_leftover_that_comes_back_is_no_part_of_the_log() {
+fn deleted_leftover_that_reappears_is_ignored() {
     let append = |count| Step::Append { back: 0, count };
     let mut history = History::start();
-    live(&mut history, &[append(10)], None);
-    // The header of the next segment is not written, but its name is.
+    run_steps(&mut history, &[append(10)], None);
+    // The next segment's directory entry is written, but its header is not.
     history.memory().fail(Operation::Write, 1, Fault::Broken);
-    live(&mut history, &[Step::Sync, append(1), append(30)], Some((Keep::All, 0)));
+    run_steps(&mut history, &[Step::Sync, append(1), append(30)], Some((Keep::All, 0)));
     history.memory().fail(Operation::SyncDir, 0, Fault::Broken);
-    live(&mut history, &[append(1)], None);
+    run_steps(&mut history, &[append(1)], None);
     assert!(history.wal.is_none(), "the deletion was not synced");
-    live(&mut history, &[Step::Reset { above: 1 }], None);
+    run_steps(&mut history, &[Step::Reset { above: 1 }], None);
     history.die(Some((Keep::Torn, 1)));
     history.open().unwrap();
 }

@@ -1,5 +1,4 @@
-//! Files that changed while nobody was looking. The log opens with everything that was synced, or
-//! refuses and names the place; a refusal changes no byte.
+//! Externally corrupted files. The WAL either opens with all synced entries, or refuses and reports the location. A refusal modifies no file.
 
 use zmesh::wal::{HardState, LogReport, OpenMode, Verdict, verify};
 
@@ -10,30 +9,29 @@ const fn offset_of(index: usize) -> usize {
     START + (index - 1) * RECORD
 }
 
-/// What a look from outside finds.
-fn look(site: &Site) -> LogReport {
-    verify(&site.disk, &site.dir).unwrap()
+/// Returns the report of the offline check.
+fn inspect(wal_dir: &WalDir) -> LogReport {
+    verify(&wal_dir.disk, &wal_dir.dir).unwrap()
 }
 
-/// Opens, expects a refusal, and checks that it left every file alone, as does a look from outside,
-/// which finds that something is wrong, too.
-fn refusal(site: &Site) -> WalError {
-    let before = site.image();
-    assert!(!look(site).is_sound(), "{:?}", look(site));
-    let error = match site.open() {
+/// Expects opening to fail and the offline check to report damage, both without modifying any file.
+fn refusal(wal_dir: &WalDir) -> WalError {
+    let before = wal_dir.image();
+    assert!(!inspect(wal_dir).is_sound(), "{:?}", inspect(wal_dir));
+    let error = match wal_dir.open() {
         Ok((wal, found)) => panic!("opened with {found:?} and {} entries", contents(&wal).len()),
         Err(error) => error,
     };
-    assert!(site.image() == before, "a refusal changed the directory: {error}");
+    assert!(wal_dir.image() == before, "a refusal changed the directory: {error}");
     error
 }
 
 /// Expects corruption of `file` at `offset`.
-fn assert_corrupt(site: &Site, file: &Path, offset: usize, case: &str) {
-    match refusal(site) {
+fn assert_corrupt(wal_dir: &WalDir, file: &Path, offset: usize, case: &str) {
+    match refusal(wal_dir) {
         WalError::Corrupt { file: found, offset: at, reason } => {
             assert_eq!((found.as_path(), at), (file, offset as u64), "{case}: {reason}");
-            let report = look(site);
+            let report = inspect(wal_dir);
             let verdict = Verdict::Damaged { offset: at, reason };
             let found = report.files.iter().any(|it| it.file == file && it.verdict == verdict);
             assert!(found, "{case}: {report:?}");
@@ -42,41 +40,40 @@ fn assert_corrupt(site: &Site, file: &Path, offset: usize, case: &str) {
     }
 }
 
-/// Segments have their full size before they are used, so a shorter one was cut by somebody.
+/// Segments are preallocated to their full size, so a shorter one was truncated externally.
 #[test]
-fn segment_cut_at_any_byte_is_refused() {
-    for site in Site::both() {
-        site.filled(10);
-        let image = site.image();
-        let file = site.segments().remove(0);
+fn segment_truncated_at_any_byte_is_refused() {
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(10);
+        let image = wal_dir.image();
+        let file = wal_dir.segments().remove(0);
         for length in offset_of(8)..offset_of(11) {
-            site.damage(&file, |bytes| bytes.truncate(length));
-            assert_corrupt(&site, &file, length, "cut");
-            site.restore(&image);
+            wal_dir.damage(&file, |bytes| bytes.truncate(length));
+            assert_corrupt(&wal_dir, &file, length, "truncated");
+            wal_dir.restore(&image);
         }
-        site.damage(&file, |bytes| bytes.truncate(bytes.len() - 1));
-        assert!(matches!(refusal(&site), WalError::Corrupt { .. }), "only zeros were cut");
-        site.damage(&file, |bytes| bytes.truncate(START / 2));
-        assert_corrupt(&site, &file, 0, "header cut");
+        wal_dir.damage(&file, |bytes| bytes.truncate(bytes.len() - 1));
+        assert!(matches!(refusal(&wal_dir), WalError::Corrupt { .. }), "only zeros were truncated");
+        wal_dir.damage(&file, |bytes| bytes.truncate(START / 2));
+        assert_corrupt(&wal_dir, &file, 0, "header truncated");
     }
 }
 
-/// What a torn write leaves: everything from some byte on was never written. The log opens with
-/// the records that are whole, and goes on from there.
+/// A torn write leaves everything after some byte unwritten. The WAL opens with the complete records and continues from there.
 #[test]
-fn write_that_stopped_at_any_byte_is_cut() {
-    for site in Site::both() {
-        let all = site.filled(10);
-        let image = site.image();
-        let file = site.segments().remove(0);
+fn write_torn_at_any_byte_is_truncated() {
+    for wal_dir in WalDir::both() {
+        let all = wal_dir.filled(10);
+        let image = wal_dir.image();
+        let file = wal_dir.segments().remove(0);
         // Each round costs a dozen syncs on the real disk.
-        let step = if site.memory.is_some() { 1 } else { 7 };
+        let step = if wal_dir.memory.is_some() { 1 } else { 7 };
         for length in (offset_of(8)..offset_of(11)).step_by(step) {
-            site.damage(&file, |bytes| bytes[length..].fill(0));
-            let before = site.image();
-            let report = look(&site);
-            assert!(report.is_sound() && site.image() == before, "{report:?}");
-            let (mut wal, found) = site.open().unwrap();
+            wal_dir.damage(&file, |bytes| bytes[length..].fill(0));
+            let before = wal_dir.image();
+            let report = inspect(&wal_dir);
+            assert!(report.is_sound() && wal_dir.image() == before, "{report:?}");
+            let (mut wal, found) = wal_dir.open().unwrap();
             let harmless = |it: &Verdict| matches!(it, Verdict::Harmless { .. });
             let torn = report.files.iter().any(|file| harmless(&file.verdict));
             assert_eq!((report.last.index, torn), (found.last_index, found.torn_bytes > 0));
@@ -85,19 +82,19 @@ fn write_that_stopped_at_any_byte_is_cut() {
             assert_eq!(contents(&wal), all[..whole], "stopped at {length}");
             let torn = length.saturating_sub(offset_of(whole + 1));
             assert!(found.torn_bytes <= torn as u64, "stopped at {length}: {found:?}");
-            assert!(site.read(&file)[offset_of(whole + 1)..].iter().all(|byte| *byte == 0));
+            assert!(wal_dir.read(&file)[offset_of(whole + 1)..].iter().all(|byte| *byte == 0));
             wal.append(&[entry(whole as u64 + 1, 1)]).unwrap();
             wal.sync().unwrap();
             drop(wal);
-            assert_eq!(site.open().unwrap().1.last_index, whole as u64 + 1);
-            site.restore(&image);
+            assert_eq!(wal_dir.open().unwrap().1.last_index, whole as u64 + 1);
+            wal_dir.restore(&image);
         }
     }
 }
 
-/// Makes the metadata forget how far the log was synced, and no more than that.
-fn forget_tail(site: &Site) {
-    site.damage(&site.path("meta"), |bytes| {
+/// Resets the synced tail position in the metadata, and changes nothing else.
+fn forget_tail(wal_dir: &WalDir) {
+    wal_dir.damage(&wal_dir.path("meta"), |bytes| {
         for slot in [0, 69_632] {
             let slot = &mut bytes[slot..];
             let length = usize::from(slot[12]);
@@ -108,91 +105,90 @@ fn forget_tail(site: &Site) {
     });
 }
 
-/// A log of ten records is refused without the last ones, whole records or not.
-fn assert_needs_its_end(site: &Site) {
-    let image = site.image();
-    let file = site.segments().remove(0);
+/// Checks that a WAL of ten records is refused if its end is zeroed, at a record boundary or not.
+fn assert_lost_tail_is_refused(wal_dir: &WalDir) {
+    let image = wal_dir.image();
+    let file = wal_dir.segments().remove(0);
     for length in [offset_of(8), offset_of(9) + 1, offset_of(10), offset_of(10) + 50] {
-        site.damage(&file, |bytes| bytes[length..].fill(0));
+        wal_dir.damage(&file, |bytes| bytes[length..].fill(0));
         let record = START + (length - START) / RECORD * RECORD;
-        assert_corrupt(site, &file, record, "zeroed");
-        site.restore(&image);
+        assert_corrupt(wal_dir, &file, record, "zeroed");
+        wal_dir.restore(&image);
     }
 }
 
-/// The same below the stored commit: what is gone was acknowledged. The commit alone shows it.
+/// A lost tail below the stored commit index was acknowledged. The commit index is enough to detect it.
 #[test]
 fn log_that_ends_below_its_commit_is_refused() {
-    for site in Site::both() {
-        site.filled(10);
-        let (mut wal, _) = site.open().unwrap();
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(10);
+        let (mut wal, _) = wal_dir.open().unwrap();
         wal.store_hard_state(HardState { term: 1, vote: 0, commit: 10 }).unwrap();
         drop(wal);
-        forget_tail(&site);
-        assert_needs_its_end(&site);
+        forget_tail(&wal_dir);
+        assert_lost_tail_is_refused(&wal_dir);
     }
 }
 
-/// The same below the end that the metadata remembers, whole records or not, committed or not.
+/// A lost tail below the synced position in the metadata is refused, whether committed or not.
 #[test]
 fn log_that_ends_below_its_synced_tail_is_refused() {
-    for site in Site::both() {
-        site.filled(10);
-        drop(site.open().unwrap());
-        assert_needs_its_end(&site);
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(10);
+        drop(wal_dir.open().unwrap());
+        assert_lost_tail_is_refused(&wal_dir);
     }
 }
 
-/// Every bit of a record with others after it, header, data and padding, is covered.
+/// The checksum covers every bit of a record in the middle: header, data and padding.
 #[test]
 fn every_flipped_bit_of_a_middle_record_is_refused() {
-    for site in Site::both() {
-        site.filled(10);
-        let image = site.image();
-        let file = site.segments().remove(0);
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(10);
+        let image = wal_dir.image();
+        let file = wal_dir.segments().remove(0);
         for bit in offset_of(5) * 8..offset_of(6) * 8 {
-            site.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-            assert_corrupt(&site, &file, offset_of(5), &format!("bit {bit}"));
-            site.restore(&image);
+            wal_dir.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+            assert_corrupt(&wal_dir, &file, offset_of(5), &format!("bit {bit}"));
+            wal_dir.restore(&image);
         }
     }
 }
 
-/// A complete last record that changed is not torn: cutting it would lose what was acknowledged.
-/// Only a flip that makes its end look unwritten could pass for a torn write.
+/// A complete but modified last record is not torn: truncating it would lose an acknowledged entry. Only a flip that makes its end inspect unwritten could be mistaken for a torn write.
 #[test]
 fn every_flipped_bit_of_the_last_record_is_refused() {
-    let site = Site::memory();
-    site.filled(10);
-    let image = site.image();
-    let file = site.segments().remove(0);
+    let wal_dir = WalDir::memory();
+    wal_dir.filled(10);
+    let image = wal_dir.image();
+    let file = wal_dir.segments().remove(0);
     for bit in offset_of(10) * 8..offset_of(11) * 8 {
-        site.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-        assert_corrupt(&site, &file, offset_of(10), &format!("bit {bit}"));
-        site.restore(&image);
+        wal_dir.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        assert_corrupt(&wal_dir, &file, offset_of(10), &format!("bit {bit}"));
+        wal_dir.restore(&image);
     }
 }
 
-/// The header is what everything else is believed by.
+/// Validation of the rest of the segment depends on its header.
 #[test]
 fn every_flipped_bit_of_a_segment_header_is_refused() {
-    let site = Site::memory();
-    site.filled(3);
-    let image = site.image();
-    let file = site.segments().remove(0);
+    let wal_dir = WalDir::memory();
+    wal_dir.filled(3);
+    let image = wal_dir.image();
+    let file = wal_dir.segments().remove(0);
     for bit in 0..START * 8 {
-        site.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-        assert_corrupt(&site, &file, 0, &format!("bit {bit}"));
-        site.restore(&image);
+        wal_dir.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        assert_corrupt(&wal_dir, &file, 0, &format!("bit {bit}"));
+        wal_dir.restore(&image);
     }
 }
 
-/// A lost block: with records after it, in a sealed segment, and below the remembered tail.
+/// Zeroes a block before later records, in the unsynced tail, and below the recorded synced tail.
 #[test]
 fn zeroed_block_is_refused_unless_it_may_be_an_unsynced_tail() {
-    for site in Site::both() {
+    for wal_dir in WalDir::both() {
         let big = Options { segment_bytes: 65_536, ..options() };
-        let open = || Wal::open(Arc::clone(&site.disk), &site.dir, big, identity());
+        let open = || Wal::open(Arc::clone(&wal_dir.disk), &wal_dir.dir, big, identity());
         let (mut wal, _) = open().unwrap();
         let all = entries(1..=300, 1);
         for batch in all.chunks(10) {
@@ -200,54 +196,54 @@ fn zeroed_block_is_refused_unless_it_may_be_an_unsynced_tail() {
             wal.sync().unwrap();
         }
         drop(wal);
-        let image = site.image();
-        let file = site.segments().remove(0);
+        let image = wal_dir.image();
+        let file = wal_dir.segments().remove(0);
         let before = (8_192 - START) / RECORD;
-        site.damage(&file, |bytes| bytes[8_192..12_288].fill(0));
-        assert_corrupt(&site, &file, offset_of(before + 1), "middle");
-        site.restore(&image);
+        wal_dir.damage(&file, |bytes| bytes[8_192..12_288].fill(0));
+        assert_corrupt(&wal_dir, &file, offset_of(before + 1), "middle");
+        wal_dir.restore(&image);
 
         let tail = offset_of(301) / 4_096 * 4_096;
-        site.damage(&file, |bytes| bytes[tail..tail + 4_096].fill(0));
+        wal_dir.damage(&file, |bytes| bytes[tail..tail + 4_096].fill(0));
         let (wal, _) = open().unwrap();
         assert_eq!(contents(&wal), all[..(tail - START) / RECORD]);
         drop(wal);
-        site.restore(&image);
+        wal_dir.restore(&image);
 
-        // Opening and closing remembers how far the log was synced.
+        // Opening and closing records the synced tail position.
         drop(open().unwrap());
-        site.damage(&file, |bytes| bytes[tail..tail + 4_096].fill(0));
-        assert_corrupt(&site, &file, offset_of((tail - START) / RECORD + 1), "synced tail");
+        wal_dir.damage(&file, |bytes| bytes[tail..tail + 4_096].fill(0));
+        assert_corrupt(&wal_dir, &file, offset_of((tail - START) / RECORD + 1), "synced tail");
     }
 }
 
-/// The end of a sealed segment is known to the next one.
+/// The next segment records where a sealed segment ends.
 #[test]
 fn sealed_segment_that_lost_its_end_is_refused() {
-    for site in Site::both() {
-        site.filled(50);
-        let image = site.image();
-        let files = site.segments();
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(50);
+        let image = wal_dir.image();
+        let files = wal_dir.segments();
         assert_eq!(files.len(), 3);
-        site.damage(&files[1], |bytes| bytes[offset_of(20)..].fill(0));
-        assert_corrupt(&site, &files[1], offset_of(20), "lost its last record");
-        site.restore(&image);
-        site.damage(&files[1], |bytes| bytes[offset_of(20) + 40..].fill(0));
-        assert_corrupt(&site, &files[1], offset_of(20), "lost half of its last record");
+        wal_dir.damage(&files[1], |bytes| bytes[offset_of(20)..].fill(0));
+        assert_corrupt(&wal_dir, &files[1], offset_of(20), "lost its last record");
+        wal_dir.restore(&image);
+        wal_dir.damage(&files[1], |bytes| bytes[offset_of(20) + 40..].fill(0));
+        assert_corrupt(&wal_dir, &files[1], offset_of(20), "lost half of its last record");
     }
 }
 
-/// All of it is told, since somebody has to decide what can be saved; opening stops at the first.
+/// Opening stops at the first corruption, but an operator needs all of them to decide what can be saved.
 #[test]
-fn look_from_outside_finds_every_damage() {
-    for site in Site::both() {
-        site.filled(50);
-        let files = site.segments();
+fn offline_check_finds_all_corruption() {
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(50);
+        let files = wal_dir.segments();
         for file in &files[..2] {
-            site.damage(file, |bytes| bytes[offset_of(5) + 40] ^= 1);
+            wal_dir.damage(file, |bytes| bytes[offset_of(5) + 40] ^= 1);
         }
-        site.damage(&files[2], |bytes| bytes[offset_of(3) + 40] ^= 1);
-        let report = look(&site);
+        wal_dir.damage(&files[2], |bytes| bytes[offset_of(3) + 40] ^= 1);
+        let report = inspect(&wal_dir);
         let damaged = report.files.iter().filter_map(|file| match file.verdict {
             Verdict::Damaged { offset, .. } => Some((&file.file, offset)),
             _ => None,
@@ -258,67 +254,67 @@ fn look_from_outside_finds_every_damage() {
     }
 }
 
-/// Also the last one: the metadata knows how many there are.
+/// This includes the last segment, since the metadata records the segment count.
 #[test]
-fn missing_segment_is_named() {
-    for site in Site::both() {
-        site.filled(50);
-        let image = site.image();
-        for (number, file) in site.segments().iter().enumerate() {
-            site.disk.remove(file).unwrap();
-            match refusal(&site) {
+fn missing_segment_is_reported() {
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(50);
+        let image = wal_dir.image();
+        for (number, file) in wal_dir.segments().iter().enumerate() {
+            wal_dir.disk.remove(file).unwrap();
+            match refusal(&wal_dir) {
                 WalError::MissingSegment { file } => {
-                    assert_eq!(file, site.path(&format!("{:010}-*.wal", number + 1)));
+                    assert_eq!(file, wal_dir.path(&format!("{:010}-*.wal", number + 1)));
                 }
                 other => panic!("{other}"),
             }
-            site.restore(&image);
+            wal_dir.restore(&image);
         }
     }
 }
 
-/// A copy beside the original, and an original under another name.
+/// Tests a copy next to the original, and an original under another name.
 #[test]
-fn copied_and_renamed_segments_are_told_apart() {
-    for site in Site::both() {
-        site.filled(50);
-        let image = site.image();
-        let files = site.segments();
+fn copied_and_renamed_segments_are_distinguished() {
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(50);
+        let image = wal_dir.image();
+        let files = wal_dir.segments();
         for name in [
             "0000000002-00000000000000000022.wal",
             "0000000004-00000000000000000051.wal",
             "copy.wal",
         ] {
-            let copy = site.path(name);
-            site.disk.open(&copy, OpenMode::CreateNew).unwrap();
-            site.write(&copy, &site.read(&files[1]));
-            match refusal(&site) {
+            let copy = wal_dir.path(name);
+            wal_dir.disk.open(&copy, OpenMode::CreateNew).unwrap();
+            wal_dir.write(&copy, &wal_dir.read(&files[1]));
+            match refusal(&wal_dir) {
                 WalError::DuplicateSegment { file, other } => {
                     assert_eq!((&file, &other), (&copy, &files[1]));
                 }
                 other => panic!("{name}: {other}"),
             }
-            site.restore(&image);
+            wal_dir.restore(&image);
 
-            site.disk.rename(&files[1], &copy).unwrap();
-            match refusal(&site) {
+            wal_dir.disk.rename(&files[1], &copy).unwrap();
+            match refusal(&wal_dir) {
                 WalError::MisnamedSegment { file, found } => {
-                    assert_eq!((&file, site.path(&found)), (&copy, files[1].clone()));
+                    assert_eq!((&file, wal_dir.path(&found)), (&copy, files[1].clone()));
                 }
                 other => panic!("{name}: {other}"),
             }
-            site.restore(&image);
+            wal_dir.restore(&image);
         }
-        site.write(&files[1], &site.read(&files[0]));
-        assert!(matches!(refusal(&site), WalError::DuplicateSegment { .. }), "copied over");
+        wal_dir.write(&files[1], &wal_dir.read(&files[0]));
+        assert!(matches!(refusal(&wal_dir), WalError::DuplicateSegment { .. }), "copied over");
     }
 }
 
-/// A segment or a whole directory of another replica, even one of the same node and cluster.
+/// Tests a segment and a whole directory of another replica, even of the same node and cluster.
 #[test]
 fn foreign_files_are_refused() {
-    for (site, other) in Site::both().into_iter().zip(Site::both()) {
-        site.filled(50);
+    for (wal_dir, other) in WalDir::both().into_iter().zip(WalDir::both()) {
+        wal_dir.filled(50);
         let theirs = Identity { raft_id: 12, ..identity() };
         let (mut wal, _) =
             Wal::open(Arc::clone(&other.disk), &other.dir, options(), theirs.clone()).unwrap();
@@ -327,10 +323,10 @@ fn foreign_files_are_refused() {
         }
         wal.sync().unwrap();
         drop(wal);
-        let file = site.segments().remove(1);
+        let file = wal_dir.segments().remove(1);
         let name = file.file_name().unwrap().to_str().unwrap();
-        site.write(&file, &other.read(&other.path(name)));
-        match refusal(&site) {
+        wal_dir.write(&file, &other.read(&other.path(name)));
+        match refusal(&wal_dir) {
             WalError::Foreign { file: at, found, .. } => {
                 assert_eq!((at, found.contains("replica c of")), (file, true), "{found}");
             }
@@ -342,67 +338,65 @@ fn foreign_files_are_refused() {
     }
 }
 
-/// A log without its term and vote must not vote again.
+/// A replica that lost its term and vote must not vote again.
 #[test]
 fn log_without_metadata_is_refused() {
-    for site in Site::both() {
-        site.filled(5);
-        let meta = site.path("meta");
-        let image = site.image();
-        site.disk.remove(&meta).unwrap();
-        assert_corrupt(&site, &meta, 0, "missing");
-        site.restore(&image);
-        site.write(&meta, b"");
-        assert_corrupt(&site, &meta, 0, "empty");
-        site.damage(&meta, |bytes| bytes.resize(139_264, 0));
-        assert_corrupt(&site, &meta, 0, "zeroed");
-        site.restore(&image);
-        site.damage(&meta, |bytes| bytes.iter_mut().for_each(|byte| *byte ^= 0x55));
-        assert_corrupt(&site, &meta, 0, "both slots bad");
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(5);
+        let meta = wal_dir.path("meta");
+        let image = wal_dir.image();
+        wal_dir.disk.remove(&meta).unwrap();
+        assert_corrupt(&wal_dir, &meta, 0, "missing");
+        wal_dir.restore(&image);
+        wal_dir.write(&meta, b"");
+        assert_corrupt(&wal_dir, &meta, 0, "empty");
+        wal_dir.damage(&meta, |bytes| bytes.resize(139_264, 0));
+        assert_corrupt(&wal_dir, &meta, 0, "zeroed");
+        wal_dir.restore(&image);
+        wal_dir.damage(&meta, |bytes| bytes.iter_mut().for_each(|byte| *byte ^= 0x55));
+        assert_corrupt(&wal_dir, &meta, 0, "both slots bad");
     }
 }
 
-/// One bad slot is what a torn store leaves; the other slot is the last acknowledged one then.
-/// The bad slot is written again at once, so that the next torn store finds a good one.
+/// A torn metadata write leaves one bad slot, and the other slot holds the last acknowledged state. The bad slot is rewritten immediately, so that the next torn write leaves a good one.
 #[test]
 fn one_bad_metadata_slot_is_survived_and_healed() {
-    for site in Site::both() {
-        site.filled(5);
-        let (mut wal, _) = site.open().unwrap();
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(5);
+        let (mut wal, _) = wal_dir.open().unwrap();
         wal.store_hard_state(HardState { term: 4, vote: 11, commit: 3 }).unwrap();
         wal.store_hard_state(HardState { term: 5, vote: 12, commit: 4 }).unwrap();
         drop(wal);
-        let meta = site.path("meta");
-        let bytes = site.read(&meta);
+        let meta = wal_dir.path("meta");
+        let bytes = wal_dir.read(&meta);
         let generation = |slot: usize| bytes[slot + 24];
         let slots = [0, 69_632];
         let newer = if generation(slots[0]) > generation(slots[1]) { 0 } else { 1 };
         for (slot, terms) in [(slots[newer], [4, 4]), (slots[1 - newer], [5, 5])] {
-            site.write(&meta, &bytes);
-            site.damage(&meta, |bytes| bytes[slot + 60] ^= 1);
+            wal_dir.write(&meta, &bytes);
+            wal_dir.damage(&meta, |bytes| bytes[slot + 60] ^= 1);
             for term in terms {
-                assert_eq!(site.open().unwrap().1.hard_state.term, term);
+                assert_eq!(wal_dir.open().unwrap().1.hard_state.term, term);
                 let other = slots[0] + slots[1] - slot;
-                site.damage(&meta, |bytes| bytes[other + 60] ^= 1);
+                wal_dir.damage(&meta, |bytes| bytes[other + 60] ^= 1);
             }
         }
     }
 }
 
-/// Rot of the newer slot cannot be told from a torn store by the slot; the log can tell when it
-/// goes on in a segment that the older slot does not know.
+/// Bit rot in the newer slot looks like a torn write. It is detectable only if the WAL continues in a segment that the older slot does not list.
 #[test]
 fn metadata_older_than_the_log_is_refused() {
-    let site = Site::memory();
-    site.filled(21);
-    let meta = site.path("meta");
-    let bytes = site.read(&meta);
+    let wal_dir = WalDir::memory();
+    wal_dir.filled(21);
+    let meta = wal_dir.path("meta");
+    let bytes = wal_dir.read(&meta);
     let newer = if bytes[24] > bytes[69_632 + 24] { 0 } else { 69_632 };
-    site.damage(&meta, |bytes| bytes[newer + 60] ^= 1);
-    assert_corrupt(&site, &site.segments()[1], START, "older metadata");
+    wal_dir.damage(&meta, |bytes| bytes[newer + 60] ^= 1);
+    assert_corrupt(&wal_dir, &wal_dir.segments()[1], START, "older metadata");
 }
 
-/// Puts the next version into a file and makes its checksum right again, as a newer zmesh would.
+/// Writes a format version into a file and fixes its checksum, as a newer zmesh would.
 fn set_version(
     bytes: &mut [u8],
     (at, version): (usize, u32),
@@ -414,46 +408,46 @@ fn set_version(
     bytes[crc_at..crc_at + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// A newer format is not corruption, and says what to do.
+/// A newer format is reported as such, with a next step, and not as corruption.
 #[test]
-fn newer_format_is_named() {
-    for site in Site::both() {
-        site.filled(5);
-        let image = site.image();
-        let file = site.segments().remove(0);
-        site.damage(&file, |bytes| {
+fn newer_format_is_reported() {
+    for wal_dir in WalDir::both() {
+        wal_dir.filled(5);
+        let image = wal_dir.image();
+        let file = wal_dir.segments().remove(0);
+        wal_dir.damage(&file, |bytes| {
             set_version(bytes, (40, 2), 4, |bytes| {
                 crc32c::crc32c_append(crc32c::crc32c(&bytes[..4]), &bytes[8..START])
             });
         });
-        match refusal(&site) {
+        match refusal(&wal_dir) {
             WalError::NewerFormat { file: at, found: 2, supported: 1 } => assert_eq!(at, file),
             other => panic!("{other}"),
         }
-        site.restore(&image);
-        let meta = site.path("meta");
-        site.damage(&meta, |bytes| {
+        wal_dir.restore(&image);
+        let meta = wal_dir.path("meta");
+        wal_dir.damage(&meta, |bytes| {
             let length = usize::from(bytes[12]);
             // The format of a directory is the feature level of its cluster.
             let next = zmesh::replica::FEATURE_LEVEL + 1;
             set_version(bytes, (16, next), 8, |bytes| crc32c::crc32c(&bytes[12..length]));
         });
-        match refusal(&site) {
+        match refusal(&wal_dir) {
             WalError::NewerFormat { file: at, .. } => assert_eq!(at, meta),
             other => panic!("{other}"),
         }
     }
 }
 
-/// Rot under a running log: a reader gets an error, never another entry or changed bytes.
+/// After bit rot in an open WAL, a reader gets an error, never a wrong entry or modified bytes.
 #[test]
-fn damage_is_noticed_when_an_entry_is_read() {
-    for site in Site::both() {
-        let (mut wal, _) = site.open().unwrap();
+fn corruption_is_detected_when_an_entry_is_read() {
+    for wal_dir in WalDir::both() {
+        let (mut wal, _) = wal_dir.open().unwrap();
         wal.append(&entries(1..=10, 1)).unwrap();
         wal.sync().unwrap();
-        let file = site.segments().remove(0);
-        site.damage(&file, |bytes| bytes.copy_within(offset_of(2)..offset_of(3), offset_of(4)));
+        let file = wal_dir.segments().remove(0);
+        wal_dir.damage(&file, |bytes| bytes.copy_within(offset_of(2)..offset_of(3), offset_of(4)));
         let error = wal.entries(3, 6, u64::MAX).unwrap_err();
         let at = offset_of(4) as u64;
         assert!(matches!(error, WalError::Corrupt { offset, .. } if offset == at), "{error}");

@@ -1,4 +1,4 @@
-//! Every system call fails once, at every place of a history that does everything.
+//! Every system call fails once, at every point of a history that covers all operations.
 
 use zmesh::wal::{Fault, HardState, Keep, Operation};
 use zmesh_testkit::scale;
@@ -6,7 +6,7 @@ use zmesh_testkit::scale;
 use super::crashes::{History, Step};
 use super::*;
 
-/// Reads are left out: `History` reads on its own after every step.
+/// Reads are excluded, because `History` itself reads after every step.
 const OPERATIONS: [Operation; 6] = [
     Operation::Write,
     Operation::Sync,
@@ -35,20 +35,20 @@ fn steps() -> Vec<Step> {
     steps
 }
 
-/// Runs the history with one fault; says whether the fault struck.
+/// Runs the history with one injected fault and returns whether the fault was triggered.
 fn run(operation: Operation, before: u64, fault: Fault, crash: Option<(Keep, u64)>) -> bool {
     let case = format!("{operation:?} after {before} more: {fault:?}, then {crash:?}");
     let mut history = History::start();
-    history.site.memory.as_ref().unwrap().fail(operation, before, fault);
-    let mut struck = false;
+    history.wal_dir.memory.as_ref().unwrap().fail(operation, before, fault);
+    let mut triggered = false;
     for step in steps() {
         match history.step(&step) {
             Ok(()) => history.check(),
             Err(error) => {
-                assert!(!struck, "{case}: a second failure: {error}");
-                struck = true;
+                assert!(!triggered, "{case}: a second failure: {error}");
+                triggered = true;
                 match error {
-                    // Refused as a whole; there is room again, so the next step succeeds.
+                    // Refused atomically. Space is available again, so the next step succeeds.
                     WalError::NoSpace { .. } => {
                         assert_eq!(fault, Fault::Full, "{case}");
                         history.check();
@@ -63,16 +63,16 @@ fn run(operation: Operation, before: u64, fault: Fault, crash: Option<(Keep, u64
             }
         }
     }
-    // Some failures are made up for.
-    struck |= history.site.memory.as_ref().unwrap().count(operation) > before;
+    // The WAL recovers from some faults without returning an error.
+    triggered |= history.wal_dir.memory.as_ref().unwrap().count(operation) > before;
     history.die(Some((Keep::Nothing, 0)));
     history.open().unwrap_or_else(|error| panic!("{case}: at the end: {error}"));
-    struck
+    triggered
 }
 
-/// Whatever fails, and whatever dies after it, no synced entry is lost and the log opens again.
+/// After any fault and any subsequent crash, no synced entry is lost and the WAL reopens.
 #[test]
-fn every_operation_may_fail_at_every_place() {
+fn every_operation_may_fail_at_every_point() {
     for operation in OPERATIONS {
         for fault in [Fault::Broken, Fault::Full] {
             let crashes =
@@ -89,13 +89,12 @@ fn every_operation_may_fail_at_every_place() {
     }
 }
 
-/// A full disk refuses entries and nothing else: term and vote are still stored, entries are still
-/// read, and when space returns the log goes on.
+/// A full disk refuses only appends: term and vote are still stored, entries are still readable, and appends resume when space is freed.
 #[test]
 fn full_disk_refuses_entries_and_keeps_voting() {
-    let site = Site::memory();
-    let memory = site.memory.as_ref().unwrap();
-    let (mut wal, _) = site.open().unwrap();
+    let wal_dir = WalDir::memory();
+    let memory = wal_dir.memory.as_ref().unwrap();
+    let (mut wal, _) = wal_dir.open().unwrap();
     memory.set_capacity(Some(144_000));
     let mut last = 0;
     let refused = loop {
@@ -115,26 +114,24 @@ fn full_disk_refuses_entries_and_keeps_voting() {
     memory.crash(&mut fastrand::Rng::with_seed(1), Keep::Nothing);
     drop(wal);
 
-    let (mut wal, found) = site.open().unwrap();
+    let (mut wal, found) = wal_dir.open().unwrap();
     assert_eq!((found.last_index, found.hard_state.term), (last, 9));
-    assert!(wal.append(&[entry(last + 1, 9)]).is_err(), "there is no more room than before");
+    assert!(wal.append(&[entry(last + 1, 9)]).is_err(), "the disk is still full");
     memory.set_capacity(None);
     assert!(wal.find_room().unwrap() && wal.has_room());
     wal.append(&[entry(last + 1, 9)]).unwrap();
     wal.sync().unwrap();
     drop(wal);
-    assert_eq!(site.open().unwrap().1.last_index, last + 1);
+    assert_eq!(wal_dir.open().unwrap().1.last_index, last + 1);
 }
 
-/// A file with holes, as a copy has, and a file system that never writes twice to one place may have no
-/// room in the middle of a segment. The batch is refused, another one can take its place, and whoever
-/// opens the log finds that one alone.
+/// A sparse file, such as a copy, or a copy-on-write file system can run out of space in the middle of a segment. The batch is refused, another one can replace it, and recovery finds only the replacement.
 #[test]
-fn write_without_room_inside_a_segment_is_refused_and_leaves_nothing() {
+fn write_out_of_space_inside_a_segment_is_refused_and_leaves_nothing() {
     for (seed, keep) in [Keep::Nothing, Keep::All, Keep::Torn, Keep::Torn].into_iter().enumerate() {
-        let site = Site::memory();
-        let memory = site.memory.as_ref().unwrap();
-        let (mut wal, _) = site.open().unwrap();
+        let wal_dir = WalDir::memory();
+        let memory = wal_dir.memory.as_ref().unwrap();
+        let (mut wal, _) = wal_dir.open().unwrap();
         wal.append(&entries(1..=3, 1)).unwrap();
         wal.sync().unwrap();
         memory.fail_all(Operation::Write, Fault::Full);
@@ -151,57 +148,56 @@ fn write_without_room_inside_a_segment_is_refused_and_leaves_nothing() {
         wal.sync().unwrap();
         drop(wal);
         memory.crash(&mut fastrand::Rng::with_seed(seed as u64), keep);
-        let (wal, found) = site.open().unwrap();
+        let (wal, found) = wal_dir.open().unwrap();
         assert_eq!(found.hard_state, vote);
         assert_eq!(contents(&wal), [entries(1..=3, 1), entries(4..=4, 2)].concat());
     }
 }
 
-/// When space is short, segments are smaller and leave free what their owner needs.
+/// When space is low, segments are smaller and leave the requested amount free.
 #[test]
-fn short_space_is_taken_in_smaller_pieces() {
-    let site = Site::memory();
-    let memory = site.memory.as_ref().unwrap();
-    let (mut wal, _) = site.open().unwrap();
-    let used: usize = site.image().values().map(Vec::len).sum();
+fn segments_are_smaller_when_space_is_low() {
+    let wal_dir = WalDir::memory();
+    let memory = wal_dir.memory.as_ref().unwrap();
+    let (mut wal, _) = wal_dir.open().unwrap();
+    let used: usize = wal_dir.image().values().map(Vec::len).sum();
     memory.set_capacity(Some(used as u64 + 3_000));
     wal.leave_free(2_000);
     wal.append(&entries(1..=20, 1)).unwrap();
     wal.append(&entries(21..=21, 1)).unwrap();
-    let last = site.read(site.segments().last().unwrap()).len();
+    let last = wal_dir.read(wal_dir.segments().last().unwrap()).len();
     assert!((400..1_000).contains(&last), "{last} bytes");
     wal.append(&entries(22..=40, 1)).unwrap_err();
     wal.leave_free(0);
     wal.append(&entries(22..=40, 1)).unwrap();
     drop(wal);
-    assert_eq!(contents(&site.open().unwrap().0), entries(1..=40, 1));
+    assert_eq!(contents(&wal_dir.open().unwrap().0), entries(1..=40, 1));
 }
 
-/// The reserve is space that an operator can free by hand; a disk without it still works.
+/// The reserve is space that an operator can free manually; the WAL also works without it.
 #[test]
 fn reserve_is_kept_and_may_be_missing() {
-    for site in Site::both() {
+    for wal_dir in WalDir::both() {
         let with_reserve = Options { reserve_bytes: 100_000, ..options() };
-        let open = || Wal::open(Arc::clone(&site.disk), &site.dir, with_reserve, identity());
+        let open = || Wal::open(Arc::clone(&wal_dir.disk), &wal_dir.dir, with_reserve, identity());
         drop(open().unwrap());
-        assert_eq!(site.read(&site.path("reserve")).len(), 100_000);
-        site.disk.remove(&site.path("reserve")).unwrap();
-        if let Some(memory) = &site.memory {
+        assert_eq!(wal_dir.read(&wal_dir.path("reserve")).len(), 100_000);
+        wal_dir.disk.remove(&wal_dir.path("reserve")).unwrap();
+        if let Some(memory) = &wal_dir.memory {
             memory.set_capacity(Some(150_000));
         }
         drop(open().unwrap());
     }
 }
 
-/// A vote whose sync failed may be read by the next process and yet not be on disk. If that process
-/// wrote over the other slot first and failed, the vote before it would be gone too.
+/// A vote whose sync failed may be visible to the next process without being on disk. If that process overwrote the other slot first and failed, the previous vote would be lost too.
 #[test]
-fn failed_store_never_costs_the_store_before_it() {
+fn failed_hard_state_write_never_loses_the_previous_one() {
     for before in 0..5 {
-        let site = Site::memory();
-        let memory = site.memory.as_ref().unwrap();
-        let (mut wal, _) = site.open().unwrap();
-        // The entries move the tail, so that half of one store and half of another do not match.
+        let wal_dir = WalDir::memory();
+        let memory = wal_dir.memory.as_ref().unwrap();
+        let (mut wal, _) = wal_dir.open().unwrap();
+        // The entries move the tail, so that halves of two different writes never form a valid slot.
         for term in [4, 5] {
             wal.append(&[entry(term - 3, term)]).unwrap();
             wal.sync().unwrap();
@@ -213,24 +209,24 @@ fn failed_store_never_costs_the_store_before_it() {
         wal.store_hard_state(HardState { term: 6, vote: 1, commit: 0 }).unwrap_err();
         drop(wal);
         memory.fail(Operation::Write, before, Fault::Broken);
-        drop(site.open());
+        drop(wal_dir.open());
         memory.heal();
         memory.crash(&mut fastrand::Rng::with_seed(1), Keep::All);
-        let term = site.open().unwrap().1.hard_state.term;
+        let term = wal_dir.open().unwrap().1.hard_state.term;
         assert!(term >= 5, "write {before}: the vote of term 5 is gone, found term {term}");
     }
 }
 
-/// A file that cannot be read is not a corrupt one, and not a new one.
+/// An unreadable file is treated as neither corrupt nor new.
 #[test]
 fn failed_read_refuses_and_changes_nothing() {
-    let site = Site::memory();
-    let all = site.filled(50);
-    let memory = site.memory.as_ref().unwrap();
+    let wal_dir = WalDir::memory();
+    let all = wal_dir.filled(50);
+    let memory = wal_dir.memory.as_ref().unwrap();
     for before in 0..12 {
-        let image = site.image();
+        let image = wal_dir.image();
         memory.fail(Operation::Read, before, Fault::Broken);
-        match site.open() {
+        match wal_dir.open() {
             Err(WalError::Io { .. }) => {}
             Err(other) => panic!("read {before}: {other}"),
             Ok(_) => {
@@ -239,18 +235,18 @@ fn failed_read_refuses_and_changes_nothing() {
                 break;
             }
         }
-        // The last read comes after all checks, when bytes are written again as they were.
-        assert!(before >= 8 || site.image() == image, "read {before} changed the directory");
+        // The last read follows all checks, when bytes are rewritten unchanged.
+        assert!(before >= 8 || wal_dir.image() == image, "read {before} changed the directory");
     }
-    assert_eq!(contents(&site.open().unwrap().0), all);
+    assert_eq!(contents(&wal_dir.open().unwrap().0), all);
 }
 
-/// A failed sync is never tried again: the second would succeed without having written anything.
+/// A failed sync is never retried: the retry would succeed without having written anything.
 #[test]
 fn failed_sync_is_final() {
-    let site = Site::memory();
-    let memory = site.memory.as_ref().unwrap();
-    let (mut wal, _) = site.open().unwrap();
+    let wal_dir = WalDir::memory();
+    let memory = wal_dir.memory.as_ref().unwrap();
+    let (mut wal, _) = wal_dir.open().unwrap();
     wal.append(&[entry(1, 1)]).unwrap();
     wal.sync().unwrap();
     wal.append(&[entry(2, 1)]).unwrap();
@@ -258,15 +254,14 @@ fn failed_sync_is_final() {
     assert!(matches!(wal.sync().unwrap_err(), WalError::Poisoned { .. }));
     let syncs = memory.count(Operation::Sync);
     assert!(matches!(wal.sync().unwrap_err(), WalError::Poisoned { .. }));
-    assert_eq!(memory.count(Operation::Sync), syncs, "the sync was tried again");
+    assert_eq!(memory.count(Operation::Sync), syncs, "the sync was retried");
     assert_eq!(wal.synced_index(), 1);
     drop(wal);
 
-    // The next process still sees the entry in the system's memory, and must not take it for
-    // durable before it was written and synced once more.
-    let (wal, found) = site.open().unwrap();
+    // The next process still sees the entry in the page cache, and must not treat it as durable until it has rewritten and synced it.
+    let (wal, found) = wal_dir.open().unwrap();
     assert_eq!((found.last_index, wal.synced_index()), (2, 2));
     drop(wal);
     memory.crash(&mut fastrand::Rng::with_seed(1), Keep::Nothing);
-    assert_eq!(site.open().unwrap().1.last_index, 2);
+    assert_eq!(wal_dir.open().unwrap().1.last_index, 2);
 }

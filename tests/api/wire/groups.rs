@@ -1,4 +1,4 @@
-//! The tables of groups of consumers in `docs/internals/wire-store.md`.
+//! The consumer group tables in `docs/internals/wire-store.md`.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use zmesh::log::groups::{
 
 use super::{hex, table};
 
-/// The table of groups, row by row: commands, queries and responses of consumers.
+/// Checks each row of the consumer group table: commands, queries and responses.
 #[test]
-fn table_of_groups_has_the_bytes_of_the_code() {
+fn table_of_consumer_groups_has_the_bytes_of_the_code() {
     let (options, offsets) = (GroupOptions::default(), vec![3]);
     let (g, member, from, max) = (|| "g".to_owned(), 7, 3, 16);
     let settle = |verdict| {

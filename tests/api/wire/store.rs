@@ -1,4 +1,4 @@
-//! The bytes of the key-value store, as the document has them.
+//! The wire format of the key-value store, checked against its documentation.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! The protocols over plain TCP, as `docs/reference/tcp.md` has them.
+//! The plain TCP protocols, checked against `docs/reference/tcp.md`.
 
 use bytes::{Bytes, BytesMut};
 use zmesh::log::Record;
 use zmesh::tcp::{Decode, Decoded, kv, log};
 
 const DOCUMENT: &str = include_str!("../../../docs/reference/tcp.md");
-/// Vectors of the document, all of which are checked below.
+/// Number of test vectors in the document, all of which are checked below.
 const VECTORS: usize = 18;
 
 fn vector(name: &str) -> Bytes {
@@ -27,7 +27,7 @@ fn every_vector_is_checked() {
 }
 
 #[test]
-fn commands_of_both_lengths_are_those_of_the_document() {
+fn commands_of_both_lengths_match_the_document() {
     let key = Bytes::from_static(b"colour");
     for (name, request) in [
         ("kv-get", kv::Request::Get { key: key.clone() }),
@@ -51,7 +51,7 @@ fn commands_of_both_lengths_are_those_of_the_document() {
 }
 
 #[test]
-fn packets_are_those_of_the_document() {
+fn packets_match_the_document() {
     let record = Record::with_key("k", "v");
     for (name, request) in [
         ("log-append", log::Request::Append(record.clone())),
