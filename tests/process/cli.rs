@@ -1,4 +1,4 @@
-//! The command line, verbatim: what a person or a script sees, and the exit code it decides by.
+//! The command line: its exact output and the exit codes that scripts rely on.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -26,10 +26,10 @@ mod tcp;
 #[cfg(target_os = "linux")]
 mod terminal;
 
-/// No command of these tests takes nearly as long, whatever else the machine does.
-const END_MAX: Duration = Duration::from_secs(120);
+/// Time limit for a command, far above what any needs even on a busy machine.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What one run of `zmesh` did.
+/// The result of one run of `zmesh`.
 #[derive(Debug, PartialEq)]
 struct Run {
     exit: i32,
@@ -37,7 +37,7 @@ struct Run {
     stderr: String,
 }
 
-/// The binary, in `dir`, with nothing in its environment that it would take for settings.
+/// Returns a command for the binary in `dir`, with all `ZMESH_` variables removed.
 fn zmesh(dir: &Path) -> Command {
     without_settings(Command::new(env!("CARGO_BIN_EXE_zmesh")), dir)
 }
@@ -52,13 +52,13 @@ fn without_settings(mut command: Command, dir: &Path) -> Command {
     command
 }
 
-/// Runs it to its end, or kills it: a command that never ends must fail its test.
+/// Runs a command to completion. Kills it on timeout, so that a hang fails the test.
 fn finish(command: &mut Command) -> Run {
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let process = Pid::from_child(&child);
     let (ended, wait) = mpsc::channel::<()>();
     let guard = thread::spawn(move || {
-        if wait.recv_timeout(END_MAX) == Err(RecvTimeoutError::Timeout) {
+        if wait.recv_timeout(COMMAND_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             kill_process(process, Signal::KILL).ok();
         }
     });
@@ -66,7 +66,7 @@ fn finish(command: &mut Command) -> Run {
     drop(ended);
     guard.join().unwrap();
     Run {
-        exit: output.status.code().expect("zmesh ends by itself, not by a signal"),
+        exit: output.status.code().expect("zmesh exits without being killed by a signal"),
         stdout: String::from_utf8(output.stdout).unwrap(),
         stderr: String::from_utf8(output.stderr).unwrap(),
     }
@@ -88,7 +88,7 @@ fn usage(message: &str) -> Run {
     Run { exit: 2, stdout: String::new(), stderr: message.to_owned() }
 }
 
-/// The first screen names every command, and the exit codes scripts rely on.
+/// The top-level help lists every command and the exit codes.
 #[test]
 fn help_goes_to_stdout_and_lists_every_command() {
     let help = run(&["--help"]);
@@ -132,22 +132,22 @@ fn help_goes_to_stdout_and_lists_every_command() {
     ));
 }
 
-/// Without a command there is nothing to do, which a script must notice.
+/// A script must notice that no command was given.
 #[test]
-fn no_command_is_wrong_usage() {
+fn missing_command_is_a_usage_error() {
     let none = run(&[]);
     assert_eq!((none.exit, none.stdout.as_str()), (2, ""));
     assert!(none.stderr.contains("Usage: zmesh [OPTIONS] <COMMAND>"), "{}", none.stderr);
 }
 
-/// Every option of `serve` says its default, or it could not be chosen with open eyes.
+/// Users need to know the default of every `serve` option to choose a value.
 #[test]
 fn every_setting_of_serve_documents_its_default() {
     let help = run(&["serve", "--help"]).stdout;
     let (_, settings) = help.split_once("Node:").unwrap();
     let (settings, _) = settings.split_once("Global options:").unwrap();
     let options: Vec<_> = settings.split("\n      --").skip(1).collect();
-    // Those of the log are global.
+    // The log output options are global.
     let groups = Settings::KEYS.iter().filter(|(group, _)| *group != "log");
     let settings: usize = groups.map(|(_, keys)| keys.len()).sum();
     assert_eq!(options.len(), settings, "options of serve");
@@ -160,7 +160,7 @@ fn every_setting_of_serve_documents_its_default() {
     }
 }
 
-/// CURVE and the monotonic clock come with the vendored library; a build without it shows here.
+/// CURVE and the monotonic clock come from the vendored library; this detects a build without it.
 #[test]
 fn version_names_the_libraries() {
     let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("ZMESH_COMMIT"));
@@ -184,7 +184,7 @@ fn version_names_the_libraries() {
     assert_eq!(run(&["--version"]).stdout, format!("zmesh {version}\n"));
 }
 
-/// Mistakes of the fingers are told apart, and never reach a node.
+/// Each kind of typo gets a specific error, before any node is contacted.
 #[test]
 fn wrong_flags_and_values_are_refused() {
     for (args, message) in [
@@ -257,9 +257,9 @@ For more information, try '--help'.
     }
 }
 
-/// A list of peers is typed by hand and copied between nodes, with the mistakes that makes.
+/// Peer lists are typed by hand and copied between nodes, which causes typical mistakes.
 #[test]
-fn peer_lists_that_cannot_be_meant_are_refused() {
+fn invalid_peer_lists_are_refused() {
     for (args, message) in [
         (
             ["--peer", "tcp://b:1", "--peer", "tcp://b:1"].as_slice(),
@@ -292,9 +292,9 @@ fn peer_lists_that_cannot_be_meant_are_refused() {
     }
 }
 
-/// Timeouts that cannot work with each other would show up as peers that come and go.
+/// Incompatible timeouts would show up as flapping peers.
 #[test]
-fn settings_that_cannot_work_together_are_refused() {
+fn incompatible_settings_are_refused() {
     for (args, message) in [
         (
             ["--ping-interval", "0s"].as_slice(),
@@ -322,7 +322,7 @@ fn settings_that_cannot_work_together_are_refused() {
     }
 }
 
-/// Whatever is handed over as a configuration file: a line to look at, or a reason.
+/// Any invalid configuration file yields a line number or a reason.
 #[test]
 fn configuration_files_are_read_or_refused_with_a_reason() {
     let ok = Run {
@@ -330,7 +330,7 @@ fn configuration_files_are_read_or_refused_with_a_reason() {
         stdout: "ok: queues hold at most 2GiB (64MiB to and from each of 4096 peers)\n".to_owned(),
         stderr: String::new(),
     };
-    assert_eq!(check_file(b"", &[]), ok, "an empty file is the defaults");
+    assert_eq!(check_file(b"", &[]), ok, "an empty file gives the defaults");
     assert_eq!(check_file(b"\xef\xbb\xbf[node]\nid = \"a\"\n", &[]), ok, "byte order mark");
     let utf16 = "\u{feff}[node]\r\nid = \"a\"\r\n".encode_utf16().flat_map(u16::to_le_bytes);
     assert_eq!(check_file(&utf16.collect::<Vec<_>>(), &[]), ok, "as PowerShell saves it");
@@ -359,7 +359,7 @@ fn configuration_files_are_read_or_refused_with_a_reason() {
     );
 }
 
-/// A disk image by mistake must be refused by its length, not read.
+/// A disk image passed by mistake must be refused by its size, without being read.
 #[test]
 fn huge_configuration_file_is_refused_unread() {
     let dir = tempfile::tempdir().unwrap();
@@ -369,7 +369,7 @@ fn huge_configuration_file_is_refused_unread() {
     assert_eq!(run, usage("error: huge: exceeds the 1MiB configuration size limit\n"));
 }
 
-/// A data directory that is a file is found before anything starts.
+/// A data directory that is a file is detected before anything starts.
 #[test]
 fn data_directory_that_is_a_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -383,7 +383,7 @@ fn data_directory_that_is_a_file_is_refused() {
     }
 }
 
-/// Flag over environment over file, and each value says where it comes from.
+/// Flags override the environment, which overrides the file. Each value shows its origin.
 #[test]
 fn sources_override_each_other_and_show_their_origin() {
     let dir = tempfile::tempdir().unwrap();
@@ -425,12 +425,12 @@ fn sources_override_each_other_and_show_their_origin() {
     assert_eq!(found.collect::<Vec<_>>(), keys.collect::<Vec<_>>(), "each setting has its line");
     std::fs::write(dir.path().join("again.toml"), &printed.stdout).unwrap();
     let again = finish(zmesh(dir.path()).args(["config", "print", "--config", "again.toml"]));
-    assert_eq!(again.exit, 0, "what is printed is a configuration: {}", again.stderr);
+    assert_eq!(again.exit, 0, "the output is a valid configuration: {}", again.stderr);
 }
 
-/// A warning is no error, but it is not kept back either.
+/// A warning is printed but does not fail the check.
 #[test]
-fn doubtful_configuration_passes_with_a_warning() {
+fn questionable_configuration_passes_with_a_warning() {
     let run = check_file(b"", &["--id", "a", "--data-dir", "d", "--members", "a,b"]);
     assert_eq!((run.exit, run.stderr.as_str()), (0, ""));
     assert!(
@@ -440,9 +440,9 @@ fn doubtful_configuration_passes_with_a_warning() {
     );
 }
 
-/// With `--json` a program gets every failure in one shape, of usage and of configuration alike.
+/// With `--json`, usage and configuration errors have the same structure.
 #[test]
-fn failures_are_json_when_asked_for() {
+fn errors_are_json_with_the_json_flag() {
     for (args, message) in [
         (["status", "--json", "--nope"].as_slice(), "unexpected argument '--nope' found"),
         (
@@ -460,7 +460,7 @@ fn failures_are_json_when_asked_for() {
     }
 }
 
-/// A script in the shell's own words, with every command in it.
+/// Each shell gets a completion script that contains the commands.
 #[test]
 fn completions_exist_for_each_shell() {
     for shell in ["bash", "zsh", "fish"] {
@@ -472,9 +472,9 @@ fn completions_exist_for_each_shell() {
     }
 }
 
-/// `zmesh completions zsh | head -1` ends without a word when the reader has gone.
+/// `zmesh completions zsh | head -1` exits silently when the pipe is closed.
 #[test]
-fn reader_that_has_gone_is_no_error() {
+fn closed_pipe_is_not_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -486,7 +486,7 @@ fn reader_that_has_gone_is_no_error() {
     assert_eq!((child.wait().unwrap().code(), stderr.as_str()), (Some(0), ""));
 }
 
-/// A full disk under the output is a failure that is said.
+/// Output to a full disk is reported as a failure.
 #[test]
 #[cfg(target_os = "linux")]
 fn output_that_cannot_be_written_is_an_error() {
@@ -499,9 +499,9 @@ fn output_that_cannot_be_written_is_an_error() {
     assert_eq!(stderr, expected);
 }
 
-/// Nothing to work on is answered with the command that makes it.
+/// Without a cluster, the error names the command that starts one.
 #[test]
-fn cluster_commands_without_a_cluster_say_how_to_start_one() {
+fn cluster_commands_without_a_cluster_explain_how_to_start_one() {
     for command in [["status"].as_slice(), &["stop"], &["kill", "n1"]] {
         let run = run(&[&["cluster"], command].concat());
         assert_eq!(
@@ -517,7 +517,7 @@ fn cluster_commands_without_a_cluster_say_how_to_start_one() {
     }
 }
 
-/// A file that somebody else wrote, or a disk damaged, is not taken for a cluster.
+/// A foreign or corrupt file is not mistaken for a cluster.
 #[test]
 fn damaged_cluster_file_is_refused_and_kept() {
     let dir = tempfile::tempdir().unwrap();

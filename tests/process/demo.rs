@@ -1,4 +1,4 @@
-//! `zmesh demo`, as a person runs it: it ends well, says so in numbers, and leaves nothing behind.
+//! `zmesh demo` end to end: it succeeds, reports its numbers, and leaves nothing behind.
 
 #![cfg(target_os = "linux")]
 
@@ -9,14 +9,14 @@ use std::process::{Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// The demonstration with its temporary directory inside `dir`.
+/// Returns the demo command, with its temporary directory inside `dir`.
 fn demo(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_zmesh"));
     command.arg("demo").args(args).env("TMPDIR", dir).current_dir(dir).stdin(Stdio::null());
     command
 }
 
-/// Processes that have `dir` on their command line: the nodes of a demonstration in it.
+/// Counts the processes with `dir` on their command line, which are the demo's nodes.
 fn processes(dir: &Path) -> usize {
     let dir = dir.to_str().unwrap();
     let processes = std::fs::read_dir("/proc").unwrap().filter_map(|entry| {
@@ -32,8 +32,7 @@ fn assert_nothing_left(dir: &Path) {
     assert!(left.is_empty(), "{left:?}");
 }
 
-/// The claim of the whole project in one command: the leader dies, and nothing acknowledged is
-/// lost.
+/// The project's core guarantee in one command: the leader is killed, and no acknowledged write is lost.
 #[test]
 fn leader_dies_twice_and_no_acknowledged_write_is_lost() {
     let dir = tempfile::tempdir().unwrap();
@@ -55,9 +54,9 @@ fn leader_dies_twice_and_no_acknowledged_write_is_lost() {
     assert_nothing_left(dir.path());
 }
 
-/// Two sites lose the line between them, know it, go on, and find each other again.
+/// Two sites detect the loss of their link, keep working, and reconnect.
 #[test]
-fn sites_survive_the_loss_of_their_line() {
+fn sites_survive_the_loss_of_their_link() {
     let dir = tempfile::tempdir().unwrap();
     let output = demo(dir.path(), &["--json", "--sites"]).output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
@@ -70,7 +69,7 @@ fn sites_survive_the_loss_of_their_line() {
     assert_nothing_left(dir.path());
 }
 
-/// Ctrl-C in the middle of the load must not leave three nodes on somebody's machine.
+/// Ctrl-C during the load phase must not leave three nodes running.
 #[test]
 fn interrupted_demo_leaves_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
@@ -78,7 +77,7 @@ fn interrupted_demo_leaves_nothing_behind() {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut events = lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
-    assert!(events.any(|event| event["event"] == "load"), "the load began");
+    assert!(events.any(|event| event["event"] == "load"), "the load started");
     assert_eq!(processes(dir.path()), 3, "three nodes run");
 
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();

@@ -14,7 +14,7 @@ async fn next(changes: &mut Changes) -> Result<Change, Error> {
     tokio::time::timeout(DEADLINE, changes.next()).await.expect("a change in time")
 }
 
-/// Changes a document until it is told to stop; returns what was acknowledged, and what may have been done.
+/// Edits a document until stopped. Returns the acknowledged items and those with an unknown outcome.
 async fn edit(document: Document, who: &'static str, stop: Arc<AtomicBool>) -> [Vec<String>; 2] {
     let (mut acknowledged, mut unknown) = (Vec::new(), Vec::new());
     for number in 0.. {
@@ -36,10 +36,10 @@ async fn open(node: &Node) -> Document {
     Documents::new(node).with_timeout(DEADLINE).open("plan").await.unwrap()
 }
 
-/// The host dies while two edit. Everything that was acknowledged is there once, for both, in the same order.
+/// The leader is killed while two clients edit. Both see every acknowledged change once, in the same order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn death_of_the_host_loses_no_acknowledged_change() {
-    // On a busy machine nobody else is to take the office of the host.
+async fn leader_crash_loses_no_acknowledged_change() {
+    // A long election timeout avoids spurious leader changes on a busy machine.
     let flags = ["--log-groups", "0", "--election-timeout", "1s"];
     let mut processes = Processes::start_with(3, &flags).await;
     let client = processes.client("editors", 0).await;
@@ -65,10 +65,10 @@ async fn death_of_the_host_loses_no_acknowledged_change() {
     for (editor, who) in editors.into_iter().zip(["ada", "bob"]) {
         let [acknowledged, unknown] =
             tokio::time::timeout(DEADLINE, editor).await.unwrap().unwrap();
-        let of_it = ada.refresh().await.unwrap();
-        let of_it: Vec<String> = serde_json::from_value(of_it.value["items"].clone()).unwrap();
-        let of_it = of_it.into_iter().filter(|item| item.starts_with(who));
-        let certain: Vec<_> = of_it.filter(|item| !unknown.contains(item)).collect();
+        let own = ada.refresh().await.unwrap();
+        let own: Vec<String> = serde_json::from_value(own.value["items"].clone()).unwrap();
+        let own = own.into_iter().filter(|item| item.starts_with(who));
+        let certain: Vec<_> = own.filter(|item| !unknown.contains(item)).collect();
         assert_eq!(certain, acknowledged);
         written += acknowledged.len();
     }

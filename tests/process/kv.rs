@@ -11,10 +11,10 @@ use zmesh_testkit::waiting::DEADLINE;
 /// Short enough to wait for, and long enough for a few writes on a busy machine.
 const SHORT: Duration = Duration::from_secs(3);
 
-/// Writes go on a second after the leader has begun to hang, and so does a lock.
+/// Writes resume a second after the leader hangs, and a lock stays held.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: nine seconds at full load"]
-async fn leader_that_hangs_costs_no_lock() {
+async fn lock_survives_a_hung_leader() {
     let cluster = Processes::start(3).await;
     let client = cluster.client("client", 0).await;
     let leader = cluster.leader(&client, None).await;

@@ -1,15 +1,11 @@
-//! Is the store linearizable while its processes die and halt? Clients of three real processes keep
-//! a history of what they asked and saw, and a search finds an order that explains it, or there is
-//! none: key by key, and for transactions over several keys at once.
+//! Checks that the store is linearizable while its processes are killed and paused. Clients of three real processes record a history, and a checker searches for an order that explains it, both per key and for multi-key transactions.
 //!
 //! ```text
 //! cargo test --test process linearizable                                           two faults; six in the full tier
 //! ZMESH_TEST_FAULTS=100 ZMESH_TEST_SEED=7 cargo test --test process linearizable   longer
 //! ```
 //!
-//! A history without such an order is kept as JSON lines, one operation each, for other checkers:
-//! `client`, `key`, `action` (`{"read":VALUE}`, `{"write":VALUE}`; null is no value), `start` and `end`
-//! in nanoseconds, no `end` where the outcome is unknown.
+//! A history that is not linearizable is saved for other checkers as JSON lines, one per operation: `client`, `key`, `action` (`{"read":VALUE}` or `{"write":VALUE}`; null means absent), and `start` and `end` in nanoseconds. `end` is missing if the outcome is unknown.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,16 +23,16 @@ use zmesh_testkit::processes::Processes;
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::until;
 
-/// Clients, each a node of its own that knows another member first.
+/// Number of clients. Each is a separate node, and their seed members rotate.
 const CLIENTS: usize = 6;
-/// Few keys, so that clients get in each other's way; with more clients a key the search is slow.
+/// Few keys, so that clients contend; more clients per key would make the search slow.
 const KEYS: usize = 5;
-/// Shorter than a fail-over may take, so that some outcomes stay unknown.
+/// Shorter than a failover may take, so that some outcomes stay unknown.
 const TIMEOUT: Duration = Duration::from_millis(700);
-/// Operations that are answered between two faults, by all clients together.
+/// Completed operations between two faults, summed over all clients.
 const BETWEEN: u64 = 400;
 
-/// What all clients share.
+/// State shared by all clients.
 struct Run {
     clock: Clock,
     stop: AtomicBool,
@@ -56,7 +52,7 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_clients_see_while_processes_die_has_an_order() {
+async fn history_is_linearizable_while_processes_fail() {
     let (seed, faults) = (setting("ZMESH_TEST_SEED", 1), setting("ZMESH_TEST_FAULTS", scale(2, 6)));
     let mut cluster = Processes::start(3).await;
     let run = Arc::new(Run {
@@ -78,15 +74,15 @@ async fn what_clients_see_while_processes_die_has_an_order() {
             appender: Appender::default(),
             transactions: Vec::new(),
         };
-        clients.spawn(client.ask());
+        clients.spawn(client.work());
         nodes.push(node);
     }
     let mut rng = fastrand::Rng::with_seed(seed);
     for fault in 0..faults {
-        goes_on(&run, BETWEEN, fault).await;
-        disturb(&mut cluster, &nodes[0], fault, &mut rng, &run).await;
+        wait_for_operations(&run, BETWEEN, fault).await;
+        inject_fault(&mut cluster, &nodes[0], fault, &mut rng, &run).await;
     }
-    goes_on(&run, BETWEEN, faults).await;
+    wait_for_operations(&run, BETWEEN, faults).await;
     run.stop.store(true, Ordering::Relaxed);
     let (mut history, mut transactions) = (Vec::new(), Vec::new());
     while let Some(client) = clients.join_next().await {
@@ -94,19 +90,19 @@ async fn what_clients_see_while_processes_die_has_an_order() {
         history.extend(client.history);
         transactions.extend(client.transactions);
     }
-    judge(&history, seed);
-    judge_transactions(&transactions, seed);
+    check_history(&history, seed);
+    check_transactions(&transactions, seed);
 }
 
-/// Waits until so many more operations were answered.
-async fn goes_on(run: &Run, operations: u64, fault: u64) {
+/// Waits until `operations` more operations have completed.
+async fn wait_for_operations(run: &Run, operations: u64, fault: u64) {
     let goal = run.answered.load(Ordering::Relaxed) + operations;
     let is_reached = async || (run.answered.load(Ordering::Relaxed) >= goal).then_some(());
     until(&format!("{operations} more answers around fault {fault}"), is_reached).await;
 }
 
-/// Kills or halts a process, mostly the leader, lets clients go on, and brings it back.
-async fn disturb(
+/// Kills or pauses a process, usually the leader, lets clients continue, and then restores it.
+async fn inject_fault(
     cluster: &mut Processes,
     node: &Node,
     fault: u64,
@@ -117,17 +113,17 @@ async fn disturb(
     let victim = if rng.u8(0..4) == 0 { (leader + 1) % 3 } else { leader };
     if rng.bool() {
         cluster.kill(victim).await;
-        goes_on(run, BETWEEN, fault).await;
+        wait_for_operations(run, BETWEEN, fault).await;
         cluster.spawn(victim).await;
     } else {
         cluster.signal(victim, Signal::STOP);
-        goes_on(run, BETWEEN, fault).await;
-        // It wakes with everything it was sent, and may believe that it still leads.
+        wait_for_operations(run, BETWEEN, fault).await;
+        // The process resumes with all its queued messages and may still consider itself leader.
         cluster.signal(victim, Signal::CONT);
     }
 }
 
-/// One client, which does one operation after the other and remembers them.
+/// A client that runs operations sequentially and records them.
 struct Client {
     number: usize,
     kv: Kv,
@@ -139,7 +135,7 @@ struct Client {
 }
 
 impl Client {
-    async fn ask(mut self) -> Self {
+    async fn work(mut self) -> Self {
         while !self.run.stop.load(Ordering::Relaxed) {
             match self.rng.u8(0..4) {
                 0 => self.transact().await,
@@ -158,11 +154,11 @@ impl Client {
         let (action, outcome) = match self.rng.u8(0..10) {
             0..5 => match kv.get(name).await {
                 Ok(found) => (Action::Read(found.map(|entry| number(&entry.value))), Ok(())),
-                // What a read did not see tells nothing.
+                // A failed read carries no information.
                 Err(_) => (Action::Read(None), Err(Effect::None)),
             },
-            5..9 => (Action::Write(Some(value)), told(kv.set(name, value.to_string()).await)),
-            _ => (Action::Write(None), told(kv.clear(name).await)),
+            5..9 => (Action::Write(Some(value)), effect_of(kv.set(name, value.to_string()).await)),
+            _ => (Action::Write(None), effect_of(kv.clear(name).await)),
         };
         let end = match outcome {
             Ok(()) => Some(run.now()),
@@ -173,7 +169,7 @@ impl Client {
         self.history.push(Operation { client: self.number, key, action, start, end });
     }
 
-    /// Sees several lists at one moment, and appends to some of them.
+    /// Reads several lists atomically and appends to some of them.
     async fn transact(&mut self) {
         let (client, start) = (self.number, self.run.now());
         let element = self.run.values.fetch_add(1, Ordering::Relaxed);
@@ -198,8 +194,8 @@ impl Client {
     }
 }
 
-/// Whether a write was done, as the client is told.
-fn told<T>(result: Result<T, Error>) -> Result<(), Effect> {
+/// Reduces the result of a write to success or the effect of its error.
+fn effect_of<T>(result: Result<T, Error>) -> Result<(), Effect> {
     result.map(drop).map_err(|error| error.effect())
 }
 
@@ -207,8 +203,8 @@ fn number(value: &[u8]) -> u64 {
     std::str::from_utf8(value).unwrap().parse().unwrap()
 }
 
-/// Every key must have an order. The history is kept if one has none.
-fn judge(history: &[Operation], seed: u64) {
+/// Checks that each key is linearizable, and saves the history if one is not.
+fn check_history(history: &[Operation], seed: u64) {
     let unknown = history.iter().filter(|operation| operation.end.is_none()).count();
     for key in 0..KEYS {
         let own = history.iter().filter(|operation| operation.key == key).copied();
@@ -222,8 +218,8 @@ fn judge(history: &[Operation], seed: u64) {
     eprintln!("seed {seed}: {} operations, {unknown} with an unknown outcome", history.len());
 }
 
-/// All transactions must have one order.
-fn judge_transactions(transactions: &[Transaction], seed: u64) {
+/// Checks that all transactions have a single order.
+fn check_transactions(transactions: &[Transaction], seed: u64) {
     if let Err(what) = lists::check(transactions) {
         let file = keep(transactions, "transactions", seed);
         panic!("seed {seed}: {what}\nthe history is in {}", file.display());

@@ -1,5 +1,4 @@
-//! What errors advise, and what the README says about running a cluster, done word by word on real
-//! processes: it helps, and loses nothing that was acknowledged.
+//! Follows the advice in error messages and the README's operating instructions verbatim on real processes. They must work and lose no acknowledged write.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -12,11 +11,11 @@ use zmesh::kv::Kv;
 use zmesh::replica::Admin;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
-/// Commands that one piece of advice may lead to, one after the other.
+/// Maximum length of a chain of advised commands.
 const STEPS_MAX: usize = 5;
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A command line as somebody types it who reads it.
+/// Returns a shell command that runs `line` with `zmesh` on the `PATH`.
 fn shell(line: &str, dir: &Path) -> Command {
     let program = Path::new(env!("CARGO_BIN_EXE_zmesh"));
     let path = std::env::var("PATH").unwrap();
@@ -26,7 +25,7 @@ fn shell(line: &str, dir: &Path) -> Command {
     command
 }
 
-fn type_in(line: &str, dir: &Path) -> Output {
+fn run_shell(line: &str, dir: &Path) -> Output {
     shell(line, dir).output().unwrap()
 }
 
@@ -36,13 +35,13 @@ fn advice(text: &str) -> Option<String> {
     next.find("zmesh ").map(|at| next[at..].to_owned())
 }
 
-/// Does what a text advises, and then what that advises, until nothing more is to be done.
+/// Runs the command advised in `text`, then the one that it advises, until a command succeeds.
 fn follow(text: &str, dir: &Path) -> Vec<String> {
     let mut done = Vec::new();
     let mut text = text.to_owned();
     while let Some(command) = advice(&text) {
-        assert!(done.len() < STEPS_MAX, "it leads nowhere: {done:?}");
-        let output = type_in(&command, dir);
+        assert!(done.len() < STEPS_MAX, "the advice does not converge: {done:?}");
+        let output = run_shell(&command, dir);
         text = String::from_utf8_lossy(&output.stderr).into_owned();
         done.push(command);
         if output.status.success() {
@@ -52,7 +51,7 @@ fn follow(text: &str, dir: &Path) -> Vec<String> {
     panic!("after {done:?} there is no advice: {text}");
 }
 
-/// The files of the store's log, oldest first.
+/// Returns the store's WAL segments, oldest first.
 fn segments(data_dir: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(data_dir.join("kv")).unwrap().map(|file| file.unwrap().path());
     let mut files: Vec<_> = files.collect();
@@ -61,7 +60,7 @@ fn segments(data_dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// The first file of the store's log, its content, and where a value is in it.
+/// Returns the store's first WAL segment, its content, and the position of `value` in it.
 fn find_value(data_dir: &Path, value: &[u8]) -> Option<(PathBuf, Vec<u8>, usize)> {
     let file = segments(data_dir).into_iter().next()?;
     let bytes = std::fs::read(&file).unwrap();
@@ -69,54 +68,52 @@ fn find_value(data_dir: &Path, value: &[u8]) -> Option<(PathBuf, Vec<u8>, usize)
     Some((file, bytes, at))
 }
 
-/// Waits until a member has a value: the majority that has confirmed it may be one without this member.
-#[expect(clippy::disallowed_methods, reason = "nothing tells when a file has changed")]
+/// Waits until a member has stored a value: the quorum that acknowledged it may not include that member.
+#[expect(clippy::disallowed_methods, reason = "polls, since file changes are not signalled")]
 fn wait_until_stored(data_dir: &Path, value: &[u8]) {
     let began = std::time::Instant::now();
     while find_value(data_dir, value).is_none() {
-        assert!(began.elapsed() < DEADLINE, "{} does not get it", data_dir.display());
-        std::thread::sleep(LOOK_AGAIN);
+        assert!(began.elapsed() < DEADLINE, "{} never stored the value", data_dir.display());
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Turns a bit in what was written first.
+/// Flips a bit in the first value written.
 fn damage(data_dir: &Path) {
     let (file, mut bytes, at) = find_value(data_dir, b"green").unwrap();
     bytes[at] ^= 1;
     std::fs::write(file, bytes).unwrap();
 }
 
-/// Which directory of a member the others count, if it votes.
-async fn directory(kv: &Kv, name: &str) -> Option<String> {
+/// Returns the raft id under which a member votes, or `None` if it is not a voter.
+async fn voter_raft_id(kv: &Kv, name: &str) -> Option<String> {
     let roster = Admin::new(kv.client().node(), "kv").members(DEADLINE).await.ok()?;
     let member = roster.member(&name.parse().unwrap()).filter(|member| member.voter)?;
     Some(member.raft_id.clone())
 }
 
-/// Waits until a member votes with another directory than `before`: with another member dead there is
-/// a majority only with it.
-async fn votes_again(processes: &mut Processes, back: usize, before: &str, kv: &Kv) {
+/// Waits until a member votes with a raft id other than `before`. Then kills another member, so that the quorum depends on it.
+async fn assert_votes_again(processes: &mut Processes, back: usize, before: &str, kv: &Kv) {
     let name = processes.id(back).to_owned();
     let votes = async {
-        while directory(kv, &name).await.is_none_or(|present| present == before) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        while voter_raft_id(kv, &name).await.is_none_or(|present| present == before) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(DEADLINE, votes).await.expect("it votes again");
+    tokio::time::timeout(DEADLINE, votes).await.expect("the member votes again");
     let leader = processes.leader(kv.client().node(), None).await;
     let other = (0..3).find(|number| ![leader, back].contains(number)).unwrap();
     processes.kill(other).await;
-    kv.set("after", "it").await.expect("there is a majority with it");
+    kv.set("after", "it").await.expect("the rejoined member completes the quorum");
 }
 
-/// A file of a member rots. Its error leads to the commands that bring it back, and what was
-/// acknowledged while it was down, and before, is there.
+/// A member's file is corrupted. Its error leads to the commands that restore the member, and writes acknowledged before and during the outage are present.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_member_comes_back_by_what_its_error_advises() {
+async fn corrupt_member_is_restored_by_following_its_error() {
     let mut processes = Processes::start(3).await;
     let kv = Kv::new(&processes.client("operator", 0).await).with_timeout(DEADLINE);
     kv.set("colour", "green").await.unwrap();
-    let before = directory(&kv, processes.id(2)).await.unwrap();
+    let before = voter_raft_id(&kv, processes.id(2)).await.unwrap();
     let data_dir = processes.data_dir(2);
     wait_until_stored(&data_dir, b"green");
     processes.kill(2).await;
@@ -125,64 +122,69 @@ async fn damaged_member_comes_back_by_what_its_error_advises() {
 
     let (code, log) = processes.spawn_in_vain(2).await;
     assert_eq!(code, Some(5), "{log}");
-    assert!(!log.contains("restore the file"), "who goes back in time must not vote: {log}");
+    assert!(
+        !log.contains("restore the file"),
+        "a member with rolled-back state must not vote: {log}"
+    );
     let done = follow(&log, data_dir.parent().unwrap());
     assert!(done.last().unwrap().ends_with("--rejoin --apply"), "{done:?}");
     processes.spawn(2).await;
-    votes_again(&mut processes, 2, &before, &kv).await;
+    assert_votes_again(&mut processes, 2, &before, &kv).await;
     for (key, value) in [("colour", "green"), ("money", "paid"), ("after", "it")] {
-        assert_eq!(kv.get(key).await.unwrap().expect("it was acknowledged").value, value);
+        assert_eq!(kv.get(key).await.unwrap().expect("the write was acknowledged").value, value);
     }
 }
 
-/// A directory that comes from a copy looks sound and lacks what its member has confirmed since. It is
-/// put aside on one word, and the member takes its place again instead of voting with the past.
+/// A directory restored from a copy looks intact but lacks what its member has acknowledged since. One flag quarantines it, and the member rejoins instead of voting with stale state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_restored_from_a_copy_takes_its_place_again_without_its_past() {
+async fn member_restored_from_a_copy_rejoins_without_its_stale_state() {
     let mut processes = Processes::start(3).await;
     let kv = Kv::new(&processes.client("operator", 0).await).with_timeout(DEADLINE);
     kv.set("colour", "green").await.unwrap();
-    let before = directory(&kv, processes.id(2)).await.unwrap();
+    let before = voter_raft_id(&kv, processes.id(2)).await.unwrap();
     processes.stop(2).await;
     let data_dir = processes.data_dir(2);
     let (dir, name) = (data_dir.parent().unwrap(), data_dir.file_name().unwrap().to_str().unwrap());
-    assert!(type_in(&format!("cp -r {name} copy"), dir).status.success());
+    assert!(run_shell(&format!("cp -r {name} copy"), dir).status.success());
     processes.spawn(2).await;
     kv.set("money", "paid").await.unwrap();
     processes.kill(2).await;
-    assert!(type_in(&format!("rm -r {name} && mv copy {name}"), dir).status.success());
+    assert!(run_shell(&format!("rm -r {name} && mv copy {name}"), dir).status.success());
 
-    let sound = type_in(&format!("zmesh repair {name} --rejoin --apply"), dir);
+    let sound = run_shell(&format!("zmesh repair {name} --rejoin --apply"), dir);
     assert!(String::from_utf8_lossy(&sound.stdout).contains("sound; nothing to do"), "{sound:?}");
-    // The second time it finds a member that has not come back yet.
+    // The second run finds a member that has not rejoined yet.
     for _ in 0..2 {
-        let done = type_in(&format!("zmesh repair {name} --rejoin --even-if-sound --apply"), dir);
+        let done = run_shell(&format!("zmesh repair {name} --rejoin --even-if-sound --apply"), dir);
         assert!(done.status.success(), "{done:?}");
     }
-    let checked = type_in(&format!("zmesh check {name}"), dir);
+    let checked = run_shell(&format!("zmesh check {name}"), dir);
     assert!(checked.status.success(), "{checked:?}");
-    let refused = type_in(&format!("zmesh recover --force --yes {name} --to recovered"), dir);
+    let refused = run_shell(&format!("zmesh recover --force --yes {name} --to recovered"), dir);
     assert!(
         String::from_utf8_lossy(&refused.stderr).contains("not received its data"),
         "{refused:?}"
     );
     assert!(!dir.join("recovered").exists());
     processes.spawn(2).await;
-    votes_again(&mut processes, 2, &before, &kv).await;
-    assert_eq!(kv.get("money").await.unwrap().expect("it was acknowledged").value, "paid");
+    assert_votes_again(&mut processes, 2, &before, &kv).await;
+    assert_eq!(kv.get("money").await.unwrap().expect("the write was acknowledged").value, "paid");
 }
 
-/// A cluster as `zmesh cluster start` makes it in a directory, and what was started beside it.
+/// A cluster started by `zmesh cluster start`, and any background processes started next to it.
 struct Local {
     dir: TempDir,
     address: String,
-    beside: Vec<Child>,
+    background: Vec<Child>,
 }
 
 impl Local {
     fn start() -> Self {
-        let mut local =
-            Self { dir: tempfile::tempdir().unwrap(), address: String::new(), beside: Vec::new() };
+        let mut local = Self {
+            dir: tempfile::tempdir().unwrap(),
+            address: String::new(),
+            background: Vec::new(),
+        };
         local.run("zmesh cluster start");
         let status = local.run("zmesh cluster status --json");
         let first: Value = serde_json::from_str(status.lines().next().unwrap()).unwrap();
@@ -190,7 +192,7 @@ impl Local {
         local
     }
 
-    /// Does what the README says, at the addresses that this cluster has; what ends with `&` goes on.
+    /// Runs a README command with this cluster's addresses. A trailing `&` runs it in the background.
     fn run(&mut self, line: &str) -> String {
         let line = line.replace("tcp://127.0.0.1:7704", "tcp://127.0.0.1:0");
         let line = line.replace("tcp://127.0.0.1:7700", &self.address);
@@ -201,7 +203,7 @@ impl Local {
         if let Some(line) = line.strip_suffix('&') {
             let mut command = shell(&format!("exec {line}"), self.dir.path());
             command.stdout(Stdio::null()).stderr(Stdio::null());
-            self.beside.push(command.process_group(0).spawn().unwrap());
+            self.background.push(command.process_group(0).spawn().unwrap());
             return String::new();
         }
         let output = command.env("ZMESH_TIMEOUT", "60s").output().unwrap();
@@ -216,8 +218,8 @@ impl Local {
 
 impl Drop for Local {
     fn drop(&mut self) {
-        drop(type_in("zmesh cluster stop", self.dir.path()));
-        for child in &mut self.beside {
+        drop(run_shell("zmesh cluster stop", self.dir.path()));
+        for child in &mut self.background {
             drop((child.kill(), child.wait()));
         }
     }
@@ -242,10 +244,9 @@ fn procedures() -> Vec<String> {
     all.map(|line| line.split(" #").next().unwrap().trim_end().to_owned()).collect()
 }
 
-/// Everything that the README says about backups and repairs, in its order, each after the trouble that
-/// it is for. At the end everything is there that was acknowledged.
+/// Runs the README's backup and repair commands in order, each after the failure that it addresses. At the end, all acknowledged writes are present.
 #[test]
-fn backups_and_repairs_go_as_the_readme_says() {
+fn backups_and_repairs_work_as_documented() {
     let _ports = zmesh_testkit::default_ports();
     let mut cluster = Local::start();
     cluster.run("zmesh kv set colour green");
@@ -279,7 +280,7 @@ fn backups_and_repairs_go_as_the_readme_says() {
                 cluster.run("zmesh kv set money paid");
                 wait_until_stored(&cluster.data_dir("n1"), b"paid");
                 cluster.run("zmesh cluster stop");
-                cluster.beside.drain(..).for_each(|mut node| drop((node.kill(), node.wait())));
+                cluster.background.drain(..).for_each(|mut node| drop((node.kill(), node.wait())));
                 cluster.run(recover);
             }
             other => drop(cluster.run(other)),

@@ -1,6 +1,6 @@
-//! Traces, as a collector of OpenTelemetry gets them.
+//! Traces, as an OpenTelemetry collector receives them.
 #![cfg(all(feature = "cli", feature = "http", feature = "otlp"))]
-#![expect(clippy::disallowed_methods, reason = "waits for what it wants to see, with a deadline")]
+#![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// As far as it says where it belongs.
+/// The fields of a span that place it in its trace.
 #[derive(Debug)]
 struct Span {
     name: String,
@@ -24,7 +24,7 @@ struct Span {
     parent: Vec<u8>,
 }
 
-/// A collector that hands on what it gets.
+/// Starts a collector that forwards the received spans to the test.
 fn collector() -> (SocketAddr, Receiver<Span>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, (out, spans)) = (listener.local_addr().unwrap(), mpsc::channel());
@@ -55,13 +55,13 @@ fn collect(mut stream: BufReader<TcpStream>, out: &Sender<Span>) {
         }
         let mut request = vec![0; length];
         stream.read_exact(&mut request).unwrap();
-        // The numbers are those of ExportTraceServiceRequest, ResourceSpans, ScopeSpans and Span.
+        // The field numbers are from ExportTraceServiceRequest, ResourceSpans, ScopeSpans and Span.
         let resources = fields(&request, 1).into_iter();
         let scopes = resources.flat_map(|resource| fields(&resource, 2));
         for span in scopes.flat_map(|scope| fields(&scope, 2)) {
             let field = |number| fields(&span, number).into_iter().next().unwrap_or_default();
             let name = String::from_utf8(field(5)).unwrap();
-            // The test may have seen enough.
+            // The test may already have dropped the receiver.
             let _gone = out.send(Span { name, trace: field(1), id: field(2), parent: field(4) });
         }
         let answer =
@@ -70,14 +70,14 @@ fn collect(mut stream: BufReader<TcpStream>, out: &Sender<Span>) {
     }
 }
 
-/// The bytes of a field, as often as it comes.
+/// Returns the bytes of every occurrence of a field.
 fn fields(message: &[u8], number: u32) -> Vec<Vec<u8>> {
     let message = Empty::parse_from_bytes(message).unwrap();
     let field = message.get_unknown_fields().iter().find(|field| field.0 == number);
     field.map(|field| field.1.length_delimited.clone()).unwrap_or_default()
 }
 
-/// A node that is killed at the end.
+/// A node process that is killed on drop.
 struct Node {
     process: Child,
     ready: Value,
@@ -102,8 +102,7 @@ impl Drop for Node {
     }
 }
 
-/// One trace shows the whole way of a write: from whoever asks over HTTP, through a node without a store, to the commit
-/// on another.
+/// One trace covers the whole path of a write: from the HTTP client, through a node without a store, to the commit on another node.
 #[test]
 fn trace_of_a_write_leads_from_http_to_the_commit() {
     let (collector, spans) = collector();
@@ -125,28 +124,28 @@ fn trace_of_a_write_leads_from_http_to_the_commit() {
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 
     let (mut found, began) = (Vec::new(), Instant::now());
-    while way(&found).first().is_none_or(|first| first.parent != bytes(caller)) {
+    while chain(&found).first().is_none_or(|first| first.parent != bytes(caller)) {
         let left = DEADLINE.saturating_sub(began.elapsed());
         found.push(spans.recv_timeout(left).unwrap_or_else(|_| panic!("only {found:#?}")));
     }
-    let way = way(&found);
-    assert!(way.iter().all(|span| span.trace == bytes(trace)), "{way:#?}");
-    let names: Vec<_> = way.iter().map(|span| span.name.as_str()).collect();
+    let chain = chain(&found);
+    assert!(chain.iter().all(|span| span.trace == bytes(trace)), "{chain:#?}");
+    let names: Vec<_> = chain.iter().map(|span| span.name.as_str()).collect();
     assert_eq!(
         names,
         ["PUT /v1/keys/{key}", "request _kv.command", "handle _kv.command", "commit"]
     );
 }
 
-/// What led to the commit, the first cause first.
-fn way(found: &[Span]) -> Vec<&Span> {
-    let mut way: Vec<_> = found.iter().find(|span| span.name == "commit").into_iter().collect();
+/// Returns the chain of spans that led to the commit, root first.
+fn chain(found: &[Span]) -> Vec<&Span> {
+    let mut chain: Vec<_> = found.iter().find(|span| span.name == "commit").into_iter().collect();
     let cause = |effect: &Span| found.iter().find(|cause| cause.id == effect.parent);
-    while let Some(cause) = way.last().and_then(|effect| cause(effect)) {
-        way.push(cause);
+    while let Some(cause) = chain.last().and_then(|effect| cause(effect)) {
+        chain.push(cause);
     }
-    way.reverse();
-    way
+    chain.reverse();
+    chain
 }
 
 fn bytes(hex: &str) -> Vec<u8> {

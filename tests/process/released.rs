@@ -1,11 +1,6 @@
-//! What the released build 3c3161b has stored is opened whole, and its members are replaced by those of this
-//! build one by one.
+//! Compatibility with the released build 3c3161b: its stored data opens completely, and its members can be upgraded to this build one by one.
 //!
-//! The files are in `tests/data/released`.
-//! `3c3161b/data.tar.xz` was made by that build's own commands: the directories of three members that held keys,
-//! leases, topics, cursors and groups, after a stop in order (`stopped`) and after `kill -9` under load (`killed`);
-//! a dump of the same cluster; key files, an allow-list and a configuration. `3c3161b/content.jsonl` is what that
-//! build answers about them; `ZMESH_RELEASED_WRITE=zmesh` writes it anew with the binary that is named.
+//! The files are in `tests/data/released`. `3c3161b/data.tar.xz` was created with that build's own commands. It holds the directories of three members with keys, leases, topics, cursors and consumer groups, after a graceful stop (`stopped`) and after `kill -9` under load (`killed`); a dump of the same cluster; and key files, an allow-list and a configuration. `3c3161b/content.jsonl` is that build's output for them; `ZMESH_RELEASED_WRITE=zmesh` regenerates it with the named binary.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +17,7 @@ use content::{Zmesh, assert_holds};
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/3c3161b");
 
-/// The stored files, in a folder that vanishes.
+/// Unpacks the stored files into a temporary directory.
 fn unpacked() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let archive = Path::new(RELEASED).join("data.tar.xz");
@@ -31,20 +26,20 @@ fn unpacked() -> TempDir {
     dir
 }
 
-/// Another binary than this build's, to write down what is expected.
+/// Returns the binary with which to regenerate the expected output, if one is set.
 fn writer() -> Option<PathBuf> {
     std::env::var_os("ZMESH_RELEASED_WRITE").map(PathBuf::from)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: needs tar and xz"]
-async fn members_that_were_stopped_are_opened_whole() {
+async fn data_of_stopped_members_opens_completely() {
     open("stopped").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: needs tar and xz"]
-async fn members_that_were_killed_are_opened_whole() {
+async fn data_of_killed_members_opens_completely() {
     open("killed").await;
 }
 
@@ -53,14 +48,14 @@ async fn open(how: &str) {
     let mut cluster = Processes::describe(3, &[]);
     for number in 0..cluster.count() {
         let stored = data.path().join(how).join(cluster.id(number)).join("data");
-        Zmesh::alone().must(&["check", stored.to_str().unwrap()]);
+        Zmesh::offline().run(&["check", stored.to_str().unwrap()]);
         std::fs::rename(stored, cluster.data_dir(number)).unwrap();
         cluster.set_build(number, writer());
     }
     for number in 0..cluster.count() {
         cluster.spawn(number).await;
     }
-    // All of them take part before their states are compared.
+    // All members must be running before their states are compared.
     let node = cluster.client("reader", 0).await;
     cluster.leader(&node, None).await;
     let found = Zmesh::of(&cluster, writer()).content();
@@ -69,19 +64,19 @@ async fn open(how: &str) {
         std::fs::write(&file, content::to_lines(&found)).unwrap();
     }
     assert_holds(&found, &content::from_lines(&std::fs::read_to_string(file).unwrap()));
-    Zmesh::of(&cluster, None).must(&["check", "--online"]);
+    Zmesh::of(&cluster, None).run(&["check", "--online"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: needs tar and xz"]
-async fn dump_is_restored_whole() {
+async fn dump_is_restored_completely() {
     let data = unpacked();
     let dump = data.path().join("dump.jsonl");
     let cluster = Processes::start(1).await;
     let zmesh = Zmesh::of(&cluster, None);
-    zmesh.must(&["restore", dump.to_str().unwrap()]);
+    zmesh.run(&["restore", dump.to_str().unwrap()]);
     let again = data.path().join("again.jsonl");
-    zmesh.must(&["dump", again.to_str().unwrap()]);
+    zmesh.run(&["dump", again.to_str().unwrap()]);
     let [stored, again] = [dump, again].map(|file| {
         let lines = content::from_lines(&std::fs::read_to_string(file).unwrap());
         content::dumped(lines)
@@ -89,10 +84,10 @@ async fn dump_is_restored_whole() {
     assert_holds(&again, &stored);
 }
 
-/// Whoever may come in, and with which key and which settings, is the same.
+/// Keys, allow-list and settings keep their meaning.
 #[test]
 #[ignore = "full tier: needs tar and xz"]
-fn keys_and_settings_are_read_as_they_were_meant() {
+fn keys_and_settings_keep_their_meaning() {
     let data = unpacked();
     let dir = data.path().join("config");
     for name in ["app", "lost", "node", "other"] {
@@ -106,9 +101,9 @@ fn keys_and_settings_are_read_as_they_were_meant() {
         ("config print --config zmesh.toml", "config.json"),
     ] {
         let words: Vec<&str> = command.split(' ').collect();
-        let said = Zmesh::alone().in_dir(&dir).ask(&words);
+        let printed = Zmesh::offline().in_dir(&dir).json(&words);
         let expected = std::fs::read_to_string(dir.join(file)).unwrap();
         let expected = serde_json::Deserializer::from_str(&expected).into_iter::<Value>();
-        assert_holds(&said, &expected.map(Result::unwrap).collect::<Vec<_>>());
+        assert_holds(&printed, &expected.map(Result::unwrap).collect::<Vec<_>>());
     }
 }

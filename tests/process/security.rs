@@ -1,5 +1,4 @@
-//! Who gets into a cluster with keys, and what they can do there: real processes, whose links are
-//! encrypted, and everything that a stranger, a client, or a node that is no longer trusted tries.
+//! Authentication and authorization in a cluster with keys. Real processes with encrypted links face attempts by unauthenticated peers, clients and revoked nodes.
 
 use std::future::poll_fn;
 use std::os::unix::fs::PermissionsExt;
@@ -28,7 +27,7 @@ mod flood;
 mod latency;
 mod unauthenticated;
 
-async fn writes(client: &Node, key: &str) {
+async fn assert_can_write(client: &Node, key: &str) {
     let kv = Kv::new(client).with_timeout(DEADLINE);
     until("a write is acknowledged", async || kv.set(key.to_owned(), "x").await.ok()).await;
 }
@@ -38,7 +37,7 @@ async fn status_of(client: &Node, node: &str) -> Status {
     status::ask(client, &node, DEADLINE).await.unwrap()
 }
 
-/// Runs a client command with the keys of this file.
+/// Runs a client command with the given key file.
 fn zmesh(args: &[&str], key_file: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_zmesh"));
     for (name, _) in std::env::vars_os() {
@@ -54,37 +53,36 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Who has no key, an unknown one, or a wrong one for the address, gets nothing done, learns why,
-/// and leaves a line in the log; the cluster goes on.
+/// A client with an unknown key, or with the wrong key in the address, is refused with a reason and is logged. The cluster keeps working.
 #[tokio::test]
-async fn strangers_stay_out() {
+async fn unauthenticated_peers_are_refused() {
     let cluster = Processes::start_with_keys(3).await;
     let client = cluster.client("client", 0).await;
-    writes(&client, "before").await;
+    assert_can_write(&client, "before").await;
     let directory = tempfile::tempdir().unwrap();
-    let stranger = directory.path().join("stranger.key");
+    let key_file = directory.path().join("stranger.key");
     let pair = KeyPair::generate().unwrap();
-    write_key_pair(&stranger, &pair).unwrap();
+    write_key_pair(&key_file, &pair).unwrap();
     let address = cluster.address(0).to_string();
-    let refused = zmesh(&["kv", "set", "a", "1", "--connect", &address], &stranger);
+    let refused = zmesh(&["kv", "set", "a", "1", "--connect", &address], &key_file);
     assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("refused: the peer does not allow our key"));
     let other = cluster.address(0).clone().with_key(cluster.address(1).key()).to_string();
-    let refused = zmesh(&["kv", "set", "a", "1", "--connect", &other], &stranger);
+    let refused = zmesh(&["kv", "set", "a", "1", "--connect", &other], &key_file);
     assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("the peer did not prove the key in the address"));
     let log = std::fs::read_to_string(cluster.log(0)).unwrap();
     assert!(log.contains("refused a key that is not allowed"), "{log}");
-    assert!(log.contains(&pair.public().to_string()), "an audit names the key: {log}");
-    writes(&client, "after").await;
+    assert!(log.contains(&pair.public().to_string()), "the log output names the key: {log}");
+    assert_can_write(&client, "after").await;
 }
 
-/// A member's own key does not make it another member.
+/// A member's key does not let it impersonate another member.
 #[tokio::test]
-async fn nobody_takes_the_name_of_another() {
+async fn member_cannot_use_the_name_of_another() {
     let cluster = Processes::start_with_keys(3).await;
     let client = cluster.client("client", 0).await;
-    writes(&client, "before").await;
+    assert_can_write(&client, "before").await;
     let key = read_key_pair(&cluster.key_file(0)).unwrap();
     let impostor = Node::builder("n2").heartbeat(HEARTBEAT).keys(key);
     let impostor = impostor.connect(cluster.address(2)).start().unwrap();
@@ -98,12 +96,12 @@ async fn nobody_takes_the_name_of_another() {
     let n2: Vec<_> = seen.peers.iter().filter(|peer| peer.node.as_str() == "n2").collect();
     assert_eq!(n2.len(), 1);
     assert_eq!(n2[0].address.as_ref(), Some(cluster.address(1)));
-    writes(&client, "after").await;
+    assert_can_write(&client, "after").await;
 }
 
 /// A client reads and writes; an administrator also changes the members; neither replicates.
 #[tokio::test]
-async fn clients_and_administrators_are_no_members() {
+async fn clients_and_administrators_are_not_members() {
     let cluster = Processes::start_with_keys(3).await;
     let directory = tempfile::tempdir().unwrap();
     let files = ["app.key", "ops.key"].map(|name| directory.path().join(name));
@@ -116,10 +114,10 @@ async fn clients_and_administrators_are_no_members() {
     }
     let [app, ops] = files;
     let client = cluster.client("client", 0).await;
-    writes(&client, "a").await;
+    assert_can_write(&client, "a").await;
     let address = cluster.address(0).to_string();
     let run = |args: &[&str], key: &Path| zmesh(&[args, &["--connect", &address]].concat(), key);
-    let read = until("the list is taken up", async || {
+    let read = until("the allow-list is reloaded", async || {
         let read = run(&["kv", "get", "a"], &app);
         read.status.success().then_some(read)
     })
@@ -130,12 +128,12 @@ async fn clients_and_administrators_are_no_members() {
     assert!(stderr(&refused).contains("a key with the role client may not call _kv.member.remove"));
     let removed = run(&["member", "remove", "n3"], &ops);
     assert!(removed.status.success(), "{}", stderr(&removed));
-    // What only members say to each other, said by a client by hand.
+    // A client sends a hand-crafted frame that only members may send.
     let leader = cluster.leader(&client, None).await;
     let before = status_of(&client, cluster.id(leader)).await;
     let refused = |status: &Status| status.drops.get("rejected.role").copied().unwrap_or(0);
     let pair = read_key_pair(&app).unwrap();
-    speak_as_a_member(&pair, cluster.address(leader)).await;
+    send_raft_frame(&pair, cluster.address(leader)).await;
     let after = until("the frame is counted", async || {
         let status = status_of(&client, cluster.id(leader)).await;
         (refused(&status) > refused(&before)).then_some(status)
@@ -143,11 +141,11 @@ async fn clients_and_administrators_are_no_members() {
     .await;
     let term = |status: &Status| status.running().map(|running| running.term);
     assert_eq!(term(&after), term(&before));
-    writes(&client, "b").await;
+    assert_can_write(&client, "b").await;
 }
 
-/// Joins with this key and sends a frame that is for members alone.
-async fn speak_as_a_member(pair: &KeyPair, address: &Address) {
+/// Joins with the given key and sends a frame that is reserved for members.
+async fn send_raft_frame(pair: &KeyPair, address: &Address) {
     let ours = Incarnation(77);
     let mut transport = ZmqTransport::new(Options::default()).with_keys(pair.clone());
     let (link, route) = (LinkId(1), Route::Upstream(LinkId(1)));
@@ -193,57 +191,54 @@ async fn speak_as_a_member(pair: &KeyPair, address: &Address) {
         }
     };
     tokio::time::timeout(DEADLINE, talk).await.unwrap();
-    // What was sent leaves the process while the transport is there.
+    // Keep the transport alive until the frame has been sent.
     tokio::time::sleep(Duration::from_millis(200)).await;
 }
 
-/// A stolen key is taken back while everything runs: who has it is out at once, its connections
-/// included, and in again when it is given back.
+/// Revoking a key at runtime immediately disconnects its holder, who can rejoin once the key is allowed again.
 #[tokio::test]
-async fn revoked_members_are_out_at_once() {
+async fn revoked_members_are_disconnected_immediately() {
     let cluster = Processes::start_with_keys(3).await;
     let client = cluster.client("client", 0).await;
-    writes(&client, "a").await;
+    assert_can_write(&client, "a").await;
     let key = read_key_pair(&cluster.key_file(2)).unwrap().public();
     for number in 0..2 {
         cluster.allow(number, "n3", Role::Revoked, key);
     }
-    let knows = async |node: &str| {
+    let is_connected = async |node: &str| {
         let status = status_of(&client, node).await;
         status.peers.iter().any(|peer| peer.node.as_str() == "n3")
     };
     for node in ["n1", "n2"] {
-        until("n3 is out", async || (!knows(node).await).then_some(())).await;
+        until("n3 is disconnected", async || (!is_connected(node).await).then_some(())).await;
     }
-    writes(&client, "b").await;
+    assert_can_write(&client, "b").await;
     for number in 0..2 {
         cluster.allow(number, "n3", Role::Peer, key);
     }
     for node in ["n1", "n2"] {
-        until("n3 is in again", async || knows(node).await.then_some(())).await;
+        until("n3 has rejoined", async || is_connected(node).await.then_some(())).await;
     }
 }
 
-/// Whatever it may do, a key is served for less than a second after it was revoked, at whatever
-/// moment between two looks at the list.
+/// A key of any role is served for less than a second after its revocation, at any point in the allow-list polling interval.
 #[tokio::test]
 async fn nothing_of_a_revoked_key_is_accepted_a_second_later() {
     const LATEST: Duration = Duration::from_secs(1);
-    /// A process that has to wait for a processor looks at its list later.
-    const TURNS_MAX: usize = 5;
+    /// Attempts allowed, since a process that waits for the CPU reloads its allow-list later.
+    const ROUNDS_MAX: usize = 5;
     let cluster = Processes::start_with_keys(1).await;
-    for turn in 1.. {
+    for round in 1.. {
         let served = served_after_revocation(&cluster, LATEST * 3 / 2).await;
         eprintln!("served for {served:?}");
         if served.iter().all(|served| *served < LATEST) {
             return;
         }
-        assert!(turn < TURNS_MAX, "never all in time");
+        assert!(round < ROUNDS_MAX, "no round met the time limit");
     }
 }
 
-/// Revokes keys one after the other, for longer than a second; returns how long after that each had
-/// its last request answered, of those in `watched`.
+/// Revokes keys one by one over more than a second. Returns, for each key, how long after revocation its last request was answered, observing it for `watched`.
 async fn served_after_revocation(cluster: &Processes, watched: Duration) -> Vec<Duration> {
     const BETWEEN: Duration = Duration::from_millis(150);
     let mut guests = Vec::new();
@@ -280,30 +275,30 @@ async fn served_after_revocation(cluster: &Processes, watched: Duration) -> Vec<
 }
 
 async fn is_served(guest: &Node) -> bool {
-    let patience = Duration::from_millis(100);
-    guest.request::<_, u64>("n1", "zmesh.echo", &7_u64).timeout(patience).await == Ok(7)
+    let timeout = Duration::from_millis(100);
+    guest.request::<_, u64>("n1", "zmesh.echo", &7_u64).timeout(timeout).await == Ok(7)
 }
 
-/// Adds one after the other until it is told to stop; returns how many there were.
+/// Increments a counter until stopped and returns the number of increments.
 async fn count(client: Node, mut stop: oneshot::Receiver<()>) -> i64 {
     let kv = Kv::new(&client).with_timeout(DEADLINE);
     let (mut written, mut longest) = (0, Duration::ZERO);
     while stop.try_recv() == Err(TryRecvError::Empty) {
         let begin = Instant::now();
         written += 1;
-        assert_eq!(kv.add("count", 1).await.unwrap(), written, "each is done once");
+        assert_eq!(kv.add("count", 1).await.unwrap(), written, "applied exactly once");
         longest = longest.max(begin.elapsed());
     }
     eprintln!("{written} writes, the longest in {longest:?}");
     written
 }
 
-/// New keys for a member, without a write that fails.
+/// A member's key is rotated without any write failing.
 #[tokio::test]
-async fn keys_are_replaced_while_the_cluster_works() {
+async fn keys_are_rotated_under_load() {
     let mut cluster = Processes::start_with_keys(3).await;
     let client = cluster.client("client", 0).await;
-    writes(&client, "a").await;
+    assert_can_write(&client, "a").await;
     let (stop, stopped) = oneshot::channel();
     let writer = tokio::spawn(count(client.clone(), stopped));
     let old = read_key_pair(&cluster.key_file(2)).unwrap().public();
@@ -327,7 +322,7 @@ async fn keys_are_replaced_while_the_cluster_works() {
         cluster.allow(number, "n3", Role::Revoked, old);
     }
     let before = status_of(&client, "n1").await.running().unwrap().applied;
-    until("there are writes with the new key alone", async || {
+    until("writes continue with only the new key", async || {
         let status = status_of(&client, "n1").await;
         (status.running().unwrap().applied > before + 10).then_some(())
     })
@@ -343,9 +338,9 @@ async fn keys_are_replaced_while_the_cluster_works() {
     until("n3 follows", in_sync).await;
 }
 
-/// The secret is in one file, for its owner's eyes, and nowhere else.
+/// The secret key exists only in one file, which only its owner can read.
 #[tokio::test]
-async fn secrets_are_where_they_belong() {
+async fn secret_key_is_only_in_its_private_file() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let start = || {
@@ -384,12 +379,12 @@ async fn secrets_are_where_they_belong() {
     assert!(lines.iter().all(|line| line.trim_end().ends_with(&public)), "{lines:?}");
 }
 
-/// Time on a key is up while the node runs, whatever else is written meanwhile.
+/// A key expires while the node runs, without any change to the allow-list.
 #[tokio::test]
-async fn keys_end_when_their_time_is_over() {
+async fn keys_expire_at_their_end_time() {
     let cluster = Processes::start_with_keys(1).await;
     let pair = KeyPair::generate().unwrap();
-    #[expect(clippy::disallowed_methods, reason = "keys end at a time of day")]
+    #[expect(clippy::disallowed_methods, reason = "key expiry uses wall-clock time")]
     let soon = std::time::SystemTime::now() + Duration::from_secs(12);
     let soon = humantime::format_rfc3339_millis(soon);
     let list = cluster.data_dir(0).join("node.allow");
@@ -399,7 +394,7 @@ async fn keys_end_when_their_time_is_over() {
     let guest = Node::builder("guest").heartbeat(HEARTBEAT).keys(pair).connect(cluster.address(0));
     let guest = guest.start().unwrap();
     guest.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
-    until("the guest is out", async || guest.peers().is_empty().then_some(())).await;
+    until("the guest is disconnected", async || guest.peers().is_empty().then_some(())).await;
     let list = std::fs::read_to_string(list).unwrap();
-    assert!(list.contains("guest client"), "nobody edits the file");
+    assert!(list.contains("guest client"), "the file is not modified");
 }

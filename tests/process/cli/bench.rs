@@ -1,5 +1,4 @@
-//! `zmesh bench`: what it measures is there, whole, and of the run it says; how fast it is does not
-//! matter here.
+//! `zmesh bench`: results are complete and describe the right run. Speed is not checked.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -13,7 +12,7 @@ use super::{Run, finish, zmesh};
 
 const SHORT: [&str; 6] = ["--duration", "400ms", "--warm-up", "100ms", "--keys", "200"];
 
-/// The benchmark with its temporary directory inside `dir`.
+/// Runs the benchmark with its temporary directory inside `dir`.
 fn bench(dir: &Path, args: &[&str]) -> Run {
     finish(zmesh(dir).arg("bench").args(args).args(SHORT).env("TMPDIR", dir))
 }
@@ -27,10 +26,10 @@ fn number(line: &Value, name: &str) -> f64 {
     line[name].as_f64().unwrap_or_else(|| panic!("no {name} in {line}"))
 }
 
-/// Whoever compares us with others relies on these fields, and on every scenario being there.
+/// Comparisons with other systems rely on these fields and on every scenario being present.
 #[test]
 #[ignore = "full tier: several benchmark runs at full load"]
-fn every_scenario_measures_what_it_says() {
+fn every_scenario_reports_its_measurements() {
     let dir = tempfile::tempdir().unwrap();
     let scenarios = ["request", "tick", "set", "get", "append", "tail", "mixed", "failover"];
     let args = [&scenarios[..], &["--outstanding", "4", "--json", "--plot", "out.svg"]].concat();
@@ -55,12 +54,12 @@ fn every_scenario_measures_what_it_says() {
     let svg = std::fs::read_to_string(dir.path().join("out.svg")).unwrap();
     assert!(svg.ends_with("</svg>\n") && svg.matches("class=\"title\"").count() == 8);
     std::fs::remove_file(dir.path().join("out.svg")).unwrap();
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "something is left behind");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "files were left behind");
 }
 
-/// On somebody's cluster it leaves nothing behind, and kills nobody.
+/// Against an existing cluster, the benchmark leaves no data behind and kills no node.
 #[test]
-fn running_cluster_is_left_as_it_was() {
+fn existing_cluster_is_left_unchanged() {
     let served = Served::start(&["--data-dir", "data", "--members", "a"]);
     let run = |args: &[&str]| {
         let connect = ["--connect", "ipc://socket"];
@@ -79,10 +78,9 @@ fn running_cluster_is_left_as_it_was() {
     );
 }
 
-/// A cluster that is slower than it was asked to be must not look fast because nobody got round to the
-/// rest.
+/// A cluster that cannot sustain the requested rate must not look fast because operations were never started (coordinated omission).
 #[test]
-fn what_was_meant_and_not_begun_is_counted() {
+fn scheduled_operations_that_never_started_are_counted() {
     let dir = tempfile::tempdir().unwrap();
     let lines = lines(&bench(dir.path(), &["set", "--rate", "1000000", "--json"]));
     let missing = lines[0]["errors"]["NOT_BEGUN"].as_u64().unwrap();
@@ -90,9 +88,9 @@ fn what_was_meant_and_not_begun_is_counted() {
     assert!((done + missing).abs_diff(400_000) < 1_000, "{done} and {missing}");
 }
 
-/// Who has seen enough gets what was measured so far, and nothing that stays.
+/// An interrupted run prints its results so far and leaves nothing behind.
 #[test]
-fn interrupted_benchmark_says_what_it_has() {
+fn interrupted_benchmark_prints_partial_results() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = zmesh(dir.path());
     command.args(["bench", "request", "set", "--duration", "1h", "--warm-up", "0s"]);
@@ -108,13 +106,13 @@ fn interrupted_benchmark_says_what_it_has() {
     let rows: Vec<Vec<&str>> = stdout.lines().map(|row| row.split_whitespace().collect()).collect();
     assert_eq!((rows[1][0], rows[2][0]), ("request", "request:"), "{stdout}");
     assert!(rows[1][4].parse::<f64>().unwrap() > 0.0, "{stdout}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "something is left behind");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "files were left behind");
 }
 
-/// Curves: one result for each value, over either transport, at a rate as well.
+/// A sweep gives one result per value, also with another transport and a fixed rate.
 #[test]
 #[ignore = "full tier: several benchmark runs at full load"]
-fn figure_is_varied() {
+fn sweep_varies_a_parameter() {
     let dir = tempfile::tempdir().unwrap();
     let args =
         ["get", "--sweep", "outstanding=1,8", "--transport", "native", "--json", "--rate", "500"];
@@ -138,7 +136,7 @@ fn figure_is_varied() {
 }
 
 #[test]
-fn records_may_be_larger_than_a_topic_usually_takes() {
+fn records_may_exceed_the_default_topic_limit() {
     let dir = tempfile::tempdir().unwrap();
     let lines =
         lines(&bench(dir.path(), &["append", "--payload", "2MiB", "--nodes", "1", "--json"]));

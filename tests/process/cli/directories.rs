@@ -1,4 +1,4 @@
-//! Data directories as an operator looks at them: verified, and repaired, from the command line.
+//! Checking and repairing data directories from the command line.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -11,13 +11,13 @@ use tempfile::TempDir;
 use super::nodes::{Served, done, failed, segment};
 use super::{Run, finish, zmesh};
 
-/// The directory `data` of a node that has stopped, with a few writes in it.
+/// Returns a directory whose `data` belongs to a stopped node and holds a few writes.
 fn written() -> TempDir {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     for key in ["a", "b", "c"] {
         assert_eq!(served.run(&["kv", "set", key, "value"]).exit, 0);
     }
-    // The log begins beside the store, and not at the same moment.
+    // The log's Raft group starts independently of the store's, so write to it too.
     let appended = served.run(&["log", "append", "orders", "one"]);
     assert_eq!(appended.exit, 0, "{appended:?}");
     let (exit, dir) = served.stop();
@@ -25,7 +25,7 @@ fn written() -> TempDir {
     dir
 }
 
-/// Every file below a directory.
+/// Returns the contents of all files below a directory.
 fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -38,11 +38,11 @@ fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-fn on(dir: &TempDir, args: &[&str]) -> Run {
+fn run_in(dir: &TempDir, args: &[&str]) -> Run {
     finish(zmesh(dir.path()).args(args))
 }
 
-/// Flips a bit in the value of the first write, with others after it.
+/// Flips a bit in the value of the first write, which is followed by others.
 fn damage(dir: &TempDir) -> (PathBuf, usize) {
     let segment = segment(&dir.path().join("data/kv"));
     let mut bytes = std::fs::read(&segment).unwrap();
@@ -52,37 +52,37 @@ fn damage(dir: &TempDir) -> (PathBuf, usize) {
     (segment, at)
 }
 
-/// A sound directory: exit code 0, every file named, and not a byte changed.
+/// An intact directory gives exit code 0, has its files listed, and is not modified.
 #[test]
-fn sound_directory_is_found_sound_and_left_alone() {
+fn intact_directory_passes_the_check_unmodified() {
     let dir = written();
     let before = image(&dir.path().join("data"));
-    let check = on(&dir, &["check", "data"]);
+    let check = run_in(&dir, &["check", "data"]);
     assert_eq!((check.exit, check.stderr.as_str()), (0, ""), "{}", check.stdout);
     for text in ["data/kv/meta", "metadata", "segment", "data/kv: sound; node a, directory "] {
         assert!(check.stdout.contains(text), "{text} is not in {}", check.stdout);
     }
-    let json = on(&dir, &["check", "data/kv", "--json"]);
+    let json = run_in(&dir, &["check", "data/kv", "--json"]);
     let report: Value = serde_json::from_str(&json.stdout).unwrap();
     assert_eq!((&report["sound"], &report["node"]), (&true.into(), &"a".into()));
     assert_eq!(report["last_index"], report["commit"], "nothing was lost: {report}");
     assert!(image(&dir.path().join("data")) == before, "the directory was changed");
 }
 
-/// Damage: exit code 5, file and offset; still not a byte changed.
+/// Corruption gives exit code 5 with file and offset, and the directory is not modified.
 #[test]
-fn damage_is_named_with_file_and_offset() {
+fn corruption_is_reported_with_file_and_offset() {
     let dir = written();
     let (segment, at) = damage(&dir);
     let before = image(&dir.path().join("data"));
-    let check = on(&dir, &["check", "data"]);
+    let check = run_in(&dir, &["check", "data"]);
     assert_eq!(check.exit, 5, "{}", check.stdout);
     let name = segment.file_name().unwrap().to_str().unwrap();
-    let json = on(&dir, &["check", "data/kv", "--json"]);
+    let json = run_in(&dir, &["check", "data/kv", "--json"]);
     let report: Value = serde_json::from_str(&json.stdout).unwrap();
     let file = report["files"].as_array().unwrap().iter().find(|it| it["verdict"] == "damaged");
     let offset = file.unwrap()["offset"].as_u64().unwrap();
-    // The record begins before the value in it.
+    // The record starts before its value.
     let before_value = u64::try_from(at).unwrap() - offset;
     assert!((32..200).contains(&before_value), "{report}");
     let message = format!("error: CORRUPT: data/kv/{name} is damaged at byte {offset}: ");
@@ -92,39 +92,42 @@ fn damage_is_named_with_file_and_offset() {
     assert!(image(&dir.path().join("data")) == before, "the directory was changed");
 }
 
-/// Without --apply nothing is changed, and what the log has acknowledged is never cut: the way back
-/// is to join again, with everything kept.
+/// Without `--apply` nothing changes, and acknowledged entries are never truncated. The remedy is to rejoin, with all old files kept.
 #[test]
-fn repair_says_first_and_puts_the_directory_aside_only_when_asked() {
+fn repair_plans_first_and_quarantines_the_directory_only_on_request() {
     let dir = written();
-    let sound = on(&dir, &["repair", "data", "--rejoin", "--apply"]);
-    assert_eq!(sound, done("data: sound; nothing to do\n"), "nothing is put aside without need");
+    let sound = run_in(&dir, &["repair", "data", "--rejoin", "--apply"]);
+    assert_eq!(
+        sound,
+        done("data: sound; nothing to do\n"),
+        "an intact directory is not quarantined"
+    );
     let (segment, _) = damage(&dir);
     let before = image(&dir.path().join("data"));
     let name = segment.file_name().unwrap().to_str().unwrap();
     for args in [["repair", "data"].as_slice(), &["repair", "data", "--cut-unsynced", "--apply"]] {
-        let plan = on(&dir, args);
+        let plan = run_in(&dir, args);
         assert_eq!(plan.exit, 5, "{plan:?}");
         let text = format!("cannot repair data/kv/{name}: ");
         assert!(plan.stdout.starts_with(&text), "{plan:?}");
         assert!(plan.stderr.ends_with("zmesh repair data --rejoin --apply\n"), "{plan:?}");
         assert!(image(&dir.path().join("data")) == before, "the directory was changed");
     }
-    assert_eq!(on(&dir, &["repair", "data", "--rejoin"]).exit, 5);
+    assert_eq!(run_in(&dir, &["repair", "data", "--rejoin"]).exit, 5);
     assert!(image(&dir.path().join("data")) == before, "the directory was changed");
 
-    let rejoin = on(&dir, &["repair", "data", "--rejoin", "--apply"]);
+    let rejoin = run_in(&dir, &["repair", "data", "--rejoin", "--apply"]);
     assert_eq!((rejoin.exit, rejoin.stderr.as_str()), (0, ""), "{rejoin:?}");
     assert!(rejoin.stdout.contains("\n  zmesh member remove a\n"), "{rejoin:?}");
     assert_eq!(image(&dir.path().join("data")), BTreeMap::new());
-    let aside = image(&dir.path().join("data.damaged-1"));
+    let quarantined = image(&dir.path().join("data.damaged-1"));
     let bytes = |files: &BTreeMap<PathBuf, Vec<u8>>| files.values().cloned().collect::<Vec<_>>();
-    assert!(bytes(&aside) == bytes(&before), "something is missing");
+    assert!(bytes(&quarantined) == bytes(&before), "files are missing");
 }
 
-/// A snapshot that is damaged is not needed as long as the log goes on after the one before.
+/// A corrupt snapshot is not needed if the WAL continues from the previous one.
 #[test]
-fn damaged_snapshot_is_put_aside_when_the_log_makes_up_for_it() {
+fn corrupt_snapshot_is_quarantined_when_the_wal_covers_it() {
     let served =
         Served::start(&["--data-dir", "data", "--log-groups", "1", "--snapshot-entries", "5"]);
     for number in 0..30 {
@@ -143,78 +146,80 @@ fn damaged_snapshot_is_put_aside_when_the_log_makes_up_for_it() {
     let at = bytes.len() / 2;
     bytes[at] ^= 1;
     std::fs::write(newest, &bytes).unwrap();
-    let check = on(&dir, &["check", "data"]);
+    let check = run_in(&dir, &["check", "data"]);
     assert_eq!(check.exit, 5, "{}", check.stdout);
     let name = newest.file_name().unwrap().to_str().unwrap();
     assert!(check.stderr.contains(&format!("data/kv/{name} is damaged at byte ")), "{check:?}");
 
-    assert_eq!(on(&dir, &["repair", "data"]).exit, 5, "only said");
-    let repaired = on(&dir, &["repair", "data", "--apply"]);
+    assert_eq!(run_in(&dir, &["repair", "data"]).exit, 5, "a dry run repairs nothing");
+    let repaired = run_in(&dir, &["repair", "data", "--apply"]);
     assert_eq!((repaired.exit, repaired.stderr.as_str()), (0, ""), "{repaired:?}");
     assert!(repaired.stdout.contains("\ndata/kv: sound\n"), "{repaired:?}");
     assert!(data.join(format!("{name}.damaged-1")).exists());
-    assert_eq!(on(&dir, &["check", "data"]).exit, 0);
+    assert_eq!(run_in(&dir, &["check", "data"]).exit, 0);
     let again = Served::start_in(dir, &["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(again.run(&["kv", "get", "key-29"]).stdout, "v".repeat(200));
 }
 
-/// The last record of a node that is alone: cut on an explicit word, with a copy kept.
+/// The last record of a single-node cluster is truncated only on request, and a copy is kept.
 #[test]
-fn damaged_end_is_cut_only_on_an_explicit_word() {
+fn corrupt_tail_is_truncated_only_on_request() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(served.run(&["kv", "set", "first", "value"]).exit, 0);
     assert_eq!(served.run(&["kv", "set", "last", "value"]).exit, 0);
-    // Killed: how far the log was synced and committed is not noted as in an orderly end.
+    // Kill the node, since a graceful stop would record the synced and committed positions.
     let dir = served.kill();
     let segment = segment(&dir.path().join("data/kv"));
     let mut bytes = std::fs::read(&segment).unwrap();
     let at = bytes.windows(5).rposition(|window| window == b"value").unwrap();
     bytes[at] ^= 1;
     std::fs::write(&segment, &bytes).unwrap();
-    let refused = on(&dir, &["repair", "data", "--apply"]);
+    let refused = run_in(&dir, &["repair", "data", "--apply"]);
     assert_eq!(refused.exit, 5);
     assert!(refused.stdout.contains("--cut-unsynced"), "{refused:?}");
     assert!(std::fs::read(&segment).unwrap() == bytes, "the file was changed");
 
-    let cut = on(&dir, &["repair", "data", "--apply", "--cut-unsynced"]);
+    let cut = run_in(&dir, &["repair", "data", "--apply", "--cut-unsynced"]);
     assert_eq!((cut.exit, cut.stderr.as_str()), (0, ""), "{cut:?}");
     let copy = segment.with_extension("wal.damaged-1");
-    assert!(std::fs::read(copy).unwrap() == bytes, "the copy is not what was there");
+    assert!(std::fs::read(copy).unwrap() == bytes, "the copy differs from the original");
     let again = Served::start_in(dir, &["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(again.run(&["kv", "get", "first"]).stdout, "value");
-    assert_eq!(again.run(&["kv", "get", "last"]).exit, 1, "it was given up");
+    assert_eq!(again.run(&["kv", "get", "last"]).exit, 1, "the truncated write is lost");
 }
 
-/// Two of three are gone for good: the third begins a new cluster with what it has, only on two explicit
-/// words, and its old directory stays as it is.
+/// If two of three members are lost permanently, the third can found a new cluster from its data. That needs two explicit flags and keeps the old directory.
 #[test]
-fn new_cluster_begins_with_what_one_member_has() {
+fn new_cluster_is_recovered_from_one_member() {
     let dir = written();
     let before = image(&dir.path().join("data"));
-    let asked = on(&dir, &["recover", "--force", "data", "--to", "new"]);
-    assert_eq!((asked.exit, asked.stdout.as_str()), (2, ""), "{asked:?}");
-    assert_eq!(on(&dir, &["recover", "data", "--to", "new", "--yes"]).exit, 2, "without --force");
-    assert!(!dir.path().join("new").exists(), "it was begun without a word");
+    let unconfirmed = run_in(&dir, &["recover", "--force", "data", "--to", "new"]);
+    assert_eq!((unconfirmed.exit, unconfirmed.stdout.as_str()), (2, ""), "{unconfirmed:?}");
+    assert_eq!(
+        run_in(&dir, &["recover", "data", "--to", "new", "--yes"]).exit,
+        2,
+        "without --force"
+    );
+    assert!(!dir.path().join("new").exists(), "recovery ran without confirmation");
 
-    let recovered = on(&dir, &["recover", "--force", "data", "--to", "new", "--yes"]);
+    let recovered = run_in(&dir, &["recover", "--force", "data", "--to", "new", "--yes"]);
     assert_eq!((recovered.exit, recovered.stderr.as_str()), (0, ""), "{recovered:?}");
     assert!(recovered.stdout.starts_with("kv: "), "{recovered:?}");
     assert!(recovered.stdout.contains("\nlog0: "), "{recovered:?}");
     assert!(recovered.stdout.ends_with("as new members\n"), "{recovered:?}");
     let after = image(&dir.path().join("data"));
-    assert!(before.keys().all(|file| after.contains_key(file)), "something is missing");
-    let again = on(&dir, &["recover", "--force", "data", "--to", "new", "--yes"]);
+    assert!(before.keys().all(|file| after.contains_key(file)), "files are missing");
+    let again = run_in(&dir, &["recover", "--force", "data", "--to", "new", "--yes"]);
     assert_eq!(again.exit, 2, "the new directory is never overwritten: {again:?}");
-    assert_eq!(on(&dir, &["check", "new"]).exit, 0);
+    assert_eq!(run_in(&dir, &["check", "new"]).exit, 0);
     let served = Served::start_in(dir, &["--data-dir", "new", "--log-groups", "1"]);
     assert_eq!(served.run(&["kv", "get", "c"]).stdout, "value");
     assert_eq!(served.run(&["kv", "set", "d", "value"]).exit, 0);
 }
 
-/// Everything goes out and comes back, bytes that are no text included; not into a store that has
-/// keys, unless it is said; and never from half a dump.
+/// A dump round-trips everything, including binary data. Restoring into a non-empty store needs a flag, and a partial dump is always refused.
 #[test]
-fn dump_is_restored_whole_or_not_at_all() {
+fn dump_is_restored_completely_or_not_at_all() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     for number in [0, 100, 200] {
         let set = served.run(&["kv", "set", &format!("key-{number}"), &number.to_string()]);
@@ -234,7 +239,7 @@ fn dump_is_restored_whole_or_not_at_all() {
     let text = std::fs::read_to_string(served.dir().join("all.dump")).unwrap();
     assert!(text.starts_with("{\"zmesh\":{\"version\":1,\"cluster\":\"zmesh\","), "{text}");
     assert!(text.contains("{\"key\":{\"key\":\"key-200\",\"value\":\"200\"}}\n"), "{text}");
-    assert_eq!(served.run(&["dump"]).stdout, text, "the same to standard output");
+    assert_eq!(served.run(&["dump"]).stdout, text, "standard output gets the same dump");
     let again = served.run(&["dump", "all.dump"]);
     assert_eq!(
         (again.exit, again.stderr.contains("all.dump already exists")),
@@ -254,33 +259,33 @@ fn dump_is_restored_whole_or_not_at_all() {
         let refused = other.run(&["restore", "all.dump"]);
         assert_eq!(refused.exit, exit, "{refused:?}");
         assert!(refused.stderr.contains("; nothing was written\n"), "{refused:?}");
-        assert_eq!(other.run(&["kv", "get", "key-0"]).exit, 1, "half of it was written");
+        assert_eq!(other.run(&["kv", "get", "key-0"]).exit, 1, "the dump was partly restored");
     }
     std::fs::write(&file, &text).unwrap();
     let restored = other.run(&["restore", "all.dump"]);
-    let told = "restored 4 keys, 3 records of 1 topics\n";
-    assert_eq!((restored.exit, restored.stdout.as_str()), (0, told), "{restored:?}");
+    let message = "restored 4 keys, 3 records of 1 topics\n";
+    assert_eq!((restored.exit, restored.stdout.as_str()), (0, message), "{restored:?}");
     assert_eq!(other.run(&["kv", "get", "key-200"]).stdout, "200");
     let bytes = other.command(&["kv", "get", "bytes"]).output().unwrap().stdout;
     assert_eq!(bytes, b"\xff\0");
-    // Again, as after an interruption.
+    // Rerun, as after an interruption.
     let merged = other.run(&["restore", "all.dump", "--merge"]);
     assert_eq!(merged.exit, 0, "{merged:?}");
     let (first, second) = (text.lines().skip(1), other.run(&["dump"]).stdout);
-    // The first and the last line are about the dump itself.
+    // The first and last lines are dump metadata.
     let keys = |line: &&str| !line.starts_with("{\"zmesh\"") && !line.starts_with("{\"end\"");
     let second: Vec<&str> = second.lines().filter(keys).collect();
-    assert_eq!(first.filter(keys).collect::<Vec<_>>(), second, "what came back is the same");
+    assert_eq!(first.filter(keys).collect::<Vec<_>>(), second, "the restored content differs");
 }
 
-/// `zcat all.gz | zmesh restore -`: what can be read only once is checked before it is written, too.
+/// `zcat all.gz | zmesh restore -`: input that can be read only once is also validated before any write.
 #[test]
-fn dump_comes_and_goes_through_pipes() {
+fn dump_and_restore_work_with_pipes() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(served.run(&["kv", "set", "colour", "green"]).exit, 0);
     assert_eq!(served.run(&["log", "append", "orders", "tea"]).exit, 0);
     let dump = served.run(&["dump", "-"]);
-    assert_eq!((dump.exit, dump.stderr.as_str()), (0, ""), "silent unless somebody looks");
+    assert_eq!((dump.exit, dump.stderr.as_str()), (0, ""), "no progress output without a terminal");
     assert!(!served.dir().join("-").exists(), "a file was written");
 
     let other = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
@@ -292,29 +297,29 @@ fn dump_comes_and_goes_through_pipes() {
         let output = child.wait_with_output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let (exit, told) = restore(&dump.stdout.replace("green", "grey"));
-    assert_eq!(exit, Some(5), "{told}");
-    assert!(told.contains("standard input, line 5: the dump was changed"), "{told}");
-    assert!(told.contains("; nothing was written\n"), "{told}");
+    let (exit, message) = restore(&dump.stdout.replace("green", "grey"));
+    assert_eq!(exit, Some(5), "{message}");
+    assert!(message.contains("standard input, line 5: the dump was changed"), "{message}");
+    assert!(message.contains("; nothing was written\n"), "{message}");
     assert_eq!(restore(&dump.stdout), (Some(0), String::new()));
     assert_eq!(other.run(&["kv", "get", "colour"]).stdout, "green");
     assert_eq!(other.run(&["log", "read", "orders"]).stdout, "tea\n");
 }
 
-/// A job that fails every night would fill the disk with what it has left.
+/// A job that fails every night would otherwise fill the disk with partial files.
 #[test]
 fn failed_dump_leaves_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("tcp://{}", silent.local_addr().unwrap());
     let dump = ["dump", "all.dump", "--connect", &address, "--timeout", "300ms"];
-    assert_eq!(on(&dir, &dump).exit, 3);
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "something is left");
+    assert_eq!(run_in(&dir, &dump).exit, 3);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "files were left behind");
 }
 
-/// What a running node writes meanwhile would look like damage.
+/// Concurrent writes of a running node would look like corruption.
 #[test]
-fn directory_in_use_is_not_looked_at() {
+fn directory_in_use_is_not_checked() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(served.run(&["kv", "set", "a", "value"]).exit, 0);
     let check = finish(zmesh(served.dir()).args(["check", "data"]));
@@ -326,12 +331,12 @@ fn directory_in_use_is_not_looked_at() {
     assert_eq!(nothing, failed(1, stderr));
 }
 
-/// A group of the log of which there is nothing left must not be lost without a word.
+/// If a Raft group of the log has no data left, its loss must not be silent.
 #[test]
-fn recovery_says_which_group_begins_empty() {
+fn recovery_reports_which_raft_group_starts_empty() {
     let dir = written();
     std::fs::remove_dir_all(dir.path().join("data/log0")).unwrap();
-    let recovered = on(&dir, &["recover", "--force", "data", "--to", "new", "--yes"]);
+    let recovered = run_in(&dir, &["recover", "--force", "data", "--to", "new", "--yes"]);
     assert_eq!((recovered.exit, recovered.stderr.as_str()), (0, ""), "{recovered:?}");
     let remark = "\nlog0: no data found, starting empty\n";
     assert!(recovered.stdout.contains(remark), "{recovered:?}");

@@ -1,4 +1,4 @@
-//! `zmesh doc` against a node that runs.
+//! `zmesh doc` against a running node.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 
 use super::nodes::{Served, done, failed};
 
-/// What is printed, and what a script decides by.
+/// Checks the output and the exit codes.
 #[test]
-fn document_is_made_changed_listed_and_deleted() {
+fn document_is_created_changed_listed_and_deleted() {
     let served = Served::start(&["--data-dir", "data"]);
     let none = "error: NOT_FOUND: document plan does not exist\n  \
                 next: see `zmesh doc list`, or create it: zmesh doc set NAME JSON\n";
     assert_eq!(served.run(&["doc", "get", "plan"]), failed(1, none));
-    let made = served.run(&["doc", "set", "plan", r#"{"tasks": [], "title": "A"}"#]);
-    assert_eq!(made, done("OK version 1\n"));
+    let created = served.run(&["doc", "set", "plan", r#"{"tasks": [], "title": "A"}"#]);
+    assert_eq!(created, done("OK version 1\n"));
     let append = r#"[{"op": "add", "path": "/tasks/-", "value": "tea"}]"#;
     assert_eq!(served.run(&["doc", "patch", "plan", append]), done("OK version 2\n"));
     let text = "{\n  \"tasks\": [\n    \"tea\"\n  ],\n  \"title\": \"A\"\n}\n";
@@ -32,7 +32,7 @@ fn document_is_made_changed_listed_and_deleted() {
 }
 
 #[test]
-fn refused_change_says_why_and_what_to_do() {
+fn refused_change_reports_the_reason_and_a_next_step() {
     let served = Served::start(&["--data-dir", "data"]);
     let title = |title: &str| format!(r#"[{{"op":"replace","path":"/title","value":"{title}"}}]"#);
     let missing = served.run(&["doc", "patch", "plan", &title("B")]);
@@ -67,7 +67,7 @@ fn refused_change_says_why_and_what_to_do() {
 }
 
 #[test]
-fn watch_begins_with_the_document_and_goes_on_with_patches() {
+fn watch_prints_the_document_and_then_patches() {
     let served = Served::start(&["--data-dir", "data"]);
     let mut set = served.command(&["doc", "set", "plan", "-"]);
     let mut set = set.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();

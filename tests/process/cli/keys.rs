@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The public key that was printed.
+/// Returns the public key that a run printed.
 fn public(run: &Run) -> String {
     assert_eq!((run.exit, run.stderr.as_str()), (0, ""), "{run:?}");
     let key = run.stdout.trim_end().to_owned();
@@ -21,13 +21,13 @@ fn new_keys_are_shown_and_never_overwritten() {
     let again = run(&["key", "new", &file]);
     assert_eq!(again.exit, 2);
     assert!(again.stderr.contains("File exists"), "{}", again.stderr);
-    assert_eq!(public(&run(&["key", "show", &file])), key, "the first one is still there");
+    assert_eq!(public(&run(&["key", "show", &file])), key, "the first key is unchanged");
     let missing = run(&["key", "show", "nowhere.key"]);
     assert_eq!((missing.exit, missing.stdout.as_str()), (2, ""));
 }
 
 #[test]
-fn allow_lists_are_made_changed_and_listed() {
+fn allow_lists_are_created_changed_and_listed() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name).display().to_string();
     let list = at("node.allow");
@@ -48,7 +48,7 @@ fn allow_lists_are_made_changed_and_listed() {
     let before: Vec<String> = rows();
     assert_eq!(before, [r#""app" "client" "2100-01-01T00:00:00Z""#, r#""n1" "peer" null"#]);
     done(&["key", "revoke", "n1"]);
-    // One that came with an address, and which no list has.
+    // A key that is known only from an address, and is not in the list.
     let other = "0f".repeat(32);
     done(&["key", "revoke", &other]);
     let after: Vec<String> = rows();
@@ -81,7 +81,7 @@ fn wrong_keys_and_lists_are_refused() {
     assert_eq!(std::fs::read_to_string(&list).unwrap(), "n1 king\n", "nothing was written");
 }
 
-/// A node that was told where its keys are does not make others.
+/// A node with a configured key file does not generate new keys.
 #[test]
 fn missing_and_open_key_files_stop_a_node_with_a_remedy() {
     let dir = tempfile::tempdir().unwrap();
@@ -101,9 +101,9 @@ fn missing_and_open_key_files_stop_a_node_with_a_remedy() {
     );
 }
 
-/// Whoever takes a key back is in a hurry, and the list may be as any editor has left it.
+/// Revocation is urgent, so it must work however an editor has saved the list.
 #[test]
-fn key_is_revoked_whatever_the_list_looks_like() {
+fn key_is_revoked_despite_list_encoding_and_errors() {
     let dir = tempfile::tempdir().unwrap();
     let list = dir.path().join("node.allow");
     let shown = list.display().to_string();

@@ -1,4 +1,4 @@
-//! `zmesh log` against a node that runs: what it prints, and how it ends.
+//! `zmesh log` against a running node: output and exit codes.
 
 use std::io::Write;
 use std::process::{Child, Stdio};
@@ -16,7 +16,7 @@ fn serve() -> Served {
     Served::start(&["--data-dir", "data"])
 }
 
-/// The lines of JSON that a command prints.
+/// Runs a command and parses its JSON lines.
 fn lines(served: &Served, args: &[&str]) -> Vec<Value> {
     let Run { exit, stdout, stderr } = served.run(&[args, &["--json"]].concat());
     assert_eq!((exit, stderr.as_str()), (0, ""), "{args:?}");
@@ -28,17 +28,16 @@ fn spawn(served: &Served, args: &[&str]) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-fn ended(child: Child) -> Run {
+fn wait(child: Child) -> Run {
     let output = child.wait_with_output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let exit = output.status.code().unwrap();
     Run { exit, stdout: text(output.stdout), stderr: text(output.stderr) }
 }
 
-/// A script that asks for less than the quorum must not take the answer for more, and one that asks
-/// for more than there is must hear it.
+/// A level below `quorum` must not be mistaken for a stronger one, and an unreachable level must be reported as an error.
 #[test]
-fn append_says_the_level_that_it_has_reached() {
+fn append_reports_the_acknowledgement_level() {
     let served = serve();
     let run = |args: &[&str]| served.run(&[&["log", "append"], args].concat());
     assert_eq!(run(&["jobs", "a", "--acks", "all:1"]), done("OK offset 0\n"));
@@ -50,7 +49,7 @@ fn append_says_the_level_that_it_has_reached() {
     assert_eq!(short.exit, 3);
     assert!(short.stderr.starts_with("error: INSUFFICIENT_ISR: "), "{}", short.stderr);
     assert_eq!(run(&["jobs", "f", "--acks", "all", "--expected", "4"]).exit, 2);
-    // What nobody waited for may come later than this one.
+    // The unacknowledged append may be ordered after this one.
     assert_eq!(run(&["jobs", "f"]).exit, 0);
     let found = served.run(&["log", "read", "jobs"]).stdout;
     let mut found: Vec<&str> = found.lines().collect();
@@ -58,7 +57,7 @@ fn append_says_the_level_that_it_has_reached() {
     assert_eq!(found, ["a", "b", "c", "d", "f"]);
 }
 
-/// What a person does first, and what a script relies on: a record is a line.
+/// The basic workflow. Scripts rely on one record per line.
 #[test]
 fn records_are_appended_read_and_trimmed() {
     let served = serve();
@@ -82,7 +81,7 @@ fn records_are_appended_read_and_trimmed() {
 
     let mut child = spawn(&served, &["log", "append", "jobs", "-"]);
     child.stdin.take().unwrap().write_all(b"fold\n\nstore").unwrap();
-    assert_eq!(ended(child), done("OK 3 records, offsets 3 to 5\n"));
+    assert_eq!(wait(child), done("OK 3 records, offsets 3 to 5\n"));
     assert_eq!(run(&["read", "jobs", "--from", "2", "--count", "3"]), done("iron\nfold\n\n"));
     assert_eq!(run(&["read", "jobs", "--from", "1h", "--count", "1"]), done("wash\n"));
     assert_eq!(run(&["read", "jobs", "--from", "end"]), done(""));
@@ -94,7 +93,7 @@ fn records_are_appended_read_and_trimmed() {
     assert_eq!(run(&["read", "jobs", "--from", "0"]), failed(1, old));
 }
 
-/// Topics with their options, and those that are not there.
+/// Covers topic options and missing topics.
 #[test]
 fn topics_are_created_listed_configured_and_deleted() {
     let served = serve();
@@ -136,15 +135,15 @@ fn topics_are_created_listed_configured_and_deleted() {
     let unknown = "error: TOPIC_UNKNOWN: there is no such topic\n  next: see `zmesh log topics`\n";
     assert_eq!(run(&["read", "orders"]), failed(1, unknown));
     assert_eq!(run(&["append", "orders", "x", "--existing"]).exit, 1);
-    assert_eq!(run(&["append", "a b", "x"]).exit, 1, "no topic can have this name");
+    assert_eq!(run(&["append", "a b", "x"]).exit, 1, "invalid topic name");
     assert_eq!(run(&["create", "events", "--age", "1500ms"]).exit, 2);
     assert_eq!(run(&["read", "events", "--from", "yesterday"]).exit, 2);
     assert_eq!(run(&["append", "events", "-", "x"]).exit, 2);
 }
 
-/// A reader that was stopped goes on behind what it printed.
+/// A restarted reader resumes after the last record it printed.
 #[test]
-fn cursor_goes_on_where_it_stopped() {
+fn cursor_resumes_where_it_stopped() {
     let served = serve();
     let run = |args: &[&str]| served.run(&[&["log"], args].concat());
     run(&["append", "jobs", "wash", "dry", "iron"]);
@@ -159,14 +158,14 @@ fn cursor_goes_on_where_it_stopped() {
     assert_eq!(lines(&served, &["log", "cursors", "list", "jobs"]), [json!(null); 0]);
 }
 
-/// Somebody who waits sees what comes, and is stopped by a signal without an error.
+/// A tail prints new records as they arrive, and a signal stops it without an error.
 #[test]
-fn tail_prints_what_comes_until_it_has_enough_or_is_interrupted() {
+fn tail_prints_records_until_its_count_or_an_interrupt() {
     let served = serve();
     let tail = spawn(&served, &["log", "tail", "jobs", "--from", "first", "--count", "2"]);
     assert_eq!(served.run(&["log", "append", "jobs", "wash"]), done("OK offset 0\n"));
     assert_eq!(served.run(&["log", "append", "jobs", "dry"]), done("OK offset 1\n"));
-    assert_eq!(ended(tail), done("wash\ndry\n"));
+    assert_eq!(wait(tail), done("wash\ndry\n"));
 
     let mut follow = spawn(&served, &["log", "read", "jobs", "--follow", "--cursor", "me"]);
     let mut stdout = std::io::BufReader::new(follow.stdout.take().unwrap());
@@ -176,9 +175,9 @@ fn tail_prints_what_comes_until_it_has_enough_or_is_interrupted() {
     }
     let pid = Pid::from_raw(i32::try_from(follow.id()).unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
-    assert_eq!(ended(follow), done(""));
+    assert_eq!(wait(follow), done(""));
     let cursors = lines(&served, &["log", "cursors", "list", "jobs"]);
-    assert_eq!(cursors[0]["offset"], json!(2), "the cursor is not behind what was printed");
+    assert_eq!(cursors[0]["offset"], json!(2), "the cursor is not after the last printed record");
 
     let slow = ["log", "tail", "jobs", "--from", "first", "--policy", "fail", "--lag-records", "1"];
     let slow = served.run(&slow);
@@ -187,9 +186,9 @@ fn tail_prints_what_comes_until_it_has_enough_or_is_interrupted() {
     assert_eq!(served.run(&["log", "tail", "jobs", "--policy", "fail"]).exit, 2);
 }
 
-/// What an operator needs when workers fail: who is there, what is left, and what was given up.
+/// When workers fail, an operator needs the consumers, the lag and the dead letters.
 #[test]
-fn groups_are_shown_and_their_dead_letters_settled() {
+fn consumer_groups_are_shown_and_their_dead_letters_settled() {
     let served = serve();
     let run = |args: &[&str]| served.run(&[&["log"], args].concat());
     run(&["append", "jobs", "wash", "burn", "dry"]);
@@ -246,8 +245,7 @@ fn groups_are_shown_and_their_dead_letters_settled() {
     assert_eq!(lines(&served, &["log", "groups", "list", "jobs"]), [json!(null); 0]);
 }
 
-/// Whoever starts the reader again must get all records of the new topic: the place in the former
-/// one is not stored there.
+/// A restarted reader must get all records of a recreated topic, so its position in the deleted topic must not be stored there.
 #[test]
 fn tail_ends_with_its_topic_and_leaves_no_cursor_in_the_next() {
     let served = serve();
@@ -257,18 +255,18 @@ fn tail_ends_with_its_topic_and_leaves_no_cursor_in_the_next() {
     while cursors().first().is_none_or(|cursor| cursor["offset"] != 3) {}
     assert_eq!(served.run(&["log", "delete", "jobs"]).exit, 0);
     assert_eq!(served.run(&["log", "append", "jobs", "1", "2", "3", "4", "5"]).exit, 0);
-    let Run { exit, stdout, stderr } = ended(tail);
+    let Run { exit, stdout, stderr } = wait(tail);
     assert_eq!((exit, stdout.as_str()), (1, "a\nb\nc\n"), "{stderr}");
     assert!(stderr.starts_with("error: TOPIC_"), "{stderr}");
     assert_eq!(cursors(), [] as [Value; 0]);
 }
 
-/// Records that a command gets on its standard input, and how it ends.
+/// Runs `log append` with `input` on its standard input.
 fn append(served: &Served, args: &[&str], input: &[u8]) -> Run {
     let mut child = spawn(served, &[&["log", "append"], args].concat());
-    // One that refuses the first line does not read the rest.
+    // A command that refuses the first line does not read the rest.
     child.stdin.take().unwrap().write_all(input).ok();
-    ended(child)
+    wait(child)
 }
 
 fn offset(served: &Served, topic: &str, cursor: &str) -> Value {
@@ -279,9 +277,9 @@ fn offset(served: &Served, topic: &str, cursor: &str) -> Value {
         .map_or(Value::Null, |it| it["offset"].clone())
 }
 
-/// A record that nobody has got must come again, and a script must not take a part for the whole.
+/// A record that could not be written out must be delivered again, and a script must not mistake partial output for complete output.
 #[test]
-fn record_that_was_not_written_out_is_not_read() {
+fn cursor_does_not_advance_when_output_fails() {
     let served = serve();
     assert_eq!(served.run(&["log", "append", "jobs", "a", "b", "c"]).exit, 0);
     let full = || std::fs::File::options().write(true).open("/dev/full").unwrap();
@@ -304,9 +302,9 @@ fn record_that_was_not_written_out_is_not_read() {
     assert_eq!(served.run(&["log", "read", "jobs", "--cursor", "me"]), done("b\nc\n"));
 }
 
-/// Ctrl-C ends whatever is done, and what was to have an end is not said to have come to it.
+/// Ctrl-C stops any command, and a finite command then reports that it did not complete.
 #[test]
-fn interrupted_commands_end_and_say_that_something_is_missing() {
+fn interrupted_commands_exit_and_report_incomplete_work() {
     let served = serve();
     assert_eq!(served.run(&["log", "append", "jobs", "a"]).exit, 0);
     let interrupt = |child: &Child| {
@@ -317,20 +315,20 @@ fn interrupted_commands_end_and_say_that_something_is_missing() {
     let mut first = [0; 2];
     std::io::Read::read_exact(tail.stdout.as_mut().unwrap(), &mut first).unwrap();
     interrupt(&tail);
-    assert_eq!(ended(tail), failed(1, "error: interrupted before completion\n"));
+    assert_eq!(wait(tail), failed(1, "error: interrupted before completion\n"));
 
     let mut writer = spawn(&served, &["log", "append", "jobs", "-"]);
-    // Held open: the input has no end.
+    // Keep stdin open so that the input never ends.
     let mut input = writer.stdin.take().unwrap();
     input.write_all(b"b\n").unwrap();
     while served.run(&["log", "read", "jobs"]).stdout != "a\nb\n" {}
     interrupt(&writer);
     let message =
         "error: interrupted before the end of standard input; 1 earlier records were appended\n";
-    assert_eq!(ended(writer), failed(1, message));
+    assert_eq!(wait(writer), failed(1, message));
 }
 
-/// `read --json | append --json-lines` is a copy, whatever bytes the records have.
+/// `read --json | append --json-lines` copies a topic, including binary records.
 #[test]
 fn topic_is_copied_through_json() {
     let served = serve();
@@ -357,11 +355,11 @@ fn topic_is_copied_through_json() {
     assert_eq!(served.run(&["log", "read", "jobs", "--from", bookmark]), done("\nno key\n"));
     assert_eq!(served.run(&["log", "delete", "jobs"]).exit, 0);
     assert_eq!(served.run(&["log", "append", "jobs", "1", "2", "3", "4"]).exit, 0);
-    let remade = served.run(&["log", "read", "jobs", "--from", bookmark]);
-    assert!(remade.exit == 1 && remade.stderr.contains("TOPIC_REMADE"), "{remade:?}");
+    let recreated = served.run(&["log", "read", "jobs", "--from", bookmark]);
+    assert!(recreated.exit == 1 && recreated.stderr.contains("TOPIC_REMADE"), "{recreated:?}");
 }
 
-/// Any file whose lines fit can be appended, and of others the line is named that does not.
+/// Any file whose lines fit can be appended; otherwise the offending line is reported.
 #[test]
 fn lines_are_appended_up_to_the_one_that_does_not_fit() {
     let served = serve();
@@ -388,9 +386,9 @@ fn lines_are_appended_up_to_the_one_that_does_not_fit() {
     assert!(wrong.exit == 2 && wrong.stderr.contains("line 1 "), "{wrong:?}");
 }
 
-/// An option that is refused is named, with what it may be.
+/// The error names the refused option and its valid range.
 #[test]
-fn options_out_of_their_limits_are_named() {
+fn out_of_range_options_are_reported() {
     let served = serve();
     for (option, value) in [
         ("--age", "1500ms"),
@@ -415,7 +413,7 @@ fn options_out_of_their_limits_are_named() {
     assert!(months.stderr.contains("`5min` or `5months`"), "{}", months.stderr);
 }
 
-/// Offsets whose records compaction has removed are neither records nor a lag.
+/// Offsets of compacted records count neither as records nor as lag.
 #[test]
 fn records_of_a_compacted_topic_are_counted() {
     let served = serve();
@@ -437,7 +435,7 @@ fn records_of_a_compacted_topic_are_counted() {
     let table = served.run(&["log", "topics"]).stdout;
     let row: Vec<&str> = table.lines().nth(1).unwrap().split_whitespace().collect();
     let group = served.json(&["log", "groups", "show", "prices", "workers"])["lag"].clone();
-    // A round may end in between.
+    // A compaction round may finish in between.
     let now = records();
     assert!(now < 3_000);
     assert_eq!((row[1].to_owned(), lag(), group), (now.to_string(), json!(now), json!(now)));
@@ -445,9 +443,9 @@ fn records_of_a_compacted_topic_are_counted() {
     assert_eq!(last, format!("{:0100}\n{:0100}\n", 2_998, 2_999));
 }
 
-/// Work is done once it has succeeded, and only then.
+/// A record is acknowledged only if the command succeeds.
 #[test]
-fn group_is_consumed_by_a_command() {
+fn consumer_group_runs_a_command_for_each_record() {
     let served = serve();
     let jobs = ["log", "append", "jobs", "wash", "burn", "dry", "--key", "k", "--header", "a: b"];
     assert_eq!(served.run(&jobs).exit, 0);

@@ -1,4 +1,4 @@
-//! Members that come, vote, lead and go, from the command line.
+//! Adding, promoting and removing members and transferring leadership from the command line.
 
 use std::process::Child;
 
@@ -7,27 +7,27 @@ use serde_json::json;
 use super::nodes::{Served, done, failed, segment, serve};
 use super::{Run, finish, zmesh};
 
-/// A second process in the directory of the first, which ends with its test.
+/// An additional node in the directory of the first, killed on drop.
 struct Joined(Child);
 
 impl Joined {
-    fn start(beside: &Served, id: &str, args: &[&str]) -> Self {
+    fn start(first: &Served, id: &str, args: &[&str]) -> Self {
         let (bind, data) = (format!("ipc://socket-{id}"), format!("data-{id}"));
         let fixed = ["--data-dir", &data, "--log-groups", "1"];
         let fixed = [&fixed[..], &["--peer", "ipc://socket", "--join"]].concat();
-        let (child, _stdout, ready) = serve(beside.dir(), id, &bind, &[&fixed, args].concat());
+        let (child, _stdout, ready) = serve(first.dir(), id, &bind, &[&fixed, args].concat());
         assert_eq!(ready, format!("ready node={id} address={bind}\n"));
         Self(child)
     }
 }
 
 impl Joined {
-    /// One of the members that the cluster `a,b,c` begins with.
-    fn member(beside: &Served, id: &str) -> Self {
+    /// Starts an initial member of the cluster `a,b,c`.
+    fn member(first: &Served, id: &str) -> Self {
         let (bind, data) = (format!("ipc://socket-{id}"), format!("data-{id}"));
         let args = ["--data-dir", &data, "--peer", "ipc://socket", "--members", "a,b,c"];
         let args = [&args[..], &["--log-groups", "1"]].concat();
-        Self(serve(beside.dir(), id, &bind, &args).0)
+        Self(serve(first.dir(), id, &bind, &args).0)
     }
 }
 
@@ -38,14 +38,14 @@ impl Drop for Joined {
     }
 }
 
-/// What another place prints on a terminal or to a file is progress, not the result.
+/// Returns the exit code and stdout. Stderr has only progress output, so it is ignored.
 fn result(run: &Run) -> (i32, &str) {
     (run.exit, run.stdout.as_str())
 }
 
-/// The whole life of a member: it joins, votes, leads in place of the first, which goes.
+/// A full member lifecycle: a node joins, votes and takes over as leader, and the first is removed.
 #[test]
-fn node_joins_votes_and_takes_the_place_of_the_first() {
+fn node_joins_votes_and_replaces_the_first() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(served.run(&["kv", "set", "colour", "green"]).exit, 0);
     let _second = Joined::start(&served, "b", &[]);
@@ -69,7 +69,7 @@ fn node_joins_votes_and_takes_the_place_of_the_first() {
         compared.stdout.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(cells[0], ["SERVICE", "NODE", "INDEX", "HASH", "BYTES", "VERDICT"]);
     assert_eq!((cells[1][1], cells[1][5], cells[2][1], cells[2][5]), ("a", "same", "b", "same"));
-    assert_eq!(cells[1][2..5], cells[2][2..5], "one entry, one sum");
+    assert_eq!(cells[1][2..5], cells[2][2..5], "same index, same hash");
 
     assert_eq!(served.run(&["member", "transfer", "b"]), done("kv: b leader\nlog0: b leader\n"));
     let removed = served.run(&["member", "remove", "a"]);
@@ -81,7 +81,7 @@ fn node_joins_votes_and_takes_the_place_of_the_first() {
     assert_eq!(served.run(&["member", "remove", "a"]), gone);
 }
 
-/// Replacing is one command, and running it again after it is done changes nothing.
+/// Replacing a member is a single, idempotent command.
 #[test]
 fn member_is_replaced_by_one_command_that_may_be_repeated() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
@@ -108,10 +108,9 @@ fn member_is_replaced_by_one_command_that_may_be_repeated() {
     assert_eq!(served.run(&["kv", "get", "colour"]), done("green"));
 }
 
-/// One of three loses what it had on disk. It does not start on the rest, is put aside, and comes back
-/// as a new member; with it there is a quorum again when another goes.
+/// One of three members has corrupt data. It refuses to start, is quarantined, and rejoins as a new member, after which it counts for the quorum when another member fails.
 #[test]
-fn damaged_member_of_three_joins_again_and_counts_again() {
+fn corrupt_member_of_three_rejoins_and_counts_for_the_quorum() {
     let served = Served::start(&["--data-dir", "data", "--members", "a,b,c", "--log-groups", "1"]);
     let member = |id| Joined::member(&served, id);
     let (second, third) = (member("b"), member("c"));
@@ -119,7 +118,7 @@ fn damaged_member_of_three_joins_again_and_counts_again() {
         let set = served.run(&["kv", "set", &format!("key-{number}"), "value"]);
         assert_eq!(set.exit, 0, "{}", set.stderr);
     }
-    // Whoever leads, `c` shall have everything.
+    // Make sure that `c` has all entries, whichever node leads.
     let compared = served.run(&["check", "--online"]);
     assert_eq!(compared.exit, 0, "{}", compared.stderr);
     drop(third);
@@ -154,8 +153,7 @@ fn damaged_member_of_three_joins_again_and_counts_again() {
     assert_eq!(served.run(&["kv", "get", "key-4"]), done("value"));
 }
 
-/// Names that are wrong are refused before anything is changed, and in far less than the time that
-/// catching up may take.
+/// Wrong names are refused before any change, and much sooner than the catch-up timeout.
 #[test]
 fn wrong_names_are_refused_before_anything_is_changed() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
@@ -174,10 +172,9 @@ fn wrong_names_are_refused_before_anything_is_changed() {
     assert_eq!((none.exit, none.stdout.as_str()), (1, ""), "{}", none.stderr);
 }
 
-/// Who has just died is known to the others until it has been silent for long enough. A command looks
-/// for all that they know, and does not wait for this one.
+/// Other nodes list a crashed node until it times out. A command tries to connect to all listed nodes, but must not wait for that one.
 #[test]
-fn command_does_not_wait_for_a_node_that_has_just_died() {
+fn command_does_not_wait_for_a_node_that_has_just_crashed() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     let second = Joined::start(&served, "b", &[]);
     let added = served.run(&["member", "add", "b"]);

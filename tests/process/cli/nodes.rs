@@ -1,4 +1,4 @@
-//! Commands against nodes that run: what they print, and how they end.
+//! Commands against running nodes: output and exit codes.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Run, finish, run, zmesh};
 
-/// A `zmesh serve` on a socket in a directory of its own: no port that anybody else could have.
+/// A `zmesh serve` process on a Unix socket in a private directory, which avoids port conflicts.
 pub(crate) struct Served {
     pub(crate) dir: tempfile::TempDir,
     child: Child,
@@ -29,23 +29,23 @@ impl Served {
         Self { dir, child, stdout, ready }
     }
 
-    /// What its first line says behind these letters.
-    pub(crate) fn said(&self, name: &str) -> &str {
+    /// Returns the value after the prefix `name` in the node's ready line.
+    pub(crate) fn ready_field(&self, name: &str) -> &str {
         let mut words = self.ready.split_whitespace();
         words.find_map(|word| word.strip_prefix(name)).unwrap_or_else(|| panic!("{}", self.ready))
     }
 
-    /// Its directory.
+    /// Returns the node's working directory.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Runs a client command against it.
+    /// Runs a client command against the node.
     pub(crate) fn run(&self, args: &[&str]) -> Run {
         finish(&mut self.command(args))
     }
 
-    /// Runs one that is expected to try until its time is up.
+    /// Runs a client command that is expected to retry until `timeout`.
     pub(crate) fn run_within(&self, timeout: &str, args: &[&str]) -> Run {
         finish(&mut self.command_within(timeout, args))
     }
@@ -60,21 +60,21 @@ impl Served {
         command
     }
 
-    /// The only line of a command that prints one line of JSON.
+    /// Runs a command that prints one line of JSON, and parses it.
     pub(crate) fn json(&self, args: &[&str]) -> Value {
         let run = self.run(&[args, &["--json"]].concat());
         assert_eq!((run.exit, run.stderr.as_str()), (0, ""), "{args:?}");
         serde_json::from_str(&run.stdout).unwrap()
     }
 
-    /// Kills it at once, and returns its directory.
+    /// Kills the node and returns its directory.
     pub(crate) fn kill(mut self) -> tempfile::TempDir {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
         self.dir
     }
 
-    /// Asks it to stop, and returns its exit code and its directory.
+    /// Stops the node with SIGTERM and returns its exit code and directory.
     pub(crate) fn stop(mut self) -> (Option<i32>, tempfile::TempDir) {
         let pid = Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();
         kill_process(pid, Signal::TERM).unwrap();
@@ -82,7 +82,7 @@ impl Served {
     }
 }
 
-/// Starts a node in `dir`, and returns it with its output when it is ready.
+/// Starts a node in `dir` and, once it is ready, returns it with its stdout and ready line.
 pub(crate) fn serve(
     dir: &Path,
     id: &str,
@@ -110,9 +110,9 @@ pub(crate) fn failed(exit: i32, stderr: &str) -> Run {
     Run { exit, stdout: String::new(), stderr: stderr.to_owned() }
 }
 
-/// A log on a full disk and one whose reader has gone cost their lines, and nothing else.
+/// Log output to a full disk or a closed pipe is dropped without affecting the node.
 #[test]
-fn node_goes_on_when_nobody_takes_its_log() {
+fn node_keeps_running_when_its_log_output_fails() {
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let (reader, unread) = std::io::pipe().unwrap();
     drop(reader);
@@ -128,14 +128,14 @@ fn node_goes_on_when_nobody_takes_its_log() {
     }
 }
 
-/// What a person does first; and what a script relies on: the bytes of a value and nothing else.
+/// The basic workflow. Scripts rely on `get` printing exactly the bytes of the value.
 #[test]
 fn keys_are_set_read_and_cleared() {
     let served = Served::start(&["--data-dir", "data"]);
     assert_eq!(served.ready, "ready node=a address=ipc://socket\n");
     let run = |args: &[&str]| served.run(args);
 
-    // The members agree on a feature level first, which is an entry of the log as well. A write is one.
+    // The feature level agreement takes a log entry too, and each write takes one.
     assert_eq!(run(&["kv", "set", "colour", "red"]), done("OK revision 4\n"));
     assert_eq!(run(&["kv", "set", "colour", "green"]), done("OK revision 5\n"));
     assert_eq!(run(&["kv", "get", "colour"]), done("green"));
@@ -165,12 +165,12 @@ fn keys_are_set_read_and_cleared() {
 
     // A restart loses nothing.
     let (exit, dir) = served.stop();
-    assert_eq!(exit, Some(0), "SIGTERM is the way to stop a node");
+    assert_eq!(exit, Some(0), "SIGTERM stops a node gracefully");
     let again = Served::start_in(dir, &["--data-dir", "data"]);
     assert_eq!(again.json(&["kv", "get", "bytes"]), found);
 }
 
-/// Status and peers in the shape that other programs read.
+/// Checks the output format of `status` and `peers`, which other programs parse.
 #[test]
 fn status_and_peers_describe_the_node() {
     let served = Served::start(&["--data-dir", "data", "--label", "role=store"]);
@@ -203,15 +203,15 @@ fn status_and_peers_describe_the_node() {
     let cells: Vec<_> = lines.next().unwrap().split_whitespace().collect();
     assert_eq!(&cells[..2], ["a", "leader"]);
 
-    // The command itself is a peer, and is left out.
+    // The command itself is a peer but is not listed.
     let peers = served.run(&["peers"]);
     assert_eq!(peers, done(" NODE  ADDRESS  DIRECTION  QUEUED  IN FLIGHT  LABELS\n"));
 }
 
-/// A node that is up and alone says whom it misses, and why, to people and to programs.
+/// An isolated node reports which links are missing and why, both as text and as JSON.
 #[test]
 fn missing_links_are_listed_with_their_cause() {
-    // One list of peers for all nodes has its own address in it.
+    // A peer list shared by all nodes includes the node's own address.
     let served = Served::start(&["--peer", "ipc://nobody,ipc://socket"]);
     let table = "\n NODE  NOT LINKED TO  CAUSE\n \
                  a     ipc://nobody   nothing is listening (connection refused)\n";
@@ -227,9 +227,9 @@ fn missing_links_are_listed_with_their_cause() {
     assert_eq!((&peer["unlinked"], &peer["directions"]), (&json!(cause), &json!([])));
 }
 
-/// JSON in, JSON out; bytes in, bytes out; and a reason when there is none.
+/// JSON requests get JSON replies, raw requests get raw replies, and failures give a reason.
 #[test]
-fn requests_are_answered_or_say_why_not() {
+fn requests_are_answered_or_fail_with_a_reason() {
     let served = Served::start(&["--label", "role=echo"]);
     let run = |args: &[&str]| served.run(args);
     let payload = r#"{"a":[1,-2,0.5,null,"x"]}"#;
@@ -266,12 +266,12 @@ fn requests_are_answered_or_say_why_not() {
     let header = run(&["request", "zmesh.echo", "7", "--header", "a b=c"]);
     assert!(header.exit == 2 && header.stderr.contains("header name \"a b\""), "{header:?}");
     let system = run(&["request", "_mesh.status"]);
-    assert_eq!(system.exit, 2, "subjects of the system are not for users: {}", system.stderr);
+    assert_eq!(system.exit, 2, "system subjects are reserved: {}", system.stderr);
 }
 
-/// A command that ends right after it has sent must not take its tick with it.
+/// A command that exits right after sending must still deliver its tick.
 #[test]
-fn tick_arrives_although_its_sender_ends_at_once() {
+fn tick_arrives_although_its_sender_exits_immediately() {
     let mut served = Served::start(&["--print", "metrics.>"]);
     for (args, line) in [
         (["metrics.cpu", "{\"load\":0.5}"].as_slice(), json!({ "load": 0.5 })),
@@ -287,9 +287,9 @@ fn tick_arrives_although_its_sender_ends_at_once() {
     }
 }
 
-/// Exit code 3 and the addresses that were tried, within the time that was given.
+/// Commands fail within their timeout, with exit code 3 and the addresses that were tried.
 #[test]
-fn nobody_there_is_said_in_time() {
+fn unreachable_node_is_reported_in_time() {
     let nobody =
         |args: &[&str]| run(&[args, &["--connect", "ipc://nobody", "--timeout", "100ms"]].concat());
     for args in [
@@ -307,9 +307,9 @@ fn nobody_there_is_said_in_time() {
     }
 }
 
-/// A node of another mesh answers, and what it says is passed on at once.
+/// The refusal of a node in another mesh is reported immediately.
 #[test]
-fn other_mesh_refuses_and_says_so() {
+fn refusal_by_another_mesh_is_reported() {
     let served = Served::start(&[]);
     let stderr = "error: ipc://socket refused: the node belongs to another cluster\n  \
         next: set the mesh name with --cluster; if the mesh uses keys, use HOST:PORT#KEY and --key-file\n";
@@ -319,7 +319,7 @@ fn other_mesh_refuses_and_says_so() {
     }
 }
 
-/// Without a replica in the mesh there is no store, which is not the same as an empty one.
+/// A mesh without a replica has no store, which differs from an empty store.
 #[test]
 fn mesh_without_a_replica_has_no_store() {
     let served = Served::start(&[]);
@@ -333,9 +333,9 @@ fn mesh_without_a_replica_has_no_store() {
     assert_eq!(none, failed(3, stderr));
 }
 
-/// A cluster that never was is not one that lost its quorum: other nodes have to be started.
+/// A cluster that has not formed differs from one that lost its quorum: more nodes must be started.
 #[test]
-fn cluster_that_has_not_begun_says_whom_it_waits_for() {
+fn unformed_cluster_reports_the_missing_members() {
     let served = Served::start(&["--data-dir", "data", "--members", "a,b,c"]);
     let forming = finish(
         zmesh(served.dir.path())
@@ -348,9 +348,9 @@ fn cluster_that_has_not_begun_says_whom_it_waits_for() {
     assert_eq!(forming, failed(3, stderr));
 }
 
-/// A second node on one port, or on one directory, is a mistake in the configuration.
+/// A second node on the same port or directory is a configuration error.
 #[test]
-fn what_belongs_to_another_process_is_refused() {
+fn port_or_directory_of_another_process_is_refused() {
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("tcp://{}", holder.local_addr().unwrap());
     let taken = run(&["serve", "--bind", &address, "--log-level", "off"]);
@@ -381,9 +381,9 @@ fn what_belongs_to_another_process_is_refused() {
     assert_eq!(serve(dir.path(), &["--id", "b"]), foreign);
 }
 
-/// A flipped bit in what was acknowledged: the node must not start, and must not repair it.
+/// After a bit flip in acknowledged data, the node must neither start nor repair the file.
 #[test]
-fn damaged_log_ends_the_node_with_its_own_exit_code() {
+fn corrupt_wal_stops_the_node_with_a_dedicated_exit_code() {
     let served = Served::start(&["--data-dir", "data"]);
     for key in ["a", "b", "c"] {
         assert_eq!(served.run(&["kv", "set", key, "value"]).exit, 0);
@@ -404,10 +404,9 @@ fn damaged_log_ends_the_node_with_its_own_exit_code() {
     assert_eq!(std::fs::read(&segment).unwrap(), bytes, "the file was changed");
 }
 
-/// A directory is used as it was made: with the number of groups that it was made for, and not if it
-/// has the files of a replica itself, as those of early versions had.
+/// A data directory is refused if it was created for another number of Raft groups, or if it directly contains replica files, as in early versions.
 #[test]
-fn data_directory_of_another_kind_is_refused() {
+fn incompatible_data_directory_is_refused() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "2"]);
     let status = served.json(&["status"]);
     assert_eq!(status["log"].as_array().unwrap().len(), 2, "{status}");
@@ -437,7 +436,7 @@ fn data_directory_of_another_kind_is_refused() {
     assert!(old.stderr.starts_with(text), "{}", old.stderr);
 }
 
-/// The file that holds the log.
+/// Returns the only WAL segment in `dir`.
 pub(crate) fn segment(dir: &Path) -> PathBuf {
     let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut logs: Vec<_> =
@@ -446,7 +445,7 @@ pub(crate) fn segment(dir: &Path) -> PathBuf {
     logs.remove(0)
 }
 
-/// A cluster that stays: started, hurt, healed and stopped by one command after the other.
+/// Starts a local cluster, kills its leader, restarts it and stops it, each with a separate command.
 #[test]
 fn local_cluster_survives_the_loss_of_its_leader() {
     let _ports = zmesh_testkit::default_ports();
@@ -475,13 +474,12 @@ fn local_cluster_survives_the_loss_of_its_leader() {
     assert_eq!(cluster(&["kill", "leader"]), [json!({ "killed": leader["node"] })]);
     assert_eq!(kv(&["get", "colour"]), done("green"));
     let stopped = cluster(&["status"]).into_iter().find(|node| node["state"] == "stopped");
-    assert_eq!(stopped.expect("it was killed")["node"], leader["node"]);
+    assert_eq!(stopped.expect("the killed node is stopped")["node"], leader["node"]);
 
     assert_eq!(states(&cluster(&["start"])), ["running"; 3]);
     assert_eq!(states(&cluster(&["stop"])), ["stopped"; 3]);
 
-    // A reader that goes before it was told anything is no reason to stop the nodes; and what was
-    // moved to another place has everything with it.
+    // A closed stdout must not stop the nodes, and a cluster directory still works after it is moved.
     std::fs::rename(dir.path().join("zmesh-cluster"), dir.path().join(MOVED)).unwrap();
     let mut start = zmesh(dir.path());
     start.args(["cluster", "start", "--dir", MOVED]).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -495,7 +493,7 @@ fn local_cluster_survives_the_loss_of_its_leader() {
 
 const MOVED: &str = "moved";
 
-/// Leaves no process behind when the test ends, wherever it does.
+/// Stops the cluster on drop, so that no process outlives the test even if it fails.
 struct StopCluster<'a>(&'a Path);
 
 impl Drop for StopCluster<'_> {

@@ -1,5 +1,4 @@
-//! What a node has no right to: ports, directories; and what it says when others have every right to
-//! it, since its links are not encrypted.
+//! Permission errors for ports and directories, warnings about unencrypted links, and allow-list reloading.
 
 use std::fs::{self, File, Permissions};
 use std::net::TcpListener;
@@ -11,19 +10,18 @@ use rustix::process::geteuid;
 use super::nodes::failed;
 use super::*;
 
-/// Who has no rights beyond those of everybody: `nobody`, where it has a name.
+/// The conventional id of the unprivileged user `nobody`.
 const NOBODY: u32 = 65_534;
-/// Below the ports that everybody may listen on, if there are any such.
+/// A port that requires privileges, unless the system has no privileged ports.
 const PRIVILEGED: u16 = 7;
 
-/// `zmesh serve` for somebody who is not root, and who may write nothing in `dir`.
+/// Returns `zmesh serve` as a non-root user who cannot write to `dir`.
 fn unprivileged_node(dir: &Path) -> Command {
     let set_mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     let mut command = match geteuid().is_root() {
         false => zmesh(dir),
         true => {
-            // The build may lie where only root can read. Another process copies it: what this one has
-            // open for writing, a test beside it may pass on to a child, and then nobody can run it.
+            // The build directory may be readable only by root. Copy in a separate process: a concurrent test could pass our open write descriptor to a child, which would make the copy unexecutable.
             let copy = dir.join("zmesh");
             let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_zmesh")).arg(&copy).status();
             assert!(copied.unwrap().success());
@@ -37,12 +35,12 @@ fn unprivileged_node(dir: &Path) -> Command {
     command
 }
 
-/// The ports of well-known services, for somebody without the right to them.
+/// An unprivileged user cannot bind a well-known port.
 #[test]
 fn privileged_port_is_refused_with_a_remedy() {
     let first_free = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
     if first_free.is_ok_and(|port| port.trim().parse::<u16>().unwrap() <= PRIVILEGED) {
-        return eprintln!("skipped: everybody may listen on every port here");
+        return eprintln!("skipped: this system has no privileged ports");
     }
     let dir = tempfile::tempdir().unwrap();
     let address = format!("tcp://127.0.0.1:{PRIVILEGED}");
@@ -54,7 +52,7 @@ fn privileged_port_is_refused_with_a_remedy() {
     assert_eq!(refused, failed(2, &stderr));
 }
 
-/// A directory that cannot be written is found at the start, not at the first write.
+/// A read-only directory is detected at startup, not at the first write.
 #[test]
 fn read_only_data_directory_is_refused_with_a_remedy() {
     let dir = tempfile::tempdir().unwrap();
@@ -67,11 +65,11 @@ fn read_only_data_directory_is_refused_with_a_remedy() {
     assert_eq!(refused, failed(1, stderr));
 }
 
-/// Whoever looks at a node that listens to everybody without encryption is told.
+/// A node that listens on all interfaces without encryption warns about it.
 #[test]
-fn open_node_says_so_in_its_log_and_status() {
+fn insecure_node_warns_in_its_log_output_and_status() {
     let dir = tempfile::tempdir().unwrap();
-    // Free a moment ago; nobody else asks for one in between, as all others are given theirs.
+    // The port was just free, and no other test binds a specific ephemeral port.
     let port = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
     let (bind, address) = (format!("tcp://0.0.0.0:{port}"), format!("tcp://127.0.0.1:{port}"));
     let log = dir.path().join("log");
@@ -99,10 +97,9 @@ fn open_node_says_so_in_its_log_and_status() {
     assert!(node.wait().unwrap().success());
 }
 
-/// A key that was taken back is out, whatever the editor has made of the list; and a mistake in the list lets
-/// nobody in, locks nobody else out, and can be seen.
+/// A revoked key is refused however an editor has saved the list. An invalid line admits no key, locks out no other key, and is reported.
 #[test]
-fn running_node_follows_its_allow_list_and_tells_its_mistakes() {
+fn running_node_reloads_its_allow_list_and_reports_invalid_lines() {
     let dir = tempfile::tempdir().unwrap();
     let zmesh_in = |args: &[&str]| finish(zmesh(dir.path()).args(args));
     let key = |name: &str| zmesh_in(&["key", "new", name]).stdout.trim_end().to_owned();
@@ -127,8 +124,8 @@ fn running_node_follows_its_allow_list_and_tells_its_mistakes() {
         while status("app.key").exit != 0 {}
     }
     write(line("revokd") + &admin);
-    let told = "a: its allow-list has 1 invalid lines, starting at line 2: ";
-    while !status("ops.key").stdout.contains(told) {}
+    let warning = "a: its allow-list has 1 invalid lines, starting at line 2: ";
+    while !status("ops.key").stdout.contains(warning) {}
     write(line("revoked") + &admin);
     while status("ops.key").stdout.contains("allow-list") {}
     drop(node.stdin.take());

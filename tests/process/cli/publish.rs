@@ -1,4 +1,4 @@
-//! `zmesh publish` and `zmesh subscribe` against a node that runs.
+//! `zmesh publish` and `zmesh subscribe` against a running node.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Stdio};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::nodes::{Served, done, failed};
 
-/// A subscriber whose output is read, and which ends with the test.
+/// A subscriber process with captured output, killed on drop.
 struct Subscriber(Child, BufReader<ChildStdout>);
 
 impl Subscriber {
@@ -31,19 +31,19 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         self.0.kill().ok();
         self.0.wait().ok();
     }
 }
 
-/// Publishes until so many subscribers get it: they need a moment to start.
+/// Publishes until `subscribers` subscribers receive the message, since they take a moment to start.
 fn publish_to(served: &Served, subscribers: usize, args: &[&str]) {
     let expected = json!({ "subscribers": subscribers });
     while served.json(&[&["publish"], args].concat()) != expected {}
 }
 
-/// Two terminals and a node between them.
+/// Publisher and subscribers are separate commands, connected through one node.
 #[test]
 fn published_messages_are_printed_by_subscribers() {
     let served = Served::start(&[]);
@@ -60,7 +60,7 @@ fn published_messages_are_printed_by_subscribers() {
 
     let typed = ["publish", "a.b", "{\"n\": [1, null]}", "--message-pack", "--header", "tenant=a"];
     assert_eq!(served.run(&typed), done("sent to 2 subscribers\n"));
-    // The last message may have gone to this subscriber before there were two.
+    // This subscriber may also have received retries from before the second one joined.
     let line = std::iter::repeat_with(|| plain.line()).find(|line| line != b"-1\n");
     assert_eq!(line.unwrap(), b"{\"n\":[1,null]}\n");
     let message = json.json();
@@ -70,7 +70,7 @@ fn published_messages_are_printed_by_subscribers() {
         (&json!({ "n": [1, null] }), &json!("message-pack"))
     );
 
-    // Bytes that are no text arrive as they are.
+    // Binary payloads arrive unchanged.
     let mut publish = served.command(&["publish", "a.b", "-"]);
     let mut publish = publish.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     publish.stdin.take().unwrap().write_all(b"\x00\xff\r\n\x80").unwrap();
@@ -81,7 +81,7 @@ fn published_messages_are_printed_by_subscribers() {
 }
 
 #[test]
-fn subscriber_ends_after_so_many_messages() {
+fn subscriber_exits_after_its_count() {
     let served = Served::start(&[]);
     let mut subscriber = Subscriber::start(&served, &["a", "--count", "1", "--group", "g"]);
     publish_to(&served, 1, &["a", "x"]);
@@ -89,9 +89,9 @@ fn subscriber_ends_after_so_many_messages() {
     assert_eq!(subscriber.0.wait().unwrap().code(), Some(0));
 }
 
-/// Whoever comes late gets the last value, or everything.
+/// A late subscriber gets the latest value or the whole history.
 #[test]
-fn kept_messages_are_there_for_later_subscribers() {
+fn retained_messages_are_available_to_later_subscribers() {
     let served = Served::start(&["--data-dir", "data"]);
     for value in ["1", "2"] {
         let publish = ["publish", "price.x", value, "--keep", "prices"];
@@ -105,7 +105,7 @@ fn kept_messages_are_there_for_later_subscribers() {
 }
 
 #[test]
-fn subjects_that_are_none_are_wrong_usage() {
+fn invalid_subjects_are_usage_errors() {
     let served = Served::start(&[]);
     let error = "error: INVALID_SUBJECT: invalid message: subject \"a..b\" is malformed: dotted words \
                  of printable ASCII, 1 to 255 bytes\n";

@@ -14,7 +14,7 @@ fn start() -> Served {
     Served::start(&["--data-dir", "data"])
 }
 
-/// The lines of a command that prints JSON lines.
+/// Runs a command and parses its JSON lines.
 fn lines(served: &Served, args: &[&str]) -> Vec<Value> {
     let run = served.run(&[args, &["--json"]].concat());
     assert_eq!((run.exit, run.stderr.as_str()), (0, ""), "{args:?}");
@@ -27,9 +27,9 @@ fn revision(run: &Run) -> u64 {
     revision.trim_end().parse().unwrap()
 }
 
-/// Two scripts that both read and write would lose a write without.
+/// Without conditions, two read-modify-write scripts would lose an update.
 #[test]
-fn write_whose_condition_does_not_hold_is_refused_and_says_why() {
+fn write_with_a_failed_condition_is_refused_with_a_reason() {
     let served = start();
     let created = revision(&served.run(&["kv", "set", "k", "1", "--if-absent"]));
     let conflict = failed(
@@ -58,10 +58,9 @@ fn write_whose_condition_does_not_hold_is_refused_and_says_why() {
     assert!(compacted.stderr.starts_with("error: COMPACTED: "), "{}", compacted.stderr);
 }
 
-/// A script that asks for less than the quorum must not take the answer for more, and one that asks
-/// for more than there is must hear it.
+/// A level below `quorum` must not be mistaken for a stronger one, and an unreachable level must be reported as an error.
 #[test]
-fn write_says_the_level_that_it_has_reached() {
+fn write_reports_the_acknowledgement_level() {
     let served = start();
     let none = served.run(&["kv", "set", "n", "1", "--acks", "none"]);
     assert_eq!(none, done("OK none, not known to be applied\n"));
@@ -71,10 +70,10 @@ fn write_says_the_level_that_it_has_reached() {
     let short = served.run_within("3s", &["kv", "set", "k", "3", "--acks", "all:2"]);
     assert_eq!(short.exit, 3);
     assert!(short.stderr.starts_with("error: INSUFFICIENT_ISR: "), "{}", short.stderr);
-    assert_eq!(served.run(&["kv", "get", "k"]).exit, 1, "refused, and written");
+    assert_eq!(served.run(&["kv", "get", "k"]).exit, 1, "a refused write was applied");
 }
 
-/// Lists are in order and in pages that nobody notices; counters count.
+/// Lists are sorted and paginated transparently. Also covers counters and limits.
 #[test]
 fn keys_are_listed_counted_and_cleared_by_prefix() {
     let served = start();
@@ -106,7 +105,7 @@ fn keys_are_listed_counted_and_cleared_by_prefix() {
     assert!(full.stderr.starts_with("error: QUOTA_EXCEEDED: "), "{}", full.stderr);
 }
 
-/// A watch from the beginning has everything, a transaction in one revision.
+/// A watch from revision 0 shows all changes, and those of a transaction share one revision.
 #[test]
 fn watch_prints_what_a_transaction_did() {
     let served = start();
@@ -159,9 +158,9 @@ fn watch_prints_what_a_transaction_did() {
     );
 }
 
-/// What goes with a lease goes when it is revoked.
+/// Revoking a lease clears the keys attached to it.
 #[test]
-fn keys_go_with_their_lease() {
+fn keys_are_cleared_with_their_lease() {
     let served = start();
     let granted = served.run(&["kv", "lease", "grant", "1h"]);
     let id = granted.stdout.trim_end();
@@ -183,8 +182,7 @@ fn lock(served: &Served, flags: &[&str], script: &str) -> Command {
     command
 }
 
-/// The command of a lock shows its fence with what it writes, without doing anything for it, and its
-/// exit code is that of the lock.
+/// Writes of a command under a lock are fenced automatically, and `zmesh lock` returns the command's exit code.
 #[test]
 fn command_runs_under_a_lock_and_its_writes_are_fenced() {
     let served = start();
@@ -200,9 +198,9 @@ fn command_runs_under_a_lock_and_its_writes_are_fenced() {
     let late = served.run(&["kv", "set", "k", "late", "--fence", fence]);
     let fenced = "error: FENCED: the lock is not held with this token; nothing was written\n";
     assert_eq!(late, failed(1, fenced));
-    // The cluster goes along: elsewhere the fence proves nothing.
-    let told = finish(&mut lock(&served, &[], "echo $ZMESH_FENCE_CLUSTER"));
-    let (is, was) = (told.stdout.trim_end(), "00000000-0000-0000-0000-000000000007");
+    // The fencing token comes with its cluster id and is invalid in any other cluster.
+    let printed = finish(&mut lock(&served, &[], "echo $ZMESH_FENCE_CLUSTER"));
+    let (is, was) = (printed.stdout.trim_end(), "00000000-0000-0000-0000-000000000007");
     let under = |cluster| ["kv", "set", "k", "late", "--fence", fence, "--fence-cluster", cluster];
     assert_eq!(served.run(&under(is)), failed(1, fenced));
     let elsewhere = served.run(&under(was));
@@ -215,37 +213,36 @@ fn command_runs_under_a_lock_and_its_writes_are_fenced() {
     assert_eq!(finish(&mut lock(&served, &[], "exit 0")), done(""));
 }
 
-/// Starts a command under the lock, and returns when it has said that it holds it.
+/// Starts a script under the lock and returns once the lock is held.
 fn hold(served: &Served, flags: &[&str], script: &str) -> (Child, BufReader<ChildStdout>) {
     hold_from(served, flags, &format!("echo held; {script}"))
 }
 
-/// The same for a script that says so itself, when it is ready for what the test does next.
+/// Like [`hold`], for a script that prints `held` itself when it is ready.
 fn hold_from(served: &Served, flags: &[&str], script: &str) -> (Child, BufReader<ChildStdout>) {
     let mut command = lock(served, flags, script);
     let mut holder = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stdout = BufReader::new(holder.stdout.take().unwrap());
-    let mut said = String::new();
-    stdout.read_line(&mut said).unwrap();
-    assert_eq!(said, "held\n");
+    let mut line = String::new();
+    stdout.read_line(&mut line).unwrap();
+    assert_eq!(line, "held\n");
     (holder, stdout)
 }
 
-/// The rest of the output, which ends when nobody is left who could write to it.
+/// Reads the remaining output, which ends when every process that could write to it has exited.
 fn rest(mut stdout: BufReader<ChildStdout>) -> String {
     let mut rest = String::new();
     stdout.read_to_string(&mut rest).unwrap();
     rest
 }
 
-/// Starts all that a command may start: a pipeline, a job with a process group of its own, and somebody who
-/// is deaf. Whoever is left behind says so in the end.
-const FAMILY: &str = "(sleep 30; echo left) | cat & (trap '' TERM INT HUP QUIT; sleep 30; echo deaf) & \
+/// Starts a pipeline, a job in a separate process group, and a process that ignores signals. Any of them that survives prints a line.
+const PROCESS_TREE: &str = "(sleep 30; echo left) | cat & (trap '' TERM INT HUP QUIT; sleep 30; echo deaf) & \
                       bash -c 'set -m; (sleep 30; echo job) & wait' & wait; wait; wait";
 
-/// A command that goes on without its lock does harm, and so does what it has started.
+/// Neither a command nor its descendants may keep running without the lock.
 #[test]
-fn command_is_ended_with_all_it_has_started_when_its_lock_is_lost() {
+fn command_and_its_descendants_are_killed_when_the_lock_is_lost() {
     let served = start();
     let revoke = || {
         let leases = lines(&served, &["kv", "lease", "list"]);
@@ -253,7 +250,7 @@ fn command_is_ended_with_all_it_has_started_when_its_lock_is_lost() {
     };
     let clear = || served.run(&["kv", "clear", "--prefix", "_lock/l/"]);
     for break_lock in [&revoke as &dyn Fn() -> Run, &clear] {
-        let (holder, stdout) = hold(&served, &[], FAMILY);
+        let (holder, stdout) = hold(&served, &[], PROCESS_TREE);
         let refused = finish(&mut lock(&served, &["--try"], "exit 0"));
         assert_eq!(refused, failed(1, "error: the lock l is held or has waiters\n"));
         assert_eq!(break_lock().exit, 0);
@@ -265,19 +262,19 @@ fn command_is_ended_with_all_it_has_started_when_its_lock_is_lost() {
     }
 }
 
-/// Whether SIGHUP is ignored here, the first bit of the mask.
-fn is_deaf_to_hangup() -> bool {
+/// Whether this process ignores SIGHUP, which is the first bit of the mask.
+fn ignores_sighup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
     u64::from_str_radix(mask.trim(), 16).unwrap() & 1 == 1
 }
 
-/// Whoever is told to stop has something to put in order first, and the next one waits for that.
+/// A signalled command may need to clean up, and the next holder waits for that.
 #[test]
-fn command_gets_the_signal_once_and_keeps_the_lock_until_it_has_ended() {
+fn command_gets_the_signal_once_and_keeps_the_lock_until_it_exits() {
     let served = start();
-    // A shell that was started under `nohup` is deaf for this one.
-    let hangup = Some(Signal::HUP).filter(|_| !is_deaf_to_hangup());
+    // A shell started under `nohup` ignores SIGHUP.
+    let hangup = Some(Signal::HUP).filter(|_| !ignores_sighup());
     for signal in [Signal::TERM, Signal::INT, Signal::QUIT].into_iter().chain(hangup) {
         let number = signal.as_raw();
         let script = format!(
@@ -286,30 +283,33 @@ fn command_gets_the_signal_once_and_keeps_the_lock_until_it_has_ended() {
             env!("CARGO_BIN_EXE_zmesh")
         );
         let (mut holder, stdout) = hold_from(&served, &[], &script);
-        // As `systemctl stop` does, which tells every process of a service.
+        // Like `systemctl stop`, which signals every process of a service.
         let child = Pid::from_child(&holder);
         kill_process(child, signal).unwrap();
         assert_eq!(rest(stdout), "told\ntidy\n", "signal {number}");
         assert_eq!(holder.wait().unwrap().code(), Some(7));
         assert_eq!(finish(&mut lock(&served, &["--try"], "exit 0")), done(""));
     }
-    // Who does not end is killed, with all the others.
-    let (mut holder, stdout) =
-        hold_from(&served, &["--grace", "100ms"], &format!("trap '' TERM; echo held; {FAMILY}"));
+    // A command that does not exit is killed with all its descendants.
+    let (mut holder, stdout) = hold_from(
+        &served,
+        &["--grace", "100ms"],
+        &format!("trap '' TERM; echo held; {PROCESS_TREE}"),
+    );
     kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
     assert_eq!((rest(stdout).as_str(), holder.wait().unwrap().code()), ("", Some(128 + 9)));
 }
 
-/// Nobody can keep the lock any more, so nobody may go on.
+/// The lock can no longer be renewed, so the command must not continue.
 #[test]
-fn command_is_ended_when_zmesh_lock_is_killed_or_hangs() {
+fn command_is_terminated_when_zmesh_lock_is_killed_or_hangs() {
     let served = start();
-    let (mut holder, stdout) = hold(&served, &["--ttl", "2s"], FAMILY);
+    let (mut holder, stdout) = hold(&served, &["--ttl", "2s"], PROCESS_TREE);
     holder.kill().unwrap();
     holder.wait().unwrap();
     assert_eq!(rest(stdout), "");
 
-    // Jobs with a process group of their own, whose shell has ended or ends first.
+    // Jobs in a separate process group, whose shell has exited or exits first.
     let job = "(trap \"\" TERM HUP; echo held; sleep 30; echo job) &";
     for shell in [format!("bash -c 'set -m; {job}'"), format!("bash -c 'set -m; {job} wait'")] {
         let (mut holder, stdout) =
@@ -322,14 +322,14 @@ fn command_is_ended_when_zmesh_lock_is_killed_or_hangs() {
     let script = "trap 'echo told' TERM; echo held; sleep 30 & wait; exit 0";
     let (mut holder, mut stdout) = hold_from(&served, &["--ttl", "2s"], script);
     kill_process(Pid::from_child(&holder), Signal::STOP).unwrap();
-    let mut said = String::new();
-    stdout.read_line(&mut said).unwrap();
-    assert_eq!(said, "told\n");
+    let mut line = String::new();
+    stdout.read_line(&mut line).unwrap();
+    assert_eq!(line, "told\n");
     kill_process(Pid::from_child(&holder), Signal::CONT).unwrap();
-    assert_eq!(holder.wait().unwrap().code(), Some(4), "it knows that the lock is lost");
+    assert_eq!(holder.wait().unwrap().code(), Some(4), "the lost lock is reported");
 }
 
-/// A limit for the wait is none for the work.
+/// The wait limit applies to acquiring the lock, not to running the command.
 #[test]
 fn waiting_for_a_lock_can_be_limited() {
     let served = start();
@@ -350,9 +350,9 @@ fn waiting_for_a_lock_can_be_limited() {
     assert_eq!((rest(stdout).as_str(), holder.wait().unwrap().code()), ("", Some(128 + 15)));
 }
 
-/// A script tells by the exit code whether its command was found, ran, or was killed.
+/// The exit code shows whether the command was not found, ran, or was killed.
 #[test]
-fn exit_code_is_what_a_shell_would_return() {
+fn exit_code_follows_shell_conventions() {
     let served = start();
     std::fs::write(served.dir().join("plain"), "").unwrap();
     for (command, exit) in
@@ -364,8 +364,7 @@ fn exit_code_is_what_a_shell_would_return() {
     }
 }
 
-/// Inside, `zmesh` needs no arguments, wherever it is called; and a daemon that is left behind learns why
-/// it cannot write.
+/// Under the lock, `zmesh` needs no connection flags in any directory. A daemon that outlives the lock gets an error that explains why it cannot write.
 #[test]
 fn command_reaches_its_cluster_by_its_environment() {
     let served = start();
@@ -377,12 +376,11 @@ fn command_reaches_its_cluster_by_its_environment() {
     assert!(run.stdout.contains("unset ZMESH_FENCE"), "{}", run.stdout);
 }
 
-/// At a terminal the command is the job: it reads what is typed, and Ctrl-Z and Ctrl-C are for it. The lock
-/// stays while it pauses.
+/// At a terminal the command is the foreground job: it reads the input and gets Ctrl-Z and Ctrl-C. The lock stays held while it is suspended.
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "full tier: needs script and bash"]
-fn command_has_the_terminal_and_pauses_with_its_lock() {
+fn command_owns_the_terminal_and_keeps_its_lock_while_suspended() {
     use super::terminal::{PROMPT, Terminal};
 
     let served = start();
@@ -391,13 +389,13 @@ fn command_has_the_terminal_and_pauses_with_its_lock() {
     let lock_command = "\"$BINARY\" lock l --connect ipc://socket --ttl 2s";
     terminal.press(&format!("{lock_command} -- sh -c '{script}'\ntyped\n"));
     terminal.wait_for("<typed>");
-    // Not before `cat` runs: dash does not stop while a child that it has begun with vfork is stopped.
+    // Wait until `cat` runs: dash cannot stop while a child that it started with vfork is stopped.
     terminal.press("once\n");
     terminal.wait_for("once\r\nonce\r\n");
     terminal.press("\x1a");
     terminal.wait_for("Stopped");
     terminal.wait_for(PROMPT);
-    // For longer than the lock lasts without anybody who keeps it.
+    // Wait for longer than the lock would last without renewal.
     assert_eq!(finish(&mut lock(&served, &["--wait", "4s"], "exit 0")).exit, 3);
     terminal.press("fg\n");
     terminal.wait_for("cat'\r\n");
@@ -410,17 +408,17 @@ fn command_has_the_terminal_and_pauses_with_its_lock() {
     terminal.wait_for("<7>");
 }
 
-/// A script takes keys from one command and gives them to the next, whatever bytes they have.
+/// A script can pass keys from one command to the next, including binary keys.
 #[test]
-fn keys_of_any_bytes_are_printed_and_taken_again() {
+fn binary_keys_round_trip_through_the_output() {
     let served = start();
     for (key, encoding) in
         [("two\nlines\t\u{7f}", "utf-8"), ("/wA=", "base64"), ("gr\u{fc}n", "utf-8")]
     {
         let of = ["--key-encoding", encoding];
         let set = served.json(&[&["kv", "set", key, "v"], &of[..]].concat());
-        let told = set["key_encoding"].as_str().unwrap_or("utf-8");
-        assert_eq!((set["key"].as_str().unwrap(), told), (key, encoding));
+        let reported = set["key_encoding"].as_str().unwrap_or("utf-8");
+        assert_eq!((set["key"].as_str().unwrap(), reported), (key, encoding));
         assert_eq!(served.run(&[&["kv", "get", key], &of[..]].concat()), done("v"));
     }
     let rows = lines(&served, &["kv", "list"]);
@@ -437,9 +435,9 @@ fn keys_of_any_bytes_are_printed_and_taken_again() {
     assert!(wrong.exit == 2 && wrong.stderr.contains("invalid base64"), "{wrong:?}");
 }
 
-/// Variables from a file that Windows has saved, and lists as people type them.
+/// Covers variables with Windows line endings, and hand-typed lists with stray separators.
 #[test]
-fn lists_and_variables_are_taken_as_they_are_meant() {
+fn lists_and_variables_are_parsed_leniently() {
     let served = start();
     let mut set = zmesh(served.dir());
     set.env("ZMESH_CONNECT", "ipc://socket, ,\r")
@@ -461,9 +459,9 @@ fn lists_and_variables_are_taken_as_they_are_meant() {
     assert_eq!(finish(&mut get), done("v"));
 }
 
-/// An error names what is wrong, and what can be done.
+/// An error names the cause and a next step.
 #[test]
-fn refusals_of_the_store_name_the_part_and_the_way_on() {
+fn store_errors_name_the_cause_and_a_next_step() {
     let served = start();
     assert_eq!(served.run(&["kv", "set", "k", "v"]).exit, 0);
     assert_eq!(served.run(&["kv", "set", "k", "w"]).exit, 0);
@@ -493,12 +491,12 @@ fn refusals_of_the_store_name_the_part_and_the_way_on() {
     let (reader, closed) = std::io::pipe().unwrap();
     drop(reader);
     let cut = served.command(&["kv", "list"]).stdout(closed).output().unwrap();
-    assert_eq!((cut.status.code(), cut.stderr.len()), (Some(1), 0), "a part is not all");
+    assert_eq!((cut.status.code(), cut.stderr.len()), (Some(1), 0), "partial output must fail");
 }
 
-/// Half a restore is worse than none: what stands in its way is found before anything is written.
+/// A partial restore is worse than none, so conflicts are detected before any write.
 #[test]
-fn restore_looks_at_topics_before_it_writes_keys() {
+fn restore_checks_topics_before_it_writes_keys() {
     let served = start();
     assert_eq!(served.run(&["kv", "set", "k", "v"]).exit, 0);
     assert_eq!(served.run(&["log", "append", "jobs", "a"]).exit, 0);

@@ -1,4 +1,4 @@
-//! The store and a topic over plain TCP, as `zmesh serve` is asked for them; `tests/api/tcp.rs` has the protocols.
+//! The plain TCP options of `zmesh serve`. `tests/api/tcp.rs` tests the protocols.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use super::nodes::Served;
 use super::run;
 
-/// Addresses are said when they are taken, and everything that was set has its effect.
+/// The ready line reports the bound addresses, and every option takes effect.
 #[test]
-fn plain_tcp_is_served_where_it_says() {
+fn plain_tcp_is_served_at_the_reported_addresses() {
     let node = Served::start(&[
         "--data-dir",
         "data",
@@ -28,17 +28,18 @@ fn plain_tcp_is_served_where_it_says() {
         stream.read_exact(&mut answer).unwrap();
         answer
     };
-    let set = ask(node.said("tcp_kv="), b"\0\0\x01\0\0\0\x01k\0\0\0\x01v", 7);
+    let set = ask(node.ready_field("tcp_kv="), b"\0\0\x01\0\0\0\x01k\0\0\0\x01v", 7);
     assert_eq!(set, b"\0\0\0\0\0\x01k");
-    let appended = ask(node.said("tcp_log="), b"\x0a\0\0\0\x01\xff\xff\xff\xff\x01\0\0\0v", 13);
+    let appended =
+        ask(node.ready_field("tcp_log="), b"\x0a\0\0\0\x01\xff\xff\xff\xff\x01\0\0\0v", 13);
     assert_eq!(appended, b"\x09\0\0\0\x02\0\0\0\0\0\0\0\0");
     assert!(node.run(&["log", "read", "orders"]).stdout.contains('v'));
     assert_eq!(node.stop().0, Some(0));
 }
 
-/// The protocols have no keys, so nobody is let in that way by accident.
+/// These protocols have no authentication, so they must not be exposed by accident.
 #[test]
-fn plain_tcp_is_for_this_machine_unless_somebody_says_otherwise() {
+fn plain_tcp_is_local_unless_explicitly_exposed() {
     let check = |args: &[&str]| run(&[&["config", "check"], args].concat());
     for (args, words) in [
         (&["--tcp-kv", "0.0.0.0:6555"][..], "other machines can reach it"),

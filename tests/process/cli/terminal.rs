@@ -5,18 +5,18 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 
-use super::{END_MAX, without_settings};
+use super::{COMMAND_TIMEOUT, without_settings};
 
-/// What the shell shows when it waits for a command.
+/// The shell's prompt.
 pub(crate) const PROMPT: &str = "ready ";
 
-/// Closed when it is dropped, which ends the shell and its jobs.
+/// A terminal session. Dropping it terminates the shell and its jobs.
 pub(crate) struct Terminal {
     process: Child,
     keyboard: ChildStdin,
     output: Receiver<Vec<u8>>,
     screen: String,
-    /// How much of the screen was waited for.
+    /// Length of the screen prefix that `wait_for` has consumed.
     seen: usize,
 }
 
@@ -46,14 +46,14 @@ impl Terminal {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Waits until a text appears behind the one that was waited for last.
+    /// Waits until `text` appears after the previous match.
     pub(crate) fn wait_for(&mut self, text: &str) {
         loop {
             if let Some(at) = self.screen[self.seen..].find(text) {
                 self.seen += at + text.len();
                 return;
             }
-            let more = self.output.recv_timeout(END_MAX);
+            let more = self.output.recv_timeout(COMMAND_TIMEOUT);
             let more = more.unwrap_or_else(|_| panic!("no {text:?} in:\n{}", self.screen));
             self.screen += &String::from_utf8_lossy(&more);
         }

@@ -1,4 +1,4 @@
-//! What a cluster holds, as its commands tell it, and whether it is all there.
+//! Reads the content of a cluster through the command line and checks that it is complete.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -7,14 +7,14 @@ use std::process::Command;
 use serde_json::{Value, json};
 use zmesh_testkit::processes::Processes;
 
-/// What was being written when the members were killed.
+/// The key and topic that were being written when the members were killed.
 const NOISE: &str = "noise";
-/// Its records are let go by their age, which depends on the day of the test.
+/// A topic with age-based retention, whose content depends on the date of the test.
 const AGED: &str = "sized";
-/// Longer texts are known by their sum.
+/// Longer strings are compared by checksum.
 const TEXT_MAX: usize = 60;
 
-/// The command line, as somebody uses it who has a cluster or files.
+/// Runs `zmesh` commands against a cluster or local files.
 pub(crate) struct Zmesh {
     binary: PathBuf,
     addresses: Vec<String>,
@@ -22,26 +22,26 @@ pub(crate) struct Zmesh {
 }
 
 impl Zmesh {
-    /// Commands that need no cluster.
-    pub(crate) fn alone() -> Self {
+    /// Creates a runner for commands that need no cluster.
+    pub(crate) fn offline() -> Self {
         let binary = PathBuf::from(env!("CARGO_BIN_EXE_zmesh"));
         Self { binary, addresses: Vec::new(), dir: std::env::temp_dir() }
     }
 
-    /// Commands for this cluster, by another build if one is named.
+    /// Creates a runner for `cluster`, using the binary `build` if one is given.
     pub(crate) fn of(cluster: &Processes, build: Option<PathBuf>) -> Self {
-        let alone = Self::alone();
+        let offline = Self::offline();
         let address = |number| cluster.address(number).to_string();
         let addresses = (0..cluster.count()).map(address).collect();
-        Self { binary: build.unwrap_or(alone.binary), addresses, ..alone }
+        Self { binary: build.unwrap_or(offline.binary), addresses, ..offline }
     }
 
     pub(crate) fn in_dir(self, dir: &Path) -> Self {
         Self { dir: dir.to_owned(), ..self }
     }
 
-    /// Runs a command that has to succeed; returns what it prints.
-    pub(crate) fn must(&self, words: &[&str]) -> String {
+    /// Runs a command that must succeed and returns its output.
+    pub(crate) fn run(&self, words: &[&str]) -> String {
         let mut command = Command::new(&self.binary);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("ZMESH_") {
@@ -56,42 +56,42 @@ impl Zmesh {
             command.args(["--timeout", "60s"]);
         }
         let run = command.output().unwrap();
-        let said = String::from_utf8_lossy(&run.stderr);
-        assert!(run.status.success(), "zmesh {}: {} {said}", words.join(" "), run.status);
+        let stderr = String::from_utf8_lossy(&run.stderr);
+        assert!(run.status.success(), "zmesh {}: {} {stderr}", words.join(" "), run.status);
         String::from_utf8(run.stdout).unwrap()
     }
 
-    /// The JSON values that a command prints.
-    pub(crate) fn ask(&self, words: &[&str]) -> Vec<Value> {
-        let printed = self.must(words);
+    /// Runs a command and returns the JSON values that it prints.
+    pub(crate) fn json(&self, words: &[&str]) -> Vec<Value> {
+        let printed = self.run(words);
         let values = serde_json::Deserializer::from_str(&printed).into_iter();
         values.collect::<Result<_, _>>().unwrap()
     }
 
-    /// Keys with their revisions, leases and history; topics with their records, cursors and groups.
-    /// Each answer stands under its question.
+    /// Returns the keys with their revisions, leases and history, and the topics with their records, cursors and consumer groups. Each value is keyed by the command that printed it.
     pub(crate) fn content(&self) -> Vec<Value> {
         let mut content = Vec::new();
-        let mut tell = |words: &[&str]| {
+        let mut collect = |words: &[&str]| {
             let question = words.join(" ");
-            let answers = records_kept(self.ask(words)).into_iter().filter(|it| it["key"] != NOISE);
+            let answers =
+                records_kept(self.json(words)).into_iter().filter(|it| it["key"] != NOISE);
             content.extend(answers.map(|answer| json!({ &question: answer })));
         };
-        tell(&["kv", "list"]);
-        tell(&["kv", "lease", "list"]);
-        tell(&["kv", "history", "colour"]);
-        tell(&["kv", "history", "gone"]);
-        for topic in self.ask(&["log", "topics"]) {
+        collect(&["kv", "list"]);
+        collect(&["kv", "lease", "list"]);
+        collect(&["kv", "history", "colour"]);
+        collect(&["kv", "history", "gone"]);
+        for topic in self.json(&["log", "topics"]) {
             let name = topic["topic"].as_str().unwrap();
             if [NOISE, AGED].contains(&name) {
                 continue;
             }
-            tell(&["log", "read", name]);
-            tell(&["log", "cursors", "list", name]);
-            for group in self.ask(&["log", "groups", "list", name]) {
+            collect(&["log", "read", name]);
+            collect(&["log", "cursors", "list", name]);
+            for group in self.json(&["log", "groups", "list", name]) {
                 let group = group["name"].as_str().unwrap();
-                tell(&["log", "groups", "show", name, group]);
-                tell(&["log", "groups", "dead", name, group]);
+                collect(&["log", "groups", "show", name, group]);
+                collect(&["log", "groups", "dead", name, group]);
             }
         }
         content.iter_mut().for_each(shorten);
@@ -99,7 +99,7 @@ impl Zmesh {
     }
 }
 
-/// The keys and topics of a dump, and the records under the names of their topics.
+/// Returns the keys, topics and records of a dump, with each record tagged with its topic.
 pub(crate) fn dumped(dump: Vec<Value>) -> Vec<Value> {
     let mut topic = Value::Null;
     let mut rows = Vec::new();
@@ -117,8 +117,7 @@ pub(crate) fn dumped(dump: Vec<Value>) -> Vec<Value> {
     rows
 }
 
-/// Of records with the same key the last one, and that only if it has a value: what compaction
-/// leaves in the end. All else stays.
+/// Keeps only the last record of each key, and only if it has a value, as full compaction would. Other rows are unchanged.
 fn records_kept(rows: Vec<Value>) -> Vec<Value> {
     let mut later = HashSet::new();
     let mut kept = Vec::new();
@@ -137,7 +136,7 @@ fn records_kept(rows: Vec<Value>) -> Vec<Value> {
     kept
 }
 
-/// Long texts become their length and sum.
+/// Replaces long strings with their length and checksum.
 fn shorten(value: &mut Value) {
     match value {
         Value::Array(values) => values.iter_mut().for_each(shorten),
@@ -157,14 +156,13 @@ pub(crate) fn from_lines(text: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// Checks that everything expected is there, in its order, and nothing else. An object may say more
-/// than it did: later builds do.
+/// Checks that exactly the expected values are present, in order. Objects may have additional fields, since later builds add some.
 pub(crate) fn assert_holds(found: &[Value], expected: &[Value]) {
     for (number, expected) in expected.iter().enumerate() {
         let found = found.get(number).unwrap_or(&Value::Null);
         assert!(holds(found, expected), "{number}: expected {expected}, found {found}");
     }
-    assert!(found.len() == expected.len(), "there is more: {}", found[expected.len()]);
+    assert!(found.len() == expected.len(), "unexpected value: {}", found[expected.len()]);
 }
 
 fn holds(found: &Value, expected: &Value) -> bool {

@@ -1,4 +1,4 @@
-//! A cluster of the released build becomes one of this build while a program of that build works with it.
+//! A rolling upgrade from the released build to this one, under load from a client of the released build.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,22 +11,21 @@ use zmesh_testkit::processes::{DEADLINE, Processes};
 
 use super::content::Zmesh;
 
-/// Writes of the released program between two changes.
+/// Writes by the released client between two upgrade steps.
 const BETWEEN: i64 = 50;
-/// No revision comes near it by itself.
-const FAR: u64 = 1 << 40;
+/// A revision far above any that is reached normally.
+const HIGH_REVISION: u64 = 1 << 40;
 
-/// Where the released build is: its binary `zmesh`, and `user`, a program against its library.
+/// Returns the directory of the released build: its `zmesh` binary, and `user`, a client of its library.
 fn released() -> Option<PathBuf> {
     std::env::var_os("ZMESH_RELEASED").map(PathBuf::from)
 }
 
-/// The released program counts what it is told and knows at the end whether anything was lost, done
-/// twice, or out of order. What it had in hand before the upgrade is still in its hand after it.
+/// The released client tracks its replies and checks at the end that nothing was lost, duplicated or reordered. Whatever it held before the upgrade, it still holds afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_members_are_replaced_one_by_one_under_load() {
     let Some(released) = released() else {
-        eprintln!("left out: ZMESH_RELEASED does not name a folder with a released build");
+        eprintln!("skipped: ZMESH_RELEASED does not name a directory with a released build");
         return;
     };
     let mut cluster = filled(&released).await;
@@ -38,8 +37,8 @@ async fn released_members_are_replaced_one_by_one_under_load() {
 
     let node = cluster.client("witness", 0).await;
     let kv = Kv::new(&node).timeout(DEADLINE);
-    goes_on(&kv).await;
-    // Released members get a request without its headers, and are told nothing about subscriptions.
+    wait_for_writes(&kv).await;
+    // Released members receive requests without headers, and no subscription messages.
     let echo = node.request::<_, u32>("n1", "zmesh.echo", &7).header("tenant", "a");
     assert_eq!(echo.timeout(DEADLINE).await.unwrap(), 7);
     let _all = node.subscribe(">").await.unwrap();
@@ -47,51 +46,49 @@ async fn released_members_are_replaced_one_by_one_under_load() {
     let client = Client::new(&node, "kv").timeout(DEADLINE);
     let mut added = 0;
     for number in 0..cluster.count() {
-        // One member still does not know what this build has added, so nobody may use it.
+        // At least one member lacks the new features, so they must stay disabled.
         assert_eq!(client.agreed_level(), 1);
-        let refused = client.number_above(FAR).await.unwrap_err();
+        let refused = client.number_above(HIGH_REVISION).await.unwrap_err();
         assert_eq!(refused.code(), ErrorCode::InvalidPayload, "{refused}");
         added = adds_by_both_builds(&cluster, &released, added);
         cluster.stop(number).await;
-        goes_on(&kv).await;
+        wait_for_writes(&kv).await;
         cluster.set_build(number, None);
         cluster.spawn(number).await;
-        goes_on(&kv).await;
+        wait_for_writes(&kv).await;
     }
     let risen = async {
         while client.agreed_level() < FEATURE_LEVEL {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, risen).await.expect("all members understand all of it");
+    tokio::time::timeout(DEADLINE, risen).await.expect("the feature level is raised");
     adds_by_both_builds(&cluster, &released, added);
-    client.number_above(FAR).await.unwrap();
-    let mut last = FAR;
+    client.number_above(HIGH_REVISION).await.unwrap();
+    let mut last = HIGH_REVISION;
     for _ in 0..3 {
         let written = kv.set("after", "the numbers were lifted").await.unwrap();
         assert!(written.revision > last, "{} after {last}", written.revision);
         last = written.revision;
-        goes_on(&kv).await;
+        wait_for_writes(&kv).await;
     }
     std::fs::write(&stop, "").unwrap();
     load.await.unwrap();
     succeeds(&mut program(&released, &cluster, "check")).await;
-    Zmesh::of(&cluster, None).must(&["check", "--online"]);
+    Zmesh::of(&cluster, None).run(&["check", "--online"]);
 }
 
-/// Whoever uses the command line may have either build, whatever the members have. Returns the sum of all
-/// additions.
+/// Adds through the command line of each build, whichever build the members run. Returns the running total.
 fn adds_by_both_builds(cluster: &Processes, released: &Path, before: i64) -> i64 {
     let builds = [None, Some(released.join("zmesh"))];
     builds.into_iter().fold(before, |before, build| {
-        let added = Zmesh::of(cluster, build).ask(&["kv", "add", "by command"]);
+        let added = Zmesh::of(cluster, build).json(&["kv", "add", "by command"]);
         assert_eq!(added[0]["number"], before + 1);
         before + 1
     })
 }
 
-/// A cluster of the released build with what the released program puts into it. That one gives up now and
-/// then: the released library may fetch a record more than was asked for, and its `check` expects another number.
+/// Starts a cluster of the released build and fills it with the released client. That client fails occasionally: its library may fetch one record more than requested, which its `check` does not expect.
 async fn filled(released: &Path) -> Processes {
     for _ in 0..10 {
         let options = ["--log-groups", "2", "--snapshot-entries", "500"];
@@ -101,16 +98,16 @@ async fn filled(released: &Path) -> Processes {
             cluster.spawn(number).await;
         }
         let run = program(released, &cluster, "fill").output().await.unwrap();
-        let complaint = String::from_utf8_lossy(&run.stderr);
+        let stderr = String::from_utf8_lossy(&run.stderr);
         if run.status.success() {
             return cluster;
         }
-        assert!(complaint.contains("left: 4\n right: 3"), "{complaint}");
+        assert!(stderr.contains("left: 4\n right: 3"), "{stderr}");
     }
     panic!("the released program never fetched as many records as it asked for");
 }
 
-/// The released program, linked to all members.
+/// Returns the command for the released client, connected to all members.
 fn program(released: &Path, cluster: &Processes, what: &str) -> Command {
     let mut command = Command::new(released.join("user"));
     let addresses = (0..cluster.count()).map(|number| cluster.address(number).to_string());
@@ -120,13 +117,13 @@ fn program(released: &Path, cluster: &Processes, what: &str) -> Command {
 
 async fn succeeds(command: &mut Command) {
     let run = command.output().await.unwrap();
-    let [said, complaint] = [&run.stdout, &run.stderr].map(|text| String::from_utf8_lossy(text));
-    eprintln!("{said}");
-    assert!(run.status.success(), "{command:?}: {said} {complaint}");
+    let [stdout, stderr] = [&run.stdout, &run.stderr].map(|text| String::from_utf8_lossy(text));
+    eprintln!("{stdout}");
+    assert!(run.status.success(), "{command:?}: {stdout} {stderr}");
 }
 
-/// Waits until the released program has written more.
-async fn goes_on(kv: &Kv) {
+/// Waits until the released client has written `BETWEEN` more times.
+async fn wait_for_writes(kv: &Kv) {
     let count = async || match kv.get("roll/count").await.unwrap() {
         Some(entry) => std::str::from_utf8(&entry.value).unwrap().parse::<i64>().unwrap(),
         None => 0,
@@ -137,5 +134,5 @@ async fn goes_on(kv: &Kv) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, reached).await.expect("the load goes on");
+    tokio::time::timeout(DEADLINE, reached).await.expect("the load continues");
 }

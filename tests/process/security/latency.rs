@@ -1,26 +1,24 @@
-//! How long a request takes while nothing else happens, and while somebody makes trouble.
+//! Compares request latency on an idle node with latency under hostile load.
 //!
-//! Other programs disturb both figures, so they are taken in turns, and the turn that was least
-//! disturbed counts: what a node really does to its peers is there in each of them.
+//! Other processes disturb both measurements, so they are taken alternately and the least disturbed round counts: a real slowdown caused by the node shows in every round.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use zmesh::Node;
 
-/// Requests of one figure; the hundredth part of them is slower than its p99.
+/// Requests per measurement.
 const REQUESTS: usize = 400;
-/// Turns, after which trouble is to blame and not the neighbours.
-const TURNS_MAX: usize = 8;
+/// Failed rounds after which the load is to blame, and not other processes.
+const ROUNDS_MAX: usize = 8;
 
-/// How many times more is let pass on a machine that others use as well. `ZMESH_ALONE=1` says that
-/// nobody does.
-const OTHERS: u32 = 3;
+/// Extra tolerance factor for a shared machine. `ZMESH_ALONE=1` declares the machine dedicated.
+const SHARED_MACHINE_FACTOR: u32 = 3;
 
-/// Time between two requests: as long as a node is asked without a pause, it does not sleep.
+/// Time between two requests. Without it, the node would never go to sleep.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Of some requests, one after the other.
+/// Latency percentiles of a series of sequential requests.
 #[derive(Clone, Copy, Debug)]
 struct Latency {
     median: Duration,
@@ -40,28 +38,30 @@ async fn latency(client: &Node, to: &str, subject: &str) -> Latency {
     Latency { median: times[REQUESTS / 2], p99: times[REQUESTS * 99 / 100] }
 }
 
-/// Asserts that `trouble`, which never ends by itself, makes requests take at most `factor` times as
-/// long: the median of them, since the p99 of a busy machine says more about the machine. Where others
-/// use it too, [`OTHERS`] times as much is let pass.
+/// Asserts that `load`, which runs until aborted, raises the median latency by at most `factor`. The p99 of a busy machine mostly reflects the machine. On a shared machine the limit is multiplied by [`SHARED_MACHINE_FACTOR`].
 pub(crate) async fn assert_within<F: Future<Output = ()> + Send + 'static>(
     factor: u32,
     (client, to, subject): (&Node, &str, &str),
-    trouble: impl Fn() -> F,
+    load: impl Fn() -> F,
 ) {
-    let factor = if std::env::var_os("ZMESH_ALONE").is_some() { factor } else { factor * OTHERS };
-    for turn in 1.. {
+    let factor = if std::env::var_os("ZMESH_ALONE").is_some() {
+        factor
+    } else {
+        factor * SHARED_MACHINE_FACTOR
+    };
+    for round in 1.. {
         let before = latency(client, to, subject).await;
-        let trouble = tokio::spawn(trouble());
+        let load = tokio::spawn(load());
         let during = latency(client, to, subject).await;
-        assert!(!trouble.is_finished(), "there was no trouble to the end");
-        trouble.abort();
-        drop(trouble.await);
+        assert!(!load.is_finished(), "the load ended early");
+        load.abort();
+        drop(load.await);
         let ratios = [(before.median, during.median), (before.p99, during.p99)]
             .map(|(before, during)| during.as_secs_f64() / before.as_secs_f64());
         eprintln!("before {before:?}, during {during:?}: {ratios:.1?} times as long");
         if during.median <= before.median * factor {
             return;
         }
-        assert!(turn < TURNS_MAX, "more than {factor} times as long in each of {turn} turns");
+        assert!(round < ROUNDS_MAX, "more than {factor} times as long in each of {round} rounds");
     }
 }

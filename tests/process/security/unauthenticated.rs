@@ -1,8 +1,6 @@
-//! What strangers cost a node that has keys: its processor, its memory, and the time of those who
-//! belong there.
+//! What unauthenticated peers cost a node with keys: CPU, memory, and latency for legitimate peers.
 //!
-//! A node hears few failed attempts of one address, so each attack comes from one of its own: all of
-//! 127.0.0.0/8 is this machine.
+//! A node rate-limits failed attempts per address, so each attack uses a different source address in 127.0.0.0/8, all of which is loopback.
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
@@ -20,12 +18,12 @@ use zmesh::{Address, Incarnation};
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
 use super::latency;
-use super::{status_of, writes};
+use super::{assert_can_write, status_of};
 
-/// What 300 half-open connections and the allocator keep, far from what attackers claim or send.
+/// Covers 300 half-open connections and allocator overhead; far below what attackers claim or send.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 
-/// Connects from the `number`th address of this machine.
+/// Connects from the `number`th loopback address.
 async fn connect(number: u32, to: &Address) -> TcpStream {
     let Address::Tcp { host, port, .. } = to else { unreachable!() };
     let from = Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 1, 0, 1)) + number);
@@ -34,12 +32,12 @@ async fn connect(number: u32, to: &Address) -> TcpStream {
     socket.connect((host.parse::<Ipv4Addr>().unwrap(), *port).into()).await.unwrap()
 }
 
-/// Sends as much as is taken within a second; the node may hang up at any byte.
-async fn throw(stream: &mut TcpStream, bytes: &[u8]) {
+/// Sends as much as is accepted within a second; the node may disconnect at any byte.
+async fn send_garbage(stream: &mut TcpStream, bytes: &[u8]) {
     drop(tokio::time::timeout(Duration::from_secs(1), stream.write_all(bytes)).await);
 }
 
-/// The greeting of ZMTP 3.1 for a client with this mechanism.
+/// Returns a client's ZMTP 3.1 greeting for `mechanism`.
 fn greeting(mechanism: &[u8]) -> Vec<u8> {
     let mut greeting = b"\xff\0\0\0\0\0\0\0\x01\x7f\x03\x01".to_vec();
     greeting.extend_from_slice(mechanism);
@@ -47,7 +45,7 @@ fn greeting(mechanism: &[u8]) -> Vec<u8> {
     greeting
 }
 
-/// A READY that would do where there are no keys.
+/// Returns a READY command that would be valid without keys.
 fn null_ready() -> Vec<u8> {
     let mut body = b"\x05READY\x0bSocket-Type\0\0\0\x06DEALER\x08Identity\0\0\0\x10".to_vec();
     body.extend_from_slice(&RoutingId::new(Incarnation(5), 5).0);
@@ -56,12 +54,12 @@ fn null_ready() -> Vec<u8> {
     frame
 }
 
-/// The head of a command, after the greeting, that says to have a gigabyte.
+/// Returns a ZMTP greeting followed by the header of a command that claims a gigabyte.
 fn gigabyte() -> Vec<u8> {
     [greeting(b"CURVE"), b"\x06\0\0\0\0\x40\0\0\0".to_vec()].concat()
 }
 
-/// What is no handshake, or not one for a node with keys.
+/// Returns inputs that are not a handshake, or not a valid one for a node with keys.
 fn attacks() -> Vec<Vec<u8>> {
     let mut attacks: Vec<Vec<u8>> = vec![
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
@@ -78,7 +76,7 @@ fn attacks() -> Vec<Vec<u8>> {
         [greeting(b"EVIL"), null_ready()].concat(),
         [greeting(b"CURVE"), null_ready()].concat(),
         [greeting(b"CURVE"), b"\x04\xc8\x05HELLO".to_vec(), vec![7; 194]].concat(),
-        // One more frame, for ever.
+        // An endless multipart message.
         [greeting(b"CURVE"), b"\x01\x01a".repeat(100_000)].concat(),
     ];
     attacks.extend((0..200).map(|_| [gigabyte(), vec![0; 1 << 10]].concat()));
@@ -89,8 +87,7 @@ fn attacks() -> Vec<Vec<u8>> {
     attacks
 }
 
-/// What no peer says, thrown at a listener that has keys: nothing of it comes up, nothing grows,
-/// and who belongs there is served.
+/// Garbage sent to a listener with keys never reaches the node, memory stays bounded, and legitimate peers are served.
 #[tokio::test]
 async fn garbage_before_the_handshake_is_harmless() {
     check_descriptors();
@@ -101,15 +98,15 @@ async fn garbage_before_the_handshake_is_harmless() {
     let mut held = Vec::new();
     for (number, attack) in (0..).zip(&attacks()) {
         let mut stream = connect(number, cluster.address(0)).await;
-        throw(&mut stream, attack).await;
+        send_garbage(&mut stream, attack).await;
         held.push(stream);
     }
-    assert!(!takes_a_gigabyte(cluster.address(0)).await, "who belongs there has less to say");
-    // And many who say nothing.
+    assert!(!accepts_a_gigabyte(cluster.address(0)).await, "an oversized command was accepted");
+    // Add many idle connections.
     for number in 0..300 {
         held.push(connect(number, cluster.address(0)).await);
     }
-    writes(&client, "during").await;
+    assert_can_write(&client, "during").await;
     let after = status_of(&client, "n1").await;
     assert_eq!(after.drops.get("rejected.foreign_key"), None);
     assert_eq!(after.drops.get("dropped_malformed"), before.drops.get("dropped_malformed"));
@@ -119,11 +116,11 @@ async fn garbage_before_the_handshake_is_harmless() {
     drop(held);
     let fresh = cluster.client("fresh", 0).await;
     fresh.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
-    writes(&fresh, "after").await;
+    assert_can_write(&fresh, "after").await;
 }
 
-/// Whether a stranger may say all that he claims to have to say.
-async fn takes_a_gigabyte(address: &Address) -> bool {
+/// Whether an unauthenticated peer can send the whole gigabyte that it claims.
+async fn accepts_a_gigabyte(address: &Address) -> bool {
     let mut stream = connect(9_999, address).await;
     let mut taken = stream.write_all(&gigabyte()).await;
     for _ in 0..1 << 10 {
@@ -134,7 +131,7 @@ async fn takes_a_gigabyte(address: &Address) -> bool {
     taken.is_ok()
 }
 
-/// Bytes of memory that a process has.
+/// Returns the resident memory of a process in bytes.
 fn resident(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
@@ -142,32 +139,31 @@ fn resident(pid: u32) -> u64 {
     kib << 10
 }
 
-/// A few hundred attempts a second, whatever they consist of, are not felt by those who are in.
+/// A few hundred attempts per second, of any kind, do not noticeably delay connected peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: compares latencies at full load"]
-async fn garbage_before_the_handshake_delays_nobody() {
+async fn garbage_before_the_handshake_does_not_delay_peers() {
     let cluster = Processes::start_with_keys(1).await;
     let client = cluster.client("client", 0).await;
-    let trouble = || {
+    let load = || {
         let address = cluster.address(0).clone();
         async move {
             let attacks = attacks();
             let mut clock = tokio::time::interval(Duration::from_millis(4));
             for (number, attack) in (0..).zip(attacks.iter().cycle()) {
                 clock.tick().await;
-                throw(&mut connect(number % 10_000, &address).await, attack).await;
+                send_garbage(&mut connect(number % 10_000, &address).await, attack).await;
             }
         }
     };
-    latency::assert_within(2, (&client, "n1", "zmesh.echo"), trouble).await;
+    latency::assert_within(2, (&client, "n1", "zmesh.echo"), load).await;
 }
 
-/// Who guesses keys, a hundred times a second, gets nothing, and most attempts are turned away before the
-/// work with keys that would cost the node its processor.
+/// Guessing keys a hundred times per second gains nothing, and most attempts are rejected before the CPU-intensive key operations.
 #[tokio::test]
 async fn few_unknown_keys_of_one_address_are_examined() {
     const ATTEMPTS: u32 = 500;
-    const AT_ONCE_MAX: u64 = 40;
+    const BURST_MAX: u64 = 40;
     const PER_SECOND_MAX: u64 = 20;
     let cluster = Processes::start_with_keys(1).await;
     let client = cluster.client("client", 0).await;
@@ -179,29 +175,29 @@ async fn few_unknown_keys_of_one_address_are_examined() {
     let counts = log.lines().filter_map(|line| line.rsplit_once(" refused="));
     let examined: u64 = counts.map(|(_, count)| count.parse::<u64>().unwrap()).sum();
     assert!(0 < examined && examined < failed, "{examined} of {failed}");
-    assert!(examined <= AT_ONCE_MAX + PER_SECOND_MAX * seconds, "{examined} in {seconds} s");
-    writes(&client, "after").await;
+    assert!(examined <= BURST_MAX + PER_SECOND_MAX * seconds, "{examined} in {seconds} s");
+    assert_can_write(&client, "after").await;
 }
 
 /// Time between two attempts.
 const GUESS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Tries a key that nobody knows so often, on a connection for each.
+/// Tries an unknown key `attempts` times, each on a new connection.
 async fn guess(address: &Address, attempts: u32) {
-    /// Attempts that are waited for, each for a fifth of a second.
-    const AT_ONCE: u64 = 20;
+    /// Number of attempts in flight; each stays open for a fifth of a second.
+    const CONCURRENT: u64 = 20;
     let pair = KeyPair::generate().unwrap();
     let mut transport = NativeTransport::new(Options::default()).with_keys(pair);
     let mut clock = tokio::time::interval(GUESS_INTERVAL);
     for attempt in 0..u64::from(attempts) {
-        transport.hang_up(LinkId(attempt.wrapping_sub(AT_ONCE)));
+        transport.hang_up(LinkId(attempt.wrapping_sub(CONCURRENT)));
         let name = RoutingId::new(Incarnation(7), attempt);
         transport.dial(LinkId(attempt), address, name).unwrap();
         loop {
             tokio::select! {
                 _ = clock.tick() => break,
                 event = poll_fn(|cx| transport.poll_event(cx)) => {
-                    assert!(matches!(event, Event::Closed { .. }), "let in: {event:?}");
+                    assert!(matches!(event, Event::Closed { .. }), "admitted: {event:?}");
                 }
             }
         }
