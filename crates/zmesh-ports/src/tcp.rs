@@ -1,11 +1,8 @@
 //! Shell: The store and the log over plain TCP.
 //!
-//! [`Server::kv`] has SET, GET, CLEAR and PING; [`Server::log`] appends and reads records. docs/reference/tcp.md describes
-//! every byte. Whoever reaches the address may read and write: neither protocol has keys or tokens.
-//! [`Server::redis`] is for clients of Redis, and may ask for a password; see docs/reference/redis.md.
+//! [`Server::kv`] serves SET, GET, CLEAR and PING; [`Server::log`] appends and reads records. docs/reference/tcp.md specifies both wire formats. Neither protocol has authentication: any client that reaches the address can read and write. [`Server::redis`] serves Redis clients and can require a password; see docs/reference/redis.md.
 //!
-//! All write through the same clients as every program of the mesh, with the same guarantees, and on any node. The
-//! requests of one connection are done one after the other, in their order.
+//! All three run on any node and write through the regular mesh clients, with the same guarantees. The requests of one connection are processed sequentially, in order.
 
 use std::fmt;
 use std::io;
@@ -31,47 +28,47 @@ use connection::Connections;
 pub use connection::Traffic;
 pub use wire::{Decode, Decoded, Malformed};
 
-/// Serves one of the protocols, until it is dropped.
+/// A running server for one of the protocols. Dropping it stops the server.
 pub struct Server {
     listening: Listening,
     traffic: Traffic,
-    /// Until when other nodes may send clients here.
-    announced: Option<log::RequiredLabel>,
-    /// What runs beside the connections.
+    /// Advertises this server, so that other nodes can redirect clients to it.
+    label: Option<log::AddressLabel>,
+    /// Background tasks.
     tasks: JoinSet<()>,
 }
 
-/// Why a protocol is not served.
+/// An error starting a server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// The address is taken, forbidden, or does not exist here.
+    /// The address is in use, not permitted, or not local.
     #[error("cannot listen on {address}: {source}")]
     Bind {
         /// The address.
         address: String,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
-    /// The file with the passwords cannot be used.
+    /// The password file is unusable.
     #[error("cannot use the passwords in {}: {source}", path.display())]
     Passwords {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: io::Error,
     },
-    /// The system gives no thread, or no timer.
+    /// The thread or its runtime could not be created.
     #[error("cannot serve clients over TCP: {0}")]
     Start(#[source] io::Error),
 }
 
 impl Server {
-    /// Serves the store at an address, which always is one of TCP. `host` has the replicas of `node`, if it runs any.
+    /// Serves the store on a TCP address. `host` holds the replicas of `node`, if it runs any.
     ///
     /// # Errors
     ///
-    /// [`ServerError`]: nothing is served.
+    /// Returns a [`ServerError`] if the server could not start.
     pub fn kv(
         node: &Node,
         host: Option<&Host>,
@@ -82,11 +79,11 @@ impl Server {
         Self::start("zmesh-tcp-kv", node, address, kv::Service::new(store, replies))
     }
 
-    /// Serves a topic at an address, likewise.
+    /// Serves a topic on a TCP address. `host` holds the replicas of `node`, if it runs any.
     ///
     /// # Errors
     ///
-    /// [`ServerError`]: nothing is served.
+    /// Returns a [`ServerError`] if the server could not start.
     pub fn log(
         node: &Node,
         host: Option<&Host>,
@@ -96,20 +93,19 @@ impl Server {
         let (_, log) = Host::clients(host, node);
         let service = log::Service::new(node, host, &log, options);
         let server = Self::start("zmesh-tcp-log", node, address, service)?;
-        let announced = log::RequiredLabel::new(node, server.address());
-        Ok(Self { announced: Some(announced), ..server })
+        let label = log::AddressLabel::new(node, server.address());
+        Ok(Self { label: Some(label), ..server })
     }
 
-    /// Serves clients of Redis at an address, likewise. They have to show one of the passwords in
-    /// `password_file`, if there is one: one in each line, of at least 16 characters.
+    /// Serves Redis clients on a TCP address. If `password_file` is given, clients must authenticate with one of its passwords: one per line, each at least 16 characters long.
     ///
     /// # Errors
     ///
-    /// [`ServerError`]: nothing is served.
+    /// Returns a [`ServerError`] if the server could not start.
     ///
     /// # Panics
     ///
-    /// Outside a runtime of tokio.
+    /// Panics if called outside a tokio runtime.
     pub fn redis(
         node: &Node,
         host: Option<&Host>,
@@ -156,26 +152,26 @@ impl Server {
             }
             ListenError::Start(source) => ServerError::Start(source),
         })?;
-        Ok(Self { listening, traffic, announced: None, tasks: JoinSet::new() })
+        Ok(Self { listening, traffic, label: None, tasks: JoinSet::new() })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.listening.address()
     }
 
-    /// What it counts.
+    /// Returns the server's counters.
     pub fn traffic(&self) -> &Traffic {
         &self.traffic
     }
 
-    /// Takes no more connections, and returns when the requests under way are answered, or after a second.
+    /// Stops accepting connections and waits up to one second for in-flight requests.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops it nevertheless.
+    /// The server stops even if the future is dropped.
     pub async fn stop(self) {
-        drop(self.announced);
+        drop(self.label);
         self.listening.stop().await;
     }
 }

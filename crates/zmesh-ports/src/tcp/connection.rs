@@ -1,8 +1,6 @@
-//! Shell: The connections of one protocol, within limits.
+//! Shell: Serves the connections of one protocol within resource limits.
 //!
-//! What a client can cost: one of [`CONNECTIONS_MAX`] connections with a few KiB, a larger request or answer out of
-//! what all of them may have together, and the times below. The next request of a connection is looked at when the
-//! answer to the last one was taken, so a client that does not read holds up only itself.
+//! A client can use one of [`CONNECTIONS_MAX`] connections with a few KiB of buffers, and a larger request or response out of a shared budget, each subject to the timeouts below. A connection's next request is read only after the previous response is written, so a client that does not read blocks only itself.
 
 #[cfg(feature = "http")]
 use std::collections::BTreeMap;
@@ -27,50 +25,49 @@ use crate::time::Clock;
 #[cfg(feature = "http")]
 use crate::time::histogram::Durations;
 
-/// Connections at once. Those beyond are told so, and closed.
+/// The maximum number of concurrent connections. Further ones get an error and are closed.
 pub(super) const CONNECTIONS_MAX: usize = 10_000;
-/// Bytes that a request or an answer may have without being counted, and that a connection keeps for the next.
+/// The size up to which a request or response is exempt from the budgets, and up to which a connection reuses its buffers.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
-/// Bytes of all larger requests that are under way.
+/// The memory budget for all larger in-flight requests.
 pub(super) const REQUESTS_BYTES_MAX: usize = 64 << 20;
-/// Bytes of all larger answers that wait for their clients.
-pub(super) const ANSWERS_BYTES_MAX: usize = 256 << 20;
-/// How long a connection may be idle.
-const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// Time for a request, from its first byte to its last.
-pub(super) const REQUEST_WITHIN: Duration = Duration::from_secs(60);
-/// How long a client may take nothing of its answer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
-/// How long what a client still sends is passed over, so that it can read why it is sent away.
-pub(super) const PARTING_MAX: Duration = Duration::from_secs(1);
+/// The memory budget for all larger unsent responses.
+pub(super) const RESPONSES_BYTES_MAX: usize = 256 << 20;
+/// The idle timeout of a connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The timeout for receiving a request, from its first byte to its last.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client may go without reading any of its response.
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long input is discarded before closing, so that the client can read the error.
+pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Stream = WriteTimeout<TcpStream>;
-/// Requests by their name, and what came of them.
+/// Request metrics by request name and outcome.
 type Kinds = traffic::Traffic<(&'static str, &'static str)>;
 
-/// What can be asked for, and how it is answered.
+/// A request/response protocol served over TCP.
 pub(super) trait Protocol: Send + Sync + 'static {
-    /// Its name in metrics.
+    /// The protocol's name in metrics.
     const NAME: &'static str;
-    /// Takes its requests out of bytes.
+    /// The decoder for its requests.
     type Decoder: Decode<Request: Send> + Send;
 
-    /// The name of a request in metrics, and whether it can change anything.
+    /// Returns a request's name in metrics, and whether it is a write.
     fn describe(request: &<Self::Decoder as Decode>::Request) -> (&'static str, bool);
 
-    /// Does what is asked for, writes the answer, and says in a word for metrics what came of it. A problem is
-    /// written by [`refuse`](Self::refuse).
+    /// Executes a request, writes the response, and returns the outcome label for metrics. An error is written by [`refuse`](Self::refuse) instead.
     fn answer(
         &self,
         request: <Self::Decoder as Decode>::Request,
         out: &mut BytesMut,
     ) -> impl Future<Output = Result<&'static str, Problem>> + Send;
 
-    /// Writes a problem.
+    /// Writes an error response.
     fn refuse(&self, problem: &Problem, out: &mut BytesMut);
 }
 
-/// What a server counts. Clones count together.
+/// A server's counters. Clones share the same counters.
 #[derive(Clone, Debug)]
 pub struct Traffic(Arc<Counters>);
 
@@ -88,7 +85,7 @@ impl Traffic {
         Self(Arc::new(Counters { protocol, open, refused, requests: Kinds::default() }))
     }
 
-    /// Counts a connection as open until the result is dropped, or as refused.
+    /// Counts a connection as open until the guard is dropped, or as rejected if it is over the limit.
     pub(super) fn admit(&self, quota: Quota) -> Option<Open<'_>> {
         let counter = if quota == Quota::Regular { &self.0.open } else { &self.0.refused };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -99,29 +96,29 @@ impl Traffic {
         self.0.requests.count((request, outcome), took);
     }
 
-    /// The name of the protocol.
+    /// Returns the name of the protocol.
     pub fn protocol(&self) -> &'static str {
         self.0.protocol
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> u64 {
         self.0.open.load(Ordering::Relaxed)
     }
 
-    /// Connections that were too many, since the start.
+    /// Returns the number of connections rejected at the limit since startup.
     pub fn refused(&self) -> u64 {
         self.0.refused.load(Ordering::Relaxed)
     }
 
-    /// Requests so far, by their name and what came of them.
+    /// Returns the request latencies so far, by request name and outcome.
     #[cfg(feature = "http")]
     pub(crate) fn requests(&self) -> BTreeMap<(&'static str, &'static str), Durations> {
         self.0.requests.totals()
     }
 }
 
-/// A connection that is counted.
+/// A guard that counts a connection as open.
 pub(super) struct Open<'a>(&'a AtomicU64);
 
 impl Drop for Open<'_> {
@@ -130,46 +127,46 @@ impl Drop for Open<'_> {
     }
 }
 
-/// All connections of a server.
+/// The state shared by all connections of a server.
 pub(super) struct Connections<P> {
     protocol: P,
     clock: Clock,
     traffic: Traffic,
     requests: Arc<Semaphore>,
-    answers: Arc<Semaphore>,
+    responses: Arc<Semaphore>,
 }
 
-/// A request, with what it holds of the memory for all of them.
+/// A request and its share of the memory budget.
 type Held<P> = (<<P as Protocol>::Decoder as Decode>::Request, Option<OwnedSemaphorePermit>);
 
 impl<P: Protocol> Connections<P> {
     pub(super) fn new(protocol: P, clock: Clock, traffic: Traffic) -> Self {
         let requests = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
-        let answers = Arc::new(Semaphore::new(ANSWERS_BYTES_MAX));
-        Self { protocol, clock, traffic, requests, answers }
+        let responses = Arc::new(Semaphore::new(RESPONSES_BYTES_MAX));
+        Self { protocol, clock, traffic, requests, responses }
     }
 
-    /// Serves a connection until it ends.
+    /// Serves a connection until it closes.
     pub(super) async fn serve(
         self: Arc<Self>,
         stream: TcpStream,
         quota: Quota,
         mut stop: watch::Receiver<()>,
     ) {
-        let mut stream = WriteTimeout::new(stream, PATIENCE);
+        let mut stream = WriteTimeout::new(stream, WRITE_TIMEOUT);
         let Some(open) = self.traffic.admit(quota) else {
             let many = Problem::busy(format!("{CONNECTIONS_MAX} connections are open"));
-            return self.send_away(stream, &many).await;
+            return self.close_with_error(stream, &many).await;
         };
-        let ended = self.converse(&mut stream, &mut stop).await;
+        let ended = self.serve_requests(&mut stream, &mut stop).await;
         drop(open);
         if let Err(problem) = ended {
-            self.send_away(stream, &problem).await;
+            self.close_with_error(stream, &problem).await;
         }
     }
 
-    /// Answers one request after the other. Ends with an error if the client has to be told why.
-    async fn converse(
+    /// Handles requests sequentially. Returns an error if it must be sent to the client before closing.
+    async fn serve_requests(
         &self,
         stream: &mut Stream,
         stop: &mut watch::Receiver<()>,
@@ -179,55 +176,55 @@ impl<P: Protocol> Connections<P> {
         loop {
             let next = self.next(&mut decoder, &mut input, stream, stop).await?;
             let Some((request, request_bytes)) = next else { return Ok(()) };
-            let answer_bytes = self.answer(request, &mut out).await;
+            let response_bytes = self.answer(request, &mut out).await;
             if stream.write_all(&out).await.is_err() {
                 return Ok(());
             }
-            // The memory of a large request or answer goes with it.
+            // Free the buffer of a large request or response.
             if request_bytes.is_some() {
                 input = BytesMut::from(&input[..]);
             }
-            match answer_bytes {
+            match response_bytes {
                 Some(_) => out = BytesMut::new(),
                 None => out.clear(),
             }
         }
     }
 
-    /// Answers a request, and counts a large answer until it is taken. If too much waits already, it is dropped.
+    /// Handles a request. A large response is charged to the budget until it is sent, or dropped if the budget is exhausted.
     async fn answer(
         &self,
         request: <P::Decoder as Decode>::Request,
         out: &mut BytesMut,
     ) -> Option<OwnedSemaphorePermit> {
         let (name, is_write) = P::describe(&request);
-        let began = self.clock.now();
-        let mut answered = self.protocol.answer(request, out).await;
+        let started = self.clock.now();
+        let mut result = self.protocol.answer(request, out).await;
         let mut held = None;
         if out.len() > SMALL_BYTES {
             let bytes = u32::try_from(out.len()).unwrap_or(u32::MAX);
-            held = Arc::clone(&self.answers).try_acquire_many_owned(bytes).ok();
+            held = Arc::clone(&self.responses).try_acquire_many_owned(bytes).ok();
             if held.is_none() {
                 let effect = if is_write { Effect::Unknown } else { Effect::None };
-                let message = "too many answers wait for their clients, and this one was dropped";
-                answered = Err(Problem::new(ErrorCode::Busy, effect, message));
+                let message = "the response was dropped: too many responses are queued for clients";
+                result = Err(Problem::new(ErrorCode::Busy, effect, message));
             }
         }
-        let outcome = match &answered {
+        let outcome = match &result {
             Ok(outcome) => outcome,
             Err(Problem { effect: Effect::None, .. }) => "refused",
             Err(Problem { effect: Effect::Unknown, .. }) => "unknown",
         };
-        if let Err(problem) = answered {
+        if let Err(problem) = result {
             out.clear();
             self.protocol.refuse(&if is_write { problem } else { problem.of_read() }, out);
         }
-        let took = self.clock.now().saturating_since(began);
+        let took = self.clock.now().saturating_since(started);
         self.traffic.count(name, outcome, took);
         held
     }
 
-    /// The next request; none if the client or the server has come to its end.
+    /// Returns the next request, or `None` if the client disconnects or the server stops.
     async fn next(
         &self,
         decoder: &mut P::Decoder,
@@ -237,27 +234,27 @@ impl<P: Protocol> Connections<P> {
     ) -> Result<Option<Held<P>>, Problem> {
         let next = async {
             if input.is_empty() {
-                match timeout(IDLE_MAX, read(stream, input, 1)).await {
+                match timeout(IDLE_TIMEOUT, read(stream, input, 1)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(_)) | Err(_) => return Ok(None),
                 }
             }
-            let whole = timeout(REQUEST_WITHIN, self.whole(decoder, input, stream)).await;
-            whole.unwrap_or_else(|_late| {
-                let message = format!("the request was not complete within {REQUEST_WITHIN:?}");
+            let request = timeout(REQUEST_TIMEOUT, self.read_request(decoder, input, stream)).await;
+            request.unwrap_or_else(|_late| {
+                let message = format!("the request was not complete within {REQUEST_TIMEOUT:?}");
                 Err(Problem::invalid(message))
             })
         };
         tokio::select! {
             biased;
-            // What has already come is answered, even at the end.
+            // A request that has already arrived is handled even during shutdown.
             next = next => next,
             _ = stop.changed() => Ok(None),
         }
     }
 
-    /// Reads until a request is there.
-    async fn whole(
+    /// Reads until a complete request is available.
+    async fn read_request(
         &self,
         decoder: &mut P::Decoder,
         input: &mut BytesMut,
@@ -271,7 +268,7 @@ impl<P: Protocol> Connections<P> {
                 Decoded::Wants(bytes) => bytes,
             };
             if wants > SMALL_BYTES && held.is_none() {
-                // All of it at once: parts that wait for each other would never be whole.
+                // Reserve the full size in one step: partial reservations could deadlock.
                 let bytes = u32::try_from(wants).unwrap_or(u32::MAX);
                 held = Arc::clone(&self.requests).acquire_many_owned(bytes).await.ok();
             }
@@ -281,21 +278,21 @@ impl<P: Protocol> Connections<P> {
         }
     }
 
-    /// Says why, and closes the connection.
-    async fn send_away(&self, mut stream: Stream, problem: &Problem) {
+    /// Sends an error and closes the connection.
+    async fn close_with_error(&self, mut stream: Stream, problem: &Problem) {
         let mut out = BytesMut::new();
         self.protocol.refuse(problem, &mut out);
         if stream.write_all(&out).await.is_err() || stream.shutdown().await.is_err() {
             return;
         }
-        // If something came that nobody reads, the system would drop what is on its way to the client.
+        // Closing with unread input resets the connection and discards unsent output.
         let mut rest = [0; 4_096];
         let all = async { while matches!(stream.read(&mut rest).await, Ok(1..)) {} };
-        let _late = timeout(PARTING_MAX, all).await;
+        let _late = timeout(LINGER_TIMEOUT, all).await;
     }
 }
 
-/// Reads something, with room for at least `wants` bytes. Its end is an error.
+/// Reads into `input` after reserving at least `wants` bytes. End of stream is an error.
 async fn read(stream: &mut Stream, input: &mut BytesMut, wants: usize) -> io::Result<()> {
     input.reserve(wants.max(SMALL_BYTES / 4));
     match stream.read_buf(input).await? {

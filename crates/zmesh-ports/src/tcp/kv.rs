@@ -1,4 +1,4 @@
-//! Shell: SET, GET, CLEAR and PING, as the Rust key-value store of a blog has them.
+//! Shell: SET, GET, CLEAR and PING, compatible with a Rust key-value store from a blog.
 
 use bytes::{Bytes, BytesMut};
 
@@ -10,10 +10,10 @@ use super::connection::Protocol;
 use crate::kv::Kv;
 use crate::problem::Problem;
 
-/// What a client gets for a key without a value.
+/// The error text for a missing key.
 const NOT_FOUND: &str = "Key not found";
 
-/// The store, for clients of this protocol.
+/// Serves the store over this protocol.
 pub(super) struct Service {
     kv: Kv,
     replies: Replies,

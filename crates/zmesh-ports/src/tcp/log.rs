@@ -1,8 +1,6 @@
-//! Shell: Appends and reads, in the packets of Zue.
+//! Shell: Appends and reads over the Zue protocol.
 //!
-//! Zue has one log, and its leader alone takes clients. Here the log is a topic, and any node takes them: an append
-//! that comes to another node than the leader is passed on, since Zue's own client would give up. A client that does
-//! follow can be sent to the leader instead ([`Options::redirect`]).
+//! Zue has a single log, and only its leader accepts clients. Here the log is a topic, and any node accepts them: an append to a follower is forwarded, because Zue's own client does not follow redirects. Clients that do can be redirected to the leader instead ([`Options::redirect`]).
 
 use std::net::SocketAddr;
 
@@ -21,32 +19,32 @@ use crate::problem::Problem;
 use crate::replica::Replica;
 use crate::transport::Address;
 
-/// The label in which a node announces where it serves these packets.
+/// The label in which a node advertises the address of this server.
 const LABEL: &str = "_tcp_log";
 
-/// How a topic is served.
+/// The configuration for serving a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Options {
     /// The topic. The first append creates it.
     pub topic: String,
-    /// Whether clients are sent to the leader, if it serves the topic as well, instead of being served here.
+    /// Whether to redirect clients to the leader, if it also serves the topic, instead of serving them here.
     pub redirect: bool,
 }
 
 impl Default for Options {
-    /// The topic `log`, at any node.
+    /// Serves the topic `log` without redirects.
     fn default() -> Self {
         Self { topic: "log".to_owned(), redirect: false }
     }
 }
 
-/// A topic, for clients of this protocol.
+/// Serves a topic over this protocol.
 pub(super) struct Service {
     node: Node,
     log: Log,
-    /// All appends go through one handle, which sends those of many connections together.
+    /// The handle for all appends, which batches those of different connections.
     topic: Topic,
-    /// The replica that knows who leads, if clients are to be sent there.
+    /// The local replica that tracks the leader, if redirects are enabled.
     replica: Option<Replica>,
 }
 
@@ -61,23 +59,23 @@ impl Service {
         Self { node: node.clone(), log: log.clone(), topic: log.topic(topic), replica }
     }
 
-    /// Where the leader serves the same, if that is another node.
-    fn leader_elsewhere(&self) -> Option<String> {
+    /// Returns the leader's address for this protocol, if the leader is another node.
+    fn remote_leader(&self) -> Option<String> {
         let leader = self.replica.as_ref()?.leadership().borrow().leader.clone()?;
         self.node.peer(leader.as_str())?.labels.get(LABEL).cloned()
     }
 
     async fn read(&self, offset: u64) -> Result<Record, Problem> {
-        // A handle of its own, for which an offset means the present topic, also if that was made anew.
+        // Use a fresh handle, so that the offset refers to the current topic even if it was recreated.
         let topic = self.log.topic(self.topic.name());
         let page = topic.read(offset, ReadLimits { records: 1, ..ReadLimits::default() }).await?;
         if offset >= page.end {
-            let message = format!("the next record gets the offset {}", page.end);
+            let message = format!("out of range: the end offset is {}", page.end);
             return Err(Problem::new(ErrorCode::OffsetMismatch, Effect::None, message));
         }
         let found = page.records.into_iter().find(|found| found.offset == offset);
         found.map(|found| found.record).ok_or_else(|| {
-            let message = format!("the record at {offset} was replaced by a later one of its key");
+            let message = format!("record {offset} was replaced by a later one with the same key");
             Problem::new(ErrorCode::NotFound, Effect::None, message)
         })
     }
@@ -96,8 +94,8 @@ impl Protocol for Service {
     }
 
     async fn answer(&self, request: Request, out: &mut BytesMut) -> Result<&'static str, Problem> {
-        if let Some(leader) = self.leader_elsewhere() {
-            // Nothing but the address, so that a client need not look for it.
+        if let Some(leader) = self.remote_leader() {
+            // The message is only the address, so that clients need not parse it.
             Answer::Error { code: Code::NotLeader, message: leader }.put(out);
             return Ok("sent_on");
         }
@@ -117,13 +115,13 @@ impl Protocol for Service {
     }
 }
 
-/// Tells other nodes where this one serves the packets, until it is dropped.
-pub(super) struct RequiredLabel(Node);
+/// Advertises this server's address to other nodes until it is dropped.
+pub(super) struct AddressLabel(Node);
 
-impl RequiredLabel {
+impl AddressLabel {
     pub(super) fn new(node: &Node, address: SocketAddr) -> Self {
         let host = match node.address() {
-            // Every interface is no place to go to; where peers dial the node is.
+            // A wildcard address cannot be dialed, so use the host that peers dial.
             Some(Address::Tcp { host, .. }) if address.ip().is_unspecified() => host.clone(),
             Some(_) | None => address.ip().to_string(),
         };
@@ -133,7 +131,7 @@ impl RequiredLabel {
     }
 }
 
-impl Drop for RequiredLabel {
+impl Drop for AddressLabel {
     fn drop(&mut self) {
         self.0.set_system_label(LABEL, None);
     }

@@ -1,12 +1,11 @@
-//! Shell: The port for clients of Redis. docs/reference/redis.md says what they get.
+//! Shell: The Redis port. docs/reference/redis.md describes what it supports.
 //!
-//! A [`session`] takes commands from its [`socket`]. Those for keys go to the [`store`] in batches, and run on
-//! every replica; those for [`topics`] and [`channels`] go to the log and the mesh; the rest is answered here.
+//! A [`session`] reads commands from its [`socket`]. Key commands go to the [`store`] in batches and run on every replica; commands for [`topics`] and [`channels`] go to the log and the mesh; the rest are handled locally.
 
-mod about;
 mod channels;
 mod clients;
 mod decoder;
+mod introspection;
 mod port;
 mod request;
 mod scripts;

@@ -1,37 +1,37 @@
-//! How requests are taken out of a stream of bytes, whatever the protocol.
+//! Protocol-independent framing of requests in a byte stream.
 //!
-//! Pure. TCP has no messages: one read may end in the middle of a request, or have several.
+//! Pure. TCP has no message boundaries: one read may end in the middle of a request, or contain several.
 
 use bytes::BytesMut;
 
-/// Takes the requests of one connection out of its bytes.
+/// Decodes the requests of one connection.
 pub trait Decode: Default {
-    /// What a client asks for.
+    /// The protocol's request type.
     type Request;
 
-    /// Takes the next request from the front of `input`, if all of it is there; else `input` stays as it is.
+    /// Removes the next request from the front of `input` if it is complete. Otherwise leaves `input` unchanged.
     ///
     /// # Errors
     ///
-    /// [`Malformed`]: it cannot be known where the next request begins, so the connection has to end.
+    /// Returns [`Malformed`] if the framing is lost. The connection must then be closed.
     fn decode(&mut self, input: &mut BytesMut) -> Result<Decoded<Self::Request>, Malformed>;
 }
 
-/// What the bytes so far are.
+/// The result of decoding the input so far.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Decoded<R> {
-    /// A request, which was taken.
+    /// A complete request, which was removed from the input.
     Request(R),
-    /// A part of a request that has at least so many bytes.
+    /// An incomplete request that needs at least this many bytes in total.
     Wants(usize),
 }
 
-/// The bytes are no request.
+/// The input is not a valid request.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub(super) String);
 
-/// The number in four bytes at a place, if they are there.
-pub(super) fn four(input: &[u8], at: usize) -> Option<[u8; 4]> {
+/// Returns the four bytes at `at`, if they have arrived.
+pub(super) fn four_bytes(input: &[u8], at: usize) -> Option<[u8; 4]> {
     input.get(at..at + 4)?.try_into().ok()
 }

@@ -1,30 +1,27 @@
-//! The bytes of the key-value protocol.
+//! The wire format of the key-value protocol.
 //!
 //! ```text
 //! request   header u8 | command u16 or u32 | key                   0 GET, 2 CLEAR; 3 PING, with any text
 //!                                          | key | value           1 SET
-//! answer    header u8 | status u8 | text                           status: done or not
-//! key, value, text                                                 bytes u32 | so many bytes
+//! response  header u8 | status u8 | text                           status: success or error
+//! key, value, text                                                 length u32 | bytes
 //! ```
 //!
-//! Numbers are big endian. The header of a request is passed over, and that of an answer 0. The blog that the
-//! protocol comes from reads commands of 32 bits and writes some of 16, and has status `'0'` and `'1'`; its published
-//! code has 16 bits, and 0 and 1. Commands are told apart by their first bytes; which answers a client reads, it
-//! never says.
+//! Integers are big-endian. A request's header is ignored, and a response's is 0. The blog that defines the protocol reads 32-bit commands, writes some as 16-bit, and uses the statuses `'0'` and `'1'`; its published code uses 16-bit commands and the statuses 0 and 1. The command width is detected from the first bytes. The response style cannot be detected and must be configured.
 //!
 //! Pure.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::kv::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::tcp::wire::{Decode, Decoded, Malformed, four};
+use crate::tcp::wire::{Decode, Decoded, Malformed, four_bytes};
 
 const GET: u32 = 0;
 const SET: u32 = 1;
 const CLEAR: u32 = 2;
 const PING: u32 = 3;
 
-/// What a client asks for.
+/// A client request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Request {
     /// Removes a key.
@@ -32,14 +29,14 @@ pub enum Request {
         /// The key.
         key: Bytes,
     },
-    /// The value of a key.
+    /// Reads a key.
     Get {
         /// The key.
         key: Bytes,
     },
-    /// The same text back, or `PONG`.
+    /// Echoes the text, or returns `PONG` if it is empty.
     Ping {
-        /// Any text.
+        /// The text to echo.
         text: Bytes,
     },
     /// Sets a key.
@@ -51,19 +48,19 @@ pub enum Request {
     },
 }
 
-/// What answers look like.
+/// The response style.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum Replies {
-    /// As the text of the blog says: status `'0'` or `'1'`, and `OK` for what has no result.
+    /// As in the blog's text: status `'0'` or `'1'`, and `OK` for commands without a result.
     #[default]
     Blog,
-    /// As its published code has them: status 0 or 1. SET answers with the key, CLEAR with the former value.
+    /// As in the blog's published code: status 0 or 1. SET returns the key, CLEAR the previous value.
     Code,
 }
 
-/// Takes requests out of the bytes of one connection. Its first request decides how long commands are.
+/// Decodes the requests of one connection. The first request determines the command width.
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
     command_bytes: Option<usize>,
@@ -83,11 +80,15 @@ impl Decode for Decoder {
         if command > PING {
             return Err(Malformed(format!("Unknown command number {command}")));
         }
-        let Some(key_bytes) = four(input, key_at) else { return Ok(Decoded::Wants(key_at + 4)) };
+        let Some(key_bytes) = four_bytes(input, key_at) else {
+            return Ok(Decoded::Wants(key_at + 4));
+        };
         let key_end = key_at + 4 + length(key_bytes, "a key", KEY_BYTES_MAX)?;
         let mut end = key_end;
         if command == SET {
-            let Some(bytes) = four(input, key_end) else { return Ok(Decoded::Wants(key_end + 4)) };
+            let Some(bytes) = four_bytes(input, key_end) else {
+                return Ok(Decoded::Wants(key_end + 4));
+            };
             end += 4 + length(bytes, "a value", VALUE_BYTES_MAX)?;
         }
         if input.len() < end {
@@ -105,9 +106,9 @@ impl Decode for Decoder {
     }
 }
 
-/// How many bytes the command of a first request has; none if too little is there to tell.
+/// Detects the command width of the first request. Returns `None` if more input is needed.
 ///
-/// Commands are below 4, and keys have 1 to 4,096 bytes. So where the one form has something, the other has zeros.
+/// Commands are below 4 and keys are 1 to 4,096 bytes long, so one form has zeros where the other does not.
 fn command_bytes(input: &[u8]) -> Option<usize> {
     let is_zero = |at: usize| Some(*input.get(at..at + 2)? == [0, 0]);
     // header | 0 n ...                 2 bytes, not GET
@@ -123,19 +124,20 @@ fn command_bytes(input: &[u8]) -> Option<usize> {
     })
 }
 
-/// The length of a text, unless it is too long: then nobody waits for it to come.
+/// Decodes a length prefix. An oversized length is rejected without waiting for the data.
 fn length(bytes: [u8; 4], what: &str, bytes_max: usize) -> Result<usize, Malformed> {
     let bytes = u32::from_be_bytes(bytes);
     let fitting = usize::try_from(bytes).ok().filter(|bytes| *bytes <= bytes_max);
-    fitting.ok_or_else(|| Malformed(format!("{what} has at most {bytes_max} bytes, not {bytes}")))
+    fitting
+        .ok_or_else(|| Malformed(format!("{what} must be at most {bytes_max} bytes, not {bytes}")))
 }
 
 impl Replies {
-    /// Writes an answer: what was asked for, or why it was not done.
+    /// Writes a response: the result or the error text.
     ///
     /// # Panics
     ///
-    /// If a text has 4 GiB or more.
+    /// Panics if the text is 4 GiB or larger.
     pub fn put(self, out: &mut BytesMut, answer: Result<&[u8], &[u8]>) {
         let (status, text) = match answer {
             Ok(text) => (0, text),
@@ -162,7 +164,7 @@ mod tests {
         out.put_slice(text);
     }
 
-    /// As a client writes it.
+    /// Encodes a request as a client would.
     fn encode(request: &Request, command_bytes: usize) -> BytesMut {
         let (command, texts) = match request {
             Request::Clear { key } => (CLEAR, vec![key]),
@@ -189,9 +191,9 @@ mod tests {
     }
 
     proptest! {
-        /// Bytes come as the network likes, and either kind of client is understood without being told.
+        /// Input can be split anywhere, and both command widths are detected.
         #[test]
-        fn requests_are_found_in_any_pieces(
+        fn requests_decode_across_any_split(
             requests in prop::collection::vec(some_request(), 1..6),
             piece in prop_oneof![Just(1_usize), 1..40_usize],
             is_long: bool,
@@ -206,7 +208,7 @@ mod tests {
                     match decoder.decode(&mut input).unwrap() {
                         Decoded::Request(request) => found.push(request),
                         Decoded::Wants(bytes) => {
-                            prop_assert!(bytes > input.len(), "it would wait for ever");
+                            prop_assert!(bytes > input.len(), "it would wait forever");
                             break;
                         }
                     }
@@ -216,9 +218,9 @@ mod tests {
             prop_assert!(input.is_empty());
         }
 
-        /// Whatever comes is requests, is refused, or waits for no more than the largest request has.
+        /// Arbitrary input is decoded, rejected, or waits for at most the maximum request size.
         #[test]
-        fn no_bytes_panic(bytes in prop::collection::vec(prop_oneof![Just(0), any::<u8>()], 0..60)) {
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(prop_oneof![Just(0), any::<u8>()], 0..60)) {
             let (mut decoder, mut input) = (Decoder::default(), BytesMut::from(&bytes[..]));
             loop {
                 match decoder.decode(&mut input) {
@@ -235,16 +237,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_refused_before_it_comes() {
+    fn oversized_request_is_rejected_before_it_arrives() {
         let decode = |bytes: &[u8]| Decoder::default().decode(&mut BytesMut::from(bytes));
         let message = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
         assert_eq!(message(&[0, 0, 4, 0, 0]), "Unknown command number 4");
         assert_eq!(message(&[0, 0, 0, 0, 9]), "Unknown command number 9");
         assert_eq!(message(b"GET / HTTP/1.1"), "Unknown command number 17748");
         let long = message(&[0, 0, 2, 0, 1, 0, 0]);
-        assert_eq!(long, "a key has at most 4096 bytes, not 65536");
+        assert_eq!(long, "a key must be at most 4096 bytes, not 65536");
         let long = message(&[0, 0, 1, 0, 0, 0, 1, b'k', 0, 128, 0, 1]);
-        assert_eq!(long, "a value has at most 8388608 bytes, not 8388609");
+        assert_eq!(long, "a value must be at most 8388608 bytes, not 8388609");
         let largest = decode(&[0, 0, 1, 0, 0, 0, 1, b'k', 0, 128, 0, 0]);
         assert_eq!(largest, Ok(Decoded::Wants(12 + VALUE_BYTES_MAX)));
     }

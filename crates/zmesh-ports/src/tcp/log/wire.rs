@@ -1,25 +1,25 @@
-//! The packets of Zue, a log with a protocol of its own.
+//! The wire format of Zue, a log server with a custom protocol.
 //!
 //! ```text
 //! packet    bytes u32 | type u8 | payload              `bytes` counts type and payload
 //! 0x01      record                                     append
 //! 0x02      offset u64                                 appended
 //! 0x03      offset u64                                 read
-//! 0x04      record                                     read, the answer
+//! 0x04      record                                     read response
 //! 0xff      code u8 | bytes i32 | message              error
 //! record    key bytes i32, -1 none | key | value bytes i32 | value
 //! ```
 //!
-//! Numbers are little endian. Pure.
+//! Integers are little-endian. Pure.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::error::{Effect, ErrorCode};
 use crate::log::Record;
 use crate::problem::Problem;
-use crate::tcp::wire::{Decode, Decoded, Malformed, four};
+use crate::tcp::wire::{Decode, Decoded, Malformed, four_bytes};
 
-/// Bytes of type and payload: as Zue has it, which is more than the largest record needs.
+/// The maximum size of type and payload. It is Zue's limit, and exceeds the largest record.
 const PACKET_BYTES_MAX: usize = 10 << 20;
 
 const APPEND: u8 = 0x01;
@@ -27,15 +27,15 @@ const APPENDED: u8 = 0x02;
 const READ: u8 = 0x03;
 const FOUND: u8 = 0x04;
 const ERROR: u8 = 0xff;
-/// What Zue's members send each other, from its first number to its last.
+/// The packet types that Zue uses for replication.
 const REPLICATION: std::ops::RangeInclusive<u8> = 0x10..=0x31;
 
-/// What a client asks for.
+/// A client request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Request {
     /// Appends a record.
     Append(Record),
-    /// A packet that is none of these. The next one can be read nevertheless.
+    /// An invalid packet. The framing is intact, so the next packet can still be read.
     Invalid(&'static str),
     /// Reads the record at an offset.
     Read {
@@ -44,7 +44,7 @@ pub enum Request {
     },
 }
 
-/// What it gets.
+/// A response to a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Answer {
     /// The record was appended.
@@ -52,21 +52,21 @@ pub enum Answer {
         /// Its offset.
         offset: u64,
     },
-    /// It was not done.
+    /// The request failed.
     Error {
-        /// Why, in a word.
+        /// The error code.
         code: Code,
-        /// Why, and whether it may have been done nevertheless.
+        /// The reason, and whether the request may still have taken effect.
         message: String,
     },
     /// The record at the offset.
     Found(Record),
 }
 
-/// The errors of Zue.
+/// Zue's error codes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
-#[expect(missing_docs, reason = "docs/reference/tcp.md says when each is sent")]
+#[expect(missing_docs, reason = "docs/reference/tcp.md documents each code")]
 pub enum Code {
     Unknown = 0x00,
     InvalidOffset = 0x01,
@@ -82,7 +82,7 @@ pub enum Code {
     InsufficientIsr = 0x14,
 }
 
-/// Takes requests out of the bytes of one connection.
+/// Decodes the requests of one connection.
 #[derive(Clone, Debug, Default)]
 pub struct Decoder;
 
@@ -90,10 +90,10 @@ impl Decode for Decoder {
     type Request = Request;
 
     fn decode(&mut self, input: &mut BytesMut) -> Result<Decoded<Request>, Malformed> {
-        let Some(bytes) = four(input, 0) else { return Ok(Decoded::Wants(4)) };
+        let Some(bytes) = four_bytes(input, 0) else { return Ok(Decoded::Wants(4)) };
         let bytes = usize::try_from(u32::from_le_bytes(bytes)).unwrap_or(usize::MAX);
         if !(1..=PACKET_BYTES_MAX).contains(&bytes) {
-            let limit = format!("a packet has 1 to {PACKET_BYTES_MAX} bytes, not {bytes}");
+            let limit = format!("a packet must be 1 to {PACKET_BYTES_MAX} bytes, not {bytes}");
             return Err(Malformed(limit));
         }
         if input.len() < 4 + bytes {
@@ -104,21 +104,21 @@ impl Decode for Decoder {
         Ok(Decoded::Request(match packet.get_u8() {
             APPEND => match record(&mut packet) {
                 Some(record) if packet.is_empty() => Request::Append(record),
-                Some(_) | None => Request::Invalid("the packet has no record, or more than one"),
+                Some(_) | None => Request::Invalid("the packet must contain exactly one record"),
             },
             READ => match packet.try_get_u64_le() {
                 Ok(offset) if packet.is_empty() => Request::Read { offset },
-                Ok(_) | Err(_) => Request::Invalid("an offset has 8 bytes"),
+                Ok(_) | Err(_) => Request::Invalid("an offset must be 8 bytes"),
             },
             kind if REPLICATION.contains(&kind) => {
                 Request::Invalid("members replicate over the mesh, not here")
             }
-            _ => Request::Invalid("the type of the packet is none that a client sends"),
+            _ => Request::Invalid("the packet type is not a request type"),
         }))
     }
 }
 
-/// Zue has keys without bytes; here such a record has no key.
+/// Decodes a record. Zue allows empty keys; such a record has no key here.
 fn record(input: &mut Bytes) -> Option<Record> {
     let key = match input.try_get_i32_le().ok()? {
         ..0 => Bytes::new(),
@@ -134,11 +134,11 @@ fn take(input: &mut Bytes, bytes: i32) -> Option<Bytes> {
 }
 
 impl Answer {
-    /// Writes it as a packet.
+    /// Writes the response as a packet.
     ///
     /// # Panics
     ///
-    /// If a key, a value or a message has 2 GiB or more.
+    /// Panics if a key, value or message is 2 GiB or larger.
     pub fn put(&self, out: &mut BytesMut) {
         let begin = out.len();
         out.put_u32_le(0);
@@ -179,12 +179,12 @@ impl From<&Problem> for Answer {
 }
 
 impl Code {
-    /// The code that a program for Zue understands best.
+    /// Returns the closest Zue error code.
     fn of(problem: &Problem) -> Self {
         use ErrorCode as Known;
-        #[expect(clippy::wildcard_enum_match_arm, reason = "Zue has no word for the others")]
+        #[expect(clippy::wildcard_enum_match_arm, reason = "Zue has no code for the others")]
         match problem.code {
-            // Whatever the reason: the record may be there.
+            // Whatever the cause, the record may have been appended.
             _ if problem.effect == Effect::Unknown => Self::ReplicationTimeout,
             Known::Corrupt | Known::IoError => Self::IoError,
             Known::InsufficientIsr => Self::InsufficientIsr,
@@ -195,7 +195,7 @@ impl Code {
             Known::NoQuorum | Known::NoReplica | Known::NotFormed => Self::QuorumFailed,
             Known::NotFound | Known::OffsetTooOld => Self::RecordNotFound,
             Known::NotLeader => Self::NotLeader,
-            // Of a record that is not there yet, Zue says that the offset is wrong.
+            // Zue reports a record that does not exist yet as an invalid offset.
             Known::OffsetMismatch | Known::TopicUnknown => Self::InvalidOffset,
             _ => Self::Unknown,
         }
@@ -207,11 +207,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// As a client writes it.
+    /// Encodes a request as a client would.
     fn encode(request: &Request) -> BytesMut {
         let mut out = BytesMut::new();
         match request {
-            // The same but for the type.
+            // A request is encoded like a response, except for the type.
             Request::Append(record) => {
                 Answer::Found(record.clone()).put(&mut out);
                 out[4] = APPEND;
@@ -231,14 +231,14 @@ mod tests {
         prop_oneof![
             record.prop_map(|(key, value)| Request::Append(Record { key, value })),
             any::<u64>().prop_map(|offset| Request::Read { offset }),
-            Just(Request::Invalid("the type of the packet is none that a client sends")),
+            Just(Request::Invalid("the packet type is not a request type")),
         ]
     }
 
     proptest! {
-        /// A read may end anywhere, and have the beginning of the next packet. One that is wrong costs no other.
+        /// Input can be split anywhere, and an invalid packet does not affect the others.
         #[test]
-        fn packets_are_found_in_any_pieces(
+        fn packets_decode_across_any_split(
             requests in prop::collection::vec(some_request(), 1..6),
             piece in prop_oneof![Just(1_usize), 1..40_usize],
         ) {
@@ -254,9 +254,9 @@ mod tests {
             prop_assert!(input.is_empty());
         }
 
-        /// Whatever comes is packets, is refused, or waits for no more than the largest packet has.
+        /// Arbitrary input is decoded, rejected, or waits for at most the maximum packet size.
         #[test]
-        fn no_bytes_panic(bytes in prop::collection::vec(prop_oneof![Just(0), any::<u8>()], 0..60)) {
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(prop_oneof![Just(0), any::<u8>()], 0..60)) {
             let mut input = BytesMut::from(&bytes[..]);
             loop {
                 match Decoder.decode(&mut input) {
@@ -271,9 +271,9 @@ mod tests {
         }
     }
 
-    /// Zue's own client has keys without bytes, and says `-1` for none.
+    /// Zue's own client sends empty keys, and `-1` for no key.
     #[test]
-    fn keys_of_zue_are_taken() {
+    fn zue_key_encodings_are_accepted() {
         for (packet, key) in [
             (&b"\x0a\0\0\0\x01\xff\xff\xff\xff\x01\0\0\0v"[..], None),
             (b"\x0a\0\0\0\x01\0\0\0\0\x01\0\0\0v", None),

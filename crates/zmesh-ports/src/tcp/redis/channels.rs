@@ -1,6 +1,6 @@
-//! Shell: Publish and subscribe. A channel is the subject of the same name in the mesh.
+//! Shell: Redis publish/subscribe. A channel maps to the mesh subject of the same name.
 //!
-//! Bytes that a subject cannot have are written as in a URL, and an empty word as `%`.
+//! Bytes that are invalid in a subject are percent-encoded, and an empty word becomes `%`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ use crate::protocol::json::to_json;
 use crate::publish::Subscription;
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
-/// Messages, and their bytes, that may wait for one subscription.
-const WAITING_MAX: (usize, usize) = (16_384, 2 << 20);
+/// The queue limit per subscription, in messages and in bytes.
+const QUEUED_MAX: (usize, usize) = (16_384, 2 << 20);
 
 /// Whether a subscription is to a pattern, and its channel or pattern.
 type Name = (bool, Bytes);
@@ -29,7 +29,7 @@ type Sender = mpsc::Sender<(Name, Answer)>;
 
 /// The subscriptions of one connection.
 pub(super) struct Channels {
-    /// A task ends when its set is dropped.
+    /// Each task is aborted when its set is dropped.
     tasks: BTreeMap<Name, JoinSet<()>>,
     sender: Sender,
     receiver: mpsc::Receiver<(Name, Answer)>,
@@ -51,7 +51,7 @@ impl Channels {
         self.tasks.keys().filter(|name| name.0 == of_patterns).map(|name| name.1.clone()).collect()
     }
 
-    /// Returns when every linked publisher knows of the subscription.
+    /// Subscribes, and returns once every linked publisher has registered the subscription.
     pub(super) async fn subscribe(
         &mut self,
         node: &Node,
@@ -63,11 +63,10 @@ impl Channels {
         if let std::collections::btree_map::Entry::Vacant(entry) =
             self.tasks.entry((is_pattern, Bytes::copy_from_slice(name)))
         {
-            let messages =
-                node.subscribe(&subjects).echo().queue(WAITING_MAX.0, WAITING_MAX.1).await;
+            let messages = node.subscribe(&subjects).echo().queue(QUEUED_MAX.0, QUEUED_MAX.1).await;
             let messages = messages
                 .map_err(|error| Problem::new(error.code(), Effect::None, error.to_string()))?;
-            let task = pass_on(messages, entry.key().clone(), glob, self.sender.clone());
+            let task = forward(messages, entry.key().clone(), glob, self.sender.clone());
             entry.insert(JoinSet::new()).spawn(task);
         }
         Ok(())
@@ -77,7 +76,7 @@ impl Channels {
         self.tasks.remove(&(is_pattern, name.clone()));
     }
 
-    /// The next messages, or an error if some were lost. Cancel safe.
+    /// Returns the next messages, with an error where some were lost. Cancel safe.
     pub(super) async fn next(&mut self) -> Vec<Answer> {
         let mut all = Vec::new();
         self.receiver.recv_many(&mut all, usize::MAX).await;
@@ -88,7 +87,7 @@ impl Channels {
     }
 }
 
-async fn pass_on(mut messages: Subscription, name: Name, glob: Option<Glob>, sender: Sender) {
+async fn forward(mut messages: Subscription, name: Name, glob: Option<Glob>, sender: Sender) {
     while let Some(next) = messages.next().await.transpose() {
         let reply = next.map_err(|loss| format!("ERR {loss}").into()).map(|message| {
             let mut reply =
@@ -112,13 +111,13 @@ async fn pass_on(mut messages: Subscription, name: Name, glob: Option<Glob>, sen
     }
 }
 
-/// `PUBLISH`
+/// Runs `PUBLISH`.
 pub(super) async fn publish(node: &Node, args: &mut Args<'_>) -> Answer {
     let sent = node.publish_raw(&subject(args.word()?), Bytes::copy_from_slice(args.word()?)).await;
     Ok(sent.map_err(|error| Problem::new(error.code(), error.effect(), error.to_string()))?.into())
 }
 
-/// `PUBSUB`
+/// Runs `PUBSUB`.
 pub(super) fn describe(node: &Node, args: &mut Args<'_>) -> Answer {
     let (mut channels, mut patterns) = (BTreeMap::<Bytes, usize>::new(), BTreeSet::new());
     for subscriber in node.subscribers().into_iter().filter(|it| it.linked) {
@@ -149,7 +148,7 @@ fn subject(channel: &[u8]) -> String {
         if word.is_empty() { "%".to_owned() } else { percent_encode(word, ESCAPED).to_string() }
     };
     let subject = channel.split(|byte| *byte == b'.').map(word).collect::<Vec<_>>().join(".");
-    // These would belong to the system.
+    // Subjects that start with `_` are reserved for the system.
     subject.strip_prefix('_').map(|rest| format!("%5F{rest}")).unwrap_or(subject)
 }
 
@@ -159,7 +158,7 @@ fn channel(subject: &str) -> Bytes {
     percent_decode_str(&words.join(".")).collect()
 }
 
-/// A pattern of the mesh for at least the channels that match.
+/// Returns a subject pattern that covers every channel that `glob` matches.
 fn subjects(glob: &Glob) -> String {
     let prefix = glob.prefix();
     prefix

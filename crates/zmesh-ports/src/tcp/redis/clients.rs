@@ -1,4 +1,4 @@
-//! Who is connected, and the command `CLIENT`.
+//! The registry of connected clients, and the `CLIENT` command.
 //!
 //! Pure.
 
@@ -9,11 +9,11 @@ use crate::kv::redis::reply::{Answer, Error, OK, require};
 
 const NAME_BYTES_MAX: usize = 256;
 
-/// The clients of a port, by their ids.
+/// The clients of a port, by id.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     all: BTreeMap<u64, Client>,
-    /// The number of clients since the start, and so the last id.
+    /// The number of clients since startup, which is also the last id assigned.
     pub(super) total: u64,
 }
 
@@ -46,7 +46,7 @@ impl Clients {
         self.all.values().filter(|client| client.is_blocked).count()
     }
 
-    /// `CLIENT`, from the client with this id.
+    /// Runs `CLIENT` for the client `id`.
     pub(super) fn answer(&mut self, id: u64, args: &mut Args<'_>) -> Answer {
         let known = ["ID", "INFO", "LIST", "GETNAME", "SETNAME", "SETINFO", "NO-EVICT", "NO-TOUCH"];
         let own = self.get(id);
@@ -83,7 +83,7 @@ impl Client {
     }
 }
 
-/// A name that can stand in a line of `CLIENT LIST`.
+/// Validates a name, which must be safe to print in a line of `CLIENT LIST`.
 pub(super) fn name(word: &[u8]) -> Answer<String> {
     require(
         word.iter().all(u8::is_ascii_graphic),

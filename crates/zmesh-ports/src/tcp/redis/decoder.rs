@@ -1,6 +1,6 @@
-//! Commands out of bytes: arrays of RESP, or lines as people type them.
+//! Decodes Redis commands: RESP arrays and inline commands.
 //!
-//! Pure. Nothing is reserved on the word of a length, and no word is read twice.
+//! Pure. No memory is reserved on the basis of a declared length, and no argument is parsed twice.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -8,12 +8,12 @@ use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::{integer, parsed};
 use crate::kv::redis::reply::{Answer, Error, shown};
 
-/// Bytes that a command or a transaction may have [in a batch](batch::size): a value and its key.
+/// The maximum size of a command or transaction [in a batch](batch::size): one value and its key.
 pub(super) const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + 6_000;
 const WORDS_MAX: i64 = 1 << 18;
 const LINE_BYTES_MAX: usize = 16 << 10;
 
-/// The command that has begun.
+/// The state of a partially received command.
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     words: Vec<Bytes>,
@@ -22,12 +22,12 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
-    /// The memory of the command so far; 0 if none has begun.
+    /// Returns the memory held by the partial command, or 0 if there is none.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.words.len() * size_of::<Bytes>()
     }
 
-    /// The next command, which has at least one word. After an error the connection is of no use.
+    /// Decodes the next command, which has at least one word. After an error, the connection must be closed.
     pub(super) fn decode(&mut self, input: &mut BytesMut) -> Answer<Option<Vec<Bytes>>> {
         while self.missing > 0 || self.words.is_empty() {
             let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n')
@@ -35,27 +35,29 @@ impl Decoder {
                 return if input.len() < LINE_BYTES_MAX {
                     Ok(None)
                 } else {
-                    Err(wrong("too big inline request"))
+                    Err(protocol_error("too big inline request"))
                 };
             };
             match (input[..end].trim_ascii_end(), self.missing) {
                 ([b'*', count @ ..], 0) => {
                     let count = integer(count).ok().filter(|count| *count <= WORDS_MAX);
-                    self.missing = count.ok_or_else(|| wrong("invalid multibulk length"))?.max(0);
+                    self.missing =
+                        count.ok_or_else(|| protocol_error("invalid multibulk length"))?.max(0);
                 }
                 (line, 0) => {
-                    self.words =
-                        inline(line).ok_or_else(|| wrong("unbalanced quotes in request"))?
+                    self.words = inline(line)
+                        .ok_or_else(|| protocol_error("unbalanced quotes in request"))?
                 }
                 ([b'$', length @ ..], _) => {
                     let length = parsed(length)
                         .filter(|it| *it < COMMAND_BYTES_MAX.saturating_sub(self.bytes));
-                    let length: usize = length
-                        .ok_or_else(|| wrong("invalid bulk length: a command has at most 8 MiB"))?;
+                    let length: usize = length.ok_or_else(|| {
+                        protocol_error("invalid bulk length: a command has at most 8 MiB")
+                    })?;
                     match input.get(end + 1 + length..end + 3 + length) {
                         None => return Ok(None),
                         Some(b"\r\n") => input.advance(end + 1),
-                        Some(_) => return Err(wrong("invalid CRLF in request")),
+                        Some(_) => return Err(protocol_error("invalid CRLF in request")),
                     }
                     self.words.push(input.split_to(length).freeze());
                     (self.missing, self.bytes) =
@@ -63,24 +65,29 @@ impl Decoder {
                     input.advance(2);
                     continue;
                 }
-                _ => return Err(wrong(&format!("expected '$', got '{}'", shown(&input[..1])))),
+                _ => {
+                    return Err(protocol_error(&format!(
+                        "expected '$', got '{}'",
+                        shown(&input[..1])
+                    )));
+                }
             }
             input.advance(end + 1);
         }
         let Self { words, .. } = std::mem::take(self);
-        // Any web page can make a browser post lines to a port on loopback.
+        // Any web page can make a browser send a POST request to a loopback port.
         match [&b"POST"[..], b"Host:"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
-            true => Err(wrong("this port is for Redis, not for HTTP")),
+            true => Err(protocol_error("this port is for Redis, not for HTTP")),
             false => Ok(Some(words)),
         }
     }
 }
 
-fn wrong(what: &str) -> Error {
+fn protocol_error(what: &str) -> Error {
     format!("ERR Protocol error: {what}").into()
 }
 
-/// The words of a line, which may be in quotes.
+/// Splits an inline command into words, which may be quoted.
 fn inline(mut line: &[u8]) -> Option<Vec<Bytes>> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<Vec<u8>>, None);
     while let Some(&byte) = line.split_off_first() {
@@ -135,7 +142,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_make_no_difference(text in r#"([*$]-?[0-2]\r\n|[a"'\\x ]{0,2}\r\n|.){0,12}"#, piece in 1..9_usize) {
+        fn splitting_the_input_does_not_change_the_result(text in r#"([*$]-?[0-2]\r\n|[a"'\\x ]{0,2}\r\n|.){0,12}"#, piece in 1..9_usize) {
             prop_assert_eq!(decode(text.as_bytes(), piece), decode(text.as_bytes(), 999));
         }
     }

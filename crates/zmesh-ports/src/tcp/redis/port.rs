@@ -1,4 +1,4 @@
-//! Shell: What all connections of a port share.
+//! Shell: The state shared by all connections of a Redis port.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::log::Log;
 use crate::node::Node;
 use crate::tcp::connection::Traffic;
 
-/// See the module.
+/// The handles, registries and limits that every session uses.
 pub(in crate::tcp) struct Port {
     pub(super) node: Node,
     pub(super) store: Store,
@@ -39,7 +39,7 @@ impl Port {
         Self { node, store, topics, waiters, clients, memory, passwords, traffic }
     }
 
-    /// Deletes expired keys and wakes blocked clients, until it is dropped.
+    /// Deletes expired keys and wakes blocked clients until the future is dropped.
     pub(in crate::tcp) async fn maintain(self: Arc<Self>) {
         tokio::join!(self.store.sweep(), self.waiters.watch(&self.store.kv));
     }

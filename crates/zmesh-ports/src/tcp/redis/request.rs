@@ -1,4 +1,4 @@
-//! Which command some words are, and who runs it.
+//! Resolves a command by name and decides where it runs.
 //!
 //! Pure.
 
@@ -10,8 +10,8 @@ use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
 
-/// The commands that the port knows beside those of the store, each with its arity.
-pub(super) const OWN: &[(&str, i8)] = &[
+/// The commands that the port handles in addition to the store's, with their arity.
+pub(super) const PORT_COMMANDS: &[(&str, i8)] = &[
     ("auth", -2),
     ("client", -2),
     ("command", -1),
@@ -44,18 +44,18 @@ pub(super) const OWN: &[(&str, i8)] = &[
     ("watch", -2),
 ];
 
-/// A command of a client.
+/// A client command.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) name: &'static str,
-    pub(super) place: Place,
+    pub(super) executor: Executor,
     pub(super) is_write: bool,
     pub(super) words: Vec<Bytes>,
 }
 
 /// Where a command runs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Place {
+pub(super) enum Executor {
     Log,
     Port,
     Store,
@@ -63,33 +63,38 @@ pub(super) enum Place {
 
 impl Request {
     pub(super) fn new(mut words: Vec<Bytes>, store: &Store) -> Answer<Self> {
-        // The port trusts what comes of its own commands, and keeps some of it.
+        // Internal commands are off limits to clients: the port trusts and retains their results.
         if words[0].starts_with(b"_") {
             return Err(commands::unknown(&words));
         }
-        let own = OWN.iter().find(|(name, _)| words[0].eq_ignore_ascii_case(name.as_bytes()));
+        let own =
+            PORT_COMMANDS.iter().find(|(name, _)| words[0].eq_ignore_ascii_case(name.as_bytes()));
         if let Some(&(name, arity)) = own {
             Args::new(&words).check_arity(arity)?;
             match name {
                 "scan" => (words[0], words[1]) = ("_scan".into(), store.key_of(&words[1])?),
                 "eval" => words[0] = scripts::command(&scripts::load(&words.remove(1))?)?.into(),
                 "evalsha" => words[0] = scripts::command(&words.remove(1))?.into(),
-                _ => return Ok(Self { name, place: Place::Port, is_write: false, words }),
+                _ => return Ok(Self { name, executor: Executor::Port, is_write: false, words }),
             }
         }
         let command = commands::find(&words)?;
-        let place = if topics::is_meant(command.name, &words) { Place::Log } else { Place::Store };
+        let executor = if topics::targets_topic(command.name, &words) {
+            Executor::Log
+        } else {
+            Executor::Store
+        };
         Ok(Self {
             name: own.map_or(command.name, |own| own.0),
-            place,
+            executor,
             is_write: command.is_write,
             words,
         })
     }
 
-    /// Whether it changes the state of the connection, or in another way cannot be a part of a transaction.
-    pub(super) fn stands_alone(&self) -> bool {
-        self.place == Place::Log
+    /// Returns whether the command cannot be part of a transaction, for example because it changes the connection state.
+    pub(super) fn is_forbidden_in_transaction(&self) -> bool {
+        self.executor == Executor::Log
             || self.name.ends_with("subscribe")
             || matches!(self.name, "auth" | "hello" | "multi" | "watch")
     }

@@ -1,4 +1,4 @@
-//! The scripts of lock libraries, known by their SHA-1. No Lua runs: a command of the store does the same.
+//! The Lua scripts of lock libraries, recognized by SHA-1. No Lua runs: each maps to an equivalent store command.
 //!
 //! Pure.
 
@@ -32,13 +32,13 @@ const KNOWN: &[(&str, &str)] = &[
     ("17a49af0c4b1a9034503fa84f3570f5ca76c4cbf", "_lock.renew"),
 ];
 
-/// The command that stands for the script with this hash.
+/// Returns the command that implements the script with this hash.
 pub(super) fn command(hash: &[u8]) -> Answer<&'static str> {
     let known = KNOWN.iter().find(|(known, _)| hash.eq_ignore_ascii_case(known.as_bytes()));
     Ok(known.ok_or("NOSCRIPT No matching script. Please use EVAL.")?.1)
 }
 
-/// The hash of a script, if it is known.
+/// Returns the hash of a script, if the script is recognized.
 pub(super) fn load(script: &[u8]) -> Answer<Bytes> {
     let hash = sha1_smol::Sha1::from(script).digest().to_string();
     match command(hash.as_bytes()) {
@@ -47,7 +47,7 @@ pub(super) fn load(script: &[u8]) -> Answer<Bytes> {
     }
 }
 
-/// `SCRIPT`
+/// Runs `SCRIPT`.
 pub(super) fn manage(args: &mut Args<'_>) -> Answer {
     match args.option(&["LOAD", "EXISTS", "FLUSH"]).ok_or_else(|| args.unknown_subcommand())? {
         "LOAD" => load(args.word()?).map(Reply::Bulk),

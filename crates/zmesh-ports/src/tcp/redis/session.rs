@@ -1,6 +1,6 @@
-//! Shell: One connection: its commands in their order, its transaction and its subscriptions.
+//! Shell: One Redis connection: its ordered commands, its transaction and its subscriptions.
 //!
-//! Commands for the store that arrive together go in one batch. Nothing later begins before that is answered.
+//! Store commands that arrive together run as one batch. No later command starts before that batch completes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,21 +14,21 @@ use uuid::Uuid;
 use super::channels::{self, Channels};
 use super::decoder::COMMAND_BYTES_MAX;
 use super::port::Port;
-use super::request::{Place, Request};
+use super::request::{Executor, Request};
 use super::socket::{Closed, Socket};
-use super::{about, clients, scripts};
+use super::{clients, introspection, scripts};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::listen::Quota;
-use crate::tcp::connection::{REQUEST_WITHIN, SMALL_BYTES};
+use crate::tcp::connection::{REQUEST_TIMEOUT, SMALL_BYTES};
 use crate::time::Time;
 
-/// Bytes of commands that make a batch full, and of replies that are sent without waiting for more.
+/// The size at which a command batch is full, and at which buffered replies are flushed.
 const BATCH_BYTES: usize = 64 << 10;
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 
-/// Serves a connection until it ends.
+/// Serves a connection until it closes.
 pub(in crate::tcp) async fn serve(
     port: Arc<Port>,
     stream: TcpStream,
@@ -50,7 +50,7 @@ pub(in crate::tcp) async fn serve(
         batch: Vec::new(),
         batch_bytes: 0,
     };
-    let Err(closed) = session.converse().await;
+    let Err(closed) = session.serve_requests().await;
     port.clients.lock().remove(id);
     drop(session.state);
     session.socket.close(closed).await;
@@ -62,12 +62,12 @@ struct Session<'a> {
     socket: Socket<'a>,
     stop: watch::Receiver<()>,
     state: State,
-    /// Commands for the store that are not sent yet.
+    /// Store commands that have not been sent yet.
     batch: Vec<Request>,
     batch_bytes: usize,
 }
 
-/// What `RESET` forgets.
+/// The connection state that `RESET` clears.
 #[derive(Default)]
 struct State {
     is_resp3: bool,
@@ -79,16 +79,16 @@ struct State {
 #[derive(Default)]
 struct Transaction {
     watched: Vec<(u64, Bytes)>,
-    /// The cluster in which the keys had these versions.
+    /// The cluster that the watched versions belong to.
     cluster: Option<Uuid>,
-    /// The commands since `MULTI`.
+    /// The commands queued since `MULTI`.
     queued: Option<Vec<Request>>,
     has_failed: bool,
     bytes: usize,
 }
 
 impl Transaction {
-    /// Counts words that are kept until `EXEC`, and copies them, so that they hold on to no buffer.
+    /// Accounts for words retained until `EXEC`, and copies them so that they do not pin the input buffer.
     fn keep(&mut self, words: &[Bytes]) -> Answer<Vec<Bytes>> {
         self.bytes += batch::size(words) + size_of_val(words);
         require(self.bytes <= COMMAND_BYTES_MAX, "ERR a transaction has at most 8 MiB")?;
@@ -97,18 +97,20 @@ impl Transaction {
 }
 
 impl Session<'_> {
-    async fn converse(&mut self) -> Result<std::convert::Infallible, Closed> {
-        let mut unknown_since = None;
+    async fn serve_requests(&mut self) -> Result<std::convert::Infallible, Closed> {
+        let mut unauthenticated_since = None;
         loop {
-            let is_known = self.is_known();
-            unknown_since = (!is_known).then(|| unknown_since.unwrap_or_else(|| self.now()));
-            // Whatever it sends, a client without a password does not keep its place.
-            let left = REQUEST_WITHIN
-                .saturating_sub(unknown_since.map_or(Duration::ZERO, |since| self.now() - since));
+            let is_authenticated = self.is_authenticated();
+            unauthenticated_since =
+                (!is_authenticated).then(|| unauthenticated_since.unwrap_or_else(|| self.now()));
+            // An unauthenticated client times out even if it keeps sending.
+            let left = REQUEST_TIMEOUT.saturating_sub(
+                unauthenticated_since.map_or(Duration::ZERO, |since| self.now() - since),
+            );
             require(!left.is_zero(), NO_AUTH)?;
             let next = self.socket.command();
             if let Ok(Some(words)) = next {
-                self.take(words).await?;
+                self.dispatch(words).await?;
                 continue;
             }
             self.run_batch().await?;
@@ -119,7 +121,8 @@ impl Session<'_> {
                 continue;
             }
             require(
-                is_known || self.socket.unread() < SMALL_BYTES && self.state.channels.len() == 0,
+                is_authenticated
+                    || self.socket.unread() < SMALL_BYTES && self.state.channels.len() == 0,
                 NO_AUTH,
             )?;
             self.socket.kept = self.state.transaction.bytes.min(COMMAND_BYTES_MAX);
@@ -128,14 +131,14 @@ impl Session<'_> {
                 messages = self.state.channels.next() => for message in messages {
                     self.write(&message?);
                 },
-                () = sleep(left), if !is_known => return Err(NO_AUTH.into()),
+                () = sleep(left), if !is_authenticated => return Err(NO_AUTH.into()),
                 _ = self.stop.changed() => return Err(Closed(None)),
             }
         }
     }
 
-    /// Whether the client has shown a password that still counts, or needs none.
-    fn is_known(&self) -> bool {
+    /// Returns whether the client's password is still valid, or none is required.
+    fn is_authenticated(&self) -> bool {
         self.port
             .passwords
             .as_ref()
@@ -154,7 +157,7 @@ impl Session<'_> {
         reply.write(self.state.is_resp3, &mut self.socket.out);
     }
 
-    /// Replies to a command, and counts it.
+    /// Writes the reply to a command and records its metrics.
     fn reply(&mut self, name: &'static str, answer: Answer, took: Duration) {
         let start = self.socket.out.len();
         self.write(&answer.unwrap_or_else(Reply::from));
@@ -166,15 +169,18 @@ impl Session<'_> {
         self.port.traffic.count(name, outcome, took);
     }
 
-    async fn send_if_much(&mut self) -> Result<(), Closed> {
+    async fn flush_if_full(&mut self) -> Result<(), Closed> {
         if self.socket.out.len() > BATCH_BYTES { self.socket.flush().await } else { Ok(()) }
     }
 
-    /// The command that the words are, if the client may send it now.
+    /// Resolves a command, and checks that it is allowed in the current state.
     fn admit(&self, words: Vec<Bytes>) -> Answer<Request> {
         let request = Request::new(words, &self.port.store)?;
         let name = request.name;
-        require(self.is_known() || matches!(name, "auth" | "hello" | "quit" | "reset"), NO_AUTH)?;
+        require(
+            self.is_authenticated() || matches!(name, "auth" | "hello" | "quit" | "reset"),
+            NO_AUTH,
+        )?;
         if self.is_only_subscriber()
             && !name.ends_with("subscribe")
             && !matches!(name, "ping" | "quit" | "reset")
@@ -182,16 +188,17 @@ impl Session<'_> {
             let allowed = "only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
             return Err(format!("ERR Can't execute '{name}': {allowed}").into());
         }
-        if self.state.transaction.queued.is_some() && request.stands_alone() {
+        if self.state.transaction.queued.is_some() && request.is_forbidden_in_transaction() {
             return Err(format!("ERR Command '{name}' not allowed inside a transaction").into());
         }
         Ok(request)
     }
 
-    async fn take(&mut self, words: Vec<Bytes>) -> Result<(), Closed> {
+    async fn dispatch(&mut self, words: Vec<Bytes>) -> Result<(), Closed> {
         let (bytes, is_queued) = (batch::size(&words), self.state.transaction.queued.is_some());
         let request = self.admit(words);
-        let is_batched = !is_queued && request.as_ref().is_ok_and(|it| it.place == Place::Store);
+        let is_batched =
+            !is_queued && request.as_ref().is_ok_and(|it| it.executor == Executor::Store);
         if !is_batched || self.batch_bytes + bytes > BATCH_BYTES {
             self.run_batch().await?;
         }
@@ -203,10 +210,10 @@ impl Session<'_> {
             Ok(request)
                 if !is_queued || matches!(request.name, "exec" | "discard" | "quit" | "reset") =>
             {
-                let began = self.now();
-                // In a box, or every idle connection would have room for the largest command.
+                let started = self.now();
+                // Box the future, or every idle connection would reserve memory for the largest command.
                 let answer = Box::pin(self.run(&request)).await?;
-                self.reply(request.name, answer, self.now() - began);
+                self.reply(request.name, answer, self.now() - started);
             }
             request => match request.and_then(|request| self.queue(request)) {
                 Ok(()) => self.write(&Reply::Status("QUEUED")),
@@ -216,7 +223,7 @@ impl Session<'_> {
                 }
             },
         }
-        self.send_if_much().await
+        self.flush_if_full().await
     }
 
     fn queue(&mut self, request: Request) -> Answer<()> {
@@ -235,10 +242,10 @@ impl Session<'_> {
             self.batch_of(requests.iter_mut().map(|it| std::mem::take(&mut it.words)).collect());
         self.batch_bytes = 0;
         while !requests.is_empty() {
-            let began = self.now();
+            let started = self.now();
             let outcome =
                 port.store.run(&mut batch, requests.iter().any(|it| it.is_write), None).await;
-            let took = self.now() - began;
+            let took = self.now() - started;
             let Ok(Outcome { replies, numbered, end }) = outcome else {
                 requests
                     .iter()
@@ -257,19 +264,19 @@ impl Session<'_> {
                 }
                 self.reply(request.name, answer, took);
             }
-            self.send_if_much().await?;
+            self.flush_if_full().await?;
         }
         Ok(())
     }
 
-    /// Tries a blocked command whenever its keys change; none if its time is over. A try is never cancelled.
+    /// Retries a blocked command whenever its keys change. Returns `None` on timeout. An attempt is never cancelled.
     async fn wait(&mut self, blocked: &Blocked, is_write: bool) -> Result<Option<Answer>, Closed> {
         self.socket.flush().await?;
         let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
         self.socket.kept = self.state.transaction.bytes
             + batch::size(&blocked.words)
             + 8 * size_of_val(&*blocked.keys);
-        let (waiter, mut over) = (
+        let (waiter, mut expired) = (
             port.waiters.join(blocked),
             std::pin::pin!(sleep(Duration::from_millis(blocked.millis))),
         );
@@ -284,13 +291,13 @@ impl Session<'_> {
                 biased;
                 closed = self.socket.closed() => return Err(closed),
                 _ = self.stop.changed() => return Err(Closed(None)),
-                () = &mut over, if blocked.millis > 0 => return Ok(None),
+                () = &mut expired, if blocked.millis > 0 => return Ok(None),
                 () = waiter.woken.notified() => {}
             }
         }
     }
 
-    /// Runs a command that is not for a batch.
+    /// Runs a command that is not batched.
     async fn run(&mut self, request: &Request) -> Result<Answer, Closed> {
         let (name, args) = (request.name, &mut Args::new(&request.words));
         Ok(match name {
@@ -302,7 +309,7 @@ impl Session<'_> {
                     _ = self.stop.changed() => return Err(Closed(None)),
                 }
             }
-            _ if request.place == Place::Log => self.port.topics.run(name, args).await,
+            _ if request.executor == Executor::Log => self.port.topics.run(name, args).await,
             _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,
             "exec" => self.exec().await,
             "watch" => self.watch(&request.words).await,
@@ -318,10 +325,10 @@ impl Session<'_> {
         let port = self.port;
         match name {
             "client" => port.clients.lock().answer(self.id, args),
-            "command" => about::command(args),
-            "config" => about::config(args),
+            "command" => introspection::command(args),
+            "config" => introspection::config(args),
             "hello" => self.hello(args),
-            "info" => Ok(about::info(port, args.rest()).await),
+            "info" => Ok(introspection::info(port, args.rest()).await),
             "ping" if args.len() > 1 => Err(args.wrong_number()),
             "ping" if self.is_only_subscriber() => {
                 Ok(Reply::pair("pong", args.word().cloned().unwrap_or_default()))
@@ -342,7 +349,7 @@ impl Session<'_> {
         }
     }
 
-    /// The commands whose reply is `OK`.
+    /// Runs a command whose reply is `OK`.
     fn change(&mut self, name: &str, args: &mut Args<'_>) -> Answer<()> {
         let transaction = &mut self.state.transaction;
         match name {
@@ -354,7 +361,7 @@ impl Session<'_> {
             "discard" | "unwatch" => *transaction = Transaction::default(),
             "select" => require(args.integer()? == 0, "ERR DB index is out of range")?,
             "function" => require(args.flag("FLUSH"), args.unknown_subcommand())?,
-            // Every node reads and writes.
+            // Every node serves both reads and writes.
             _ => debug_assert!(matches!(name, "readonly" | "readwrite")),
         }
         Ok(())
@@ -387,15 +394,15 @@ impl Session<'_> {
             }
         }
         args.end()?;
-        require(self.is_known(), NO_AUTH)?;
+        require(self.is_authenticated(), NO_AUTH)?;
         if let Some(name) = name {
             self.port.clients.lock().get(self.id).name = name;
         }
         self.state.is_resp3 = version.map_or(self.state.is_resp3, |version| version == 3);
-        Ok(about::hello(self.id, self.state.is_resp3))
+        Ok(introspection::hello(self.id, self.state.is_resp3))
     }
 
-    /// Subscribes or unsubscribes. Each name gets a reply, of which the last is returned.
+    /// Subscribes or unsubscribes. Each name gets a reply: the last is returned, the others are written.
     async fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Answer {
         let is_pattern = command.starts_with('p');
         let names =
@@ -420,7 +427,7 @@ impl Session<'_> {
         words[0] = "_watch".into();
         let (store, mut batch) = (&self.port.store, self.batch_of(vec![words]));
         let transaction = &mut self.state.transaction;
-        // A client that pipelines learns too late that nothing is watched.
+        // Fail the transaction: a pipelining client learns too late that nothing is watched.
         let mut outcome = store
             .run(&mut batch, false, None)
             .await
@@ -430,14 +437,14 @@ impl Session<'_> {
         Ok(only_reply(outcome))
     }
 
-    /// The commands for the store run in one step. The others, such as `PUBLISH`, follow.
+    /// Runs `EXEC`. The store commands run atomically; the others, such as `PUBLISH`, run afterwards.
     async fn exec(&mut self) -> Answer {
         let queued = self.state.transaction.queued.take().ok_or("ERR EXEC without MULTI")?;
         let Transaction { watched, cluster, has_failed, .. } =
             std::mem::take(&mut self.state.transaction);
         require(!has_failed, "EXECABORT Transaction discarded because of previous errors.")?;
         let commands =
-            queued.iter().filter(|it| it.place == Place::Store).map(|it| it.words.clone());
+            queued.iter().filter(|it| it.executor == Executor::Store).map(|it| it.words.clone());
         let mut batch = Batch { watched: Some(watched), ..self.batch_of(commands.collect()) };
         let outcome =
             self.port.store.run(&mut batch, queued.iter().any(|it| it.is_write), cluster).await?;
@@ -459,12 +466,12 @@ impl Session<'_> {
             BytesMut::from(format!("*{}\r\n", queued.len()).as_str()),
         );
         for request in &queued {
-            let answer = match request.place {
-                Place::Store => Ok(stored.next().map(Reply::Encoded).into()),
-                Place::Log | Place::Port if out.len() > 2 * COMMAND_BYTES_MAX => {
+            let answer = match request.executor {
+                Executor::Store => Ok(stored.next().map(Reply::Encoded).into()),
+                Executor::Log | Executor::Port if out.len() > 2 * COMMAND_BYTES_MAX => {
                     Err("ERR the replies are too large".into())
                 }
-                Place::Log | Place::Port => {
+                Executor::Log | Executor::Port => {
                     self.answer(request.name, &mut Args::new(&request.words)).await
                 }
             };

@@ -1,4 +1,4 @@
-//! Shell: The bytes of one connection, within the memory that all of them have together.
+//! Shell: Buffered I/O for one Redis connection, within the port's shared memory budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,15 @@ use tokio::time::timeout;
 use super::decoder::Decoder;
 use crate::kv::redis::reply::{Answer, Error, Reply};
 use crate::tcp::connection::{
-    ANSWERS_BYTES_MAX, PARTING_MAX, PATIENCE, REQUEST_WITHIN, REQUESTS_BYTES_MAX, SMALL_BYTES,
+    LINGER_TIMEOUT, REQUEST_TIMEOUT, REQUESTS_BYTES_MAX, RESPONSES_BYTES_MAX, SMALL_BYTES,
+    WRITE_TIMEOUT,
 };
 use crate::time::{Clock, Time};
 
-/// The silence after which the system asks whether a client is still there.
-const PROBE_AFTER: Duration = Duration::from_secs(300);
+/// The idle time before TCP keepalive probes start.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 
-/// The end of a connection, with what the client is told.
+/// The end of a connection, with the error to send to the client, if any.
 #[derive(Debug)]
 pub(super) struct Closed(pub(super) Option<Error>);
 
@@ -29,7 +30,7 @@ impl From<Error> for Closed {
     }
 }
 
-/// The memory for all connections, beyond a little for each.
+/// The memory budgets shared by all connections, beyond a small allowance for each.
 pub(super) struct Memory {
     requests: Arc<Semaphore>,
     replies: Arc<Semaphore>,
@@ -38,12 +39,12 @@ pub(super) struct Memory {
 impl Default for Memory {
     fn default() -> Self {
         let [requests, replies] =
-            [REQUESTS_BYTES_MAX, ANSWERS_BYTES_MAX].map(|bytes| Arc::new(Semaphore::new(bytes)));
+            [REQUESTS_BYTES_MAX, RESPONSES_BYTES_MAX].map(|bytes| Arc::new(Semaphore::new(bytes)));
         Self { requests, replies }
     }
 }
 
-/// Takes a part of some memory. Fails if there is not as much.
+/// Reserves `bytes` from a budget. Fails if too little is left.
 fn take(
     memory: &Arc<Semaphore>,
     bytes: usize,
@@ -53,53 +54,53 @@ fn take(
     (bytes > SMALL_BYTES).then(take).transpose().map_err(|_| error.into())
 }
 
-/// A connection.
+/// A client connection and its buffers.
 pub(super) struct Socket<'a> {
     stream: TcpStream,
     memory: &'a Memory,
     held: Option<OwnedSemaphorePermit>,
-    /// Bytes of earlier commands that the session still has.
+    /// The bytes of earlier commands that the session still holds.
     pub(super) kept: usize,
     input: BytesMut,
     decoder: Decoder,
     clock: Clock,
-    /// When the command that has begun must be complete.
+    /// The deadline for receiving the rest of a partial command.
     deadline: Option<Time>,
     pub(super) out: BytesMut,
 }
 
 impl<'a> Socket<'a> {
     pub(super) fn new(stream: TcpStream, memory: &'a Memory, clock: Clock) -> Self {
-        // Pools, subscribers and blocked clients may be silent for ever.
+        // Pooled connections, subscribers and blocked clients may stay idle indefinitely.
         let _best_effort = rustix::net::sockopt::set_socket_keepalive(&stream, true)
-            .and_then(|()| rustix::net::sockopt::set_tcp_keepidle(&stream, PROBE_AFTER));
+            .and_then(|()| rustix::net::sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE));
         let (input, decoder, out) = Default::default();
         Self { stream, memory, held: None, kept: 0, input, decoder, clock, deadline: None, out }
     }
 
-    /// The next command, if it has arrived.
+    /// Returns the next command, if it has fully arrived.
     pub(super) fn command(&mut self) -> Answer<Option<Vec<Bytes>>> {
         Ok(self.decoder.decode(&mut self.input)?.inspect(|_| self.deadline = None))
     }
 
-    /// Bytes that have arrived and are no command yet.
+    /// Returns the number of received bytes that do not form a command yet.
     pub(super) fn unread(&self) -> usize {
         self.input.len() + self.decoder.bytes()
     }
 
-    /// Waits for more of the next command. Cancel safe.
+    /// Waits for more input. Cancel safe.
     pub(super) async fn fill(&mut self) -> Result<(), Closed> {
         if self.unread() == 0 {
             return self.read().await;
         }
-        let deadline = *self.deadline.get_or_insert_with(|| self.clock.now() + REQUEST_WITHIN);
+        let deadline = *self.deadline.get_or_insert_with(|| self.clock.now() + REQUEST_TIMEOUT);
         let read = tokio::time::timeout_at(self.clock.instant(deadline), self.read()).await;
         read.map_err(|_| {
-            Error::from(format!("ERR the command was not complete within {REQUEST_WITHIN:?}"))
+            Error::from(format!("ERR the command was not complete within {REQUEST_TIMEOUT:?}"))
         })?
     }
 
-    /// Reads until the client goes away. Cancel safe.
+    /// Reads until the client disconnects. Cancel safe.
     pub(super) async fn closed(&mut self) -> Closed {
         loop {
             if let Err(closed) = self.read().await {
@@ -109,15 +110,15 @@ impl<'a> Socket<'a> {
     }
 
     async fn read(&mut self) -> Result<(), Closed> {
-        self.make_room()?;
+        self.reserve_input()?;
         match self.stream.read_buf(&mut self.input).await {
             Ok(1..) => Ok(()),
             Ok(0) | Err(_) => Err(Closed(None)),
         }
     }
 
-    fn make_room(&mut self) -> Answer<()> {
-        // The memory of a large command goes with it.
+    fn reserve_input(&mut self) -> Answer<()> {
+        // Free the buffer of a large command.
         if self.held.take().is_some() && self.input.len() < SMALL_BYTES {
             self.input = BytesMut::from(&self.input[..]);
         }
@@ -129,7 +130,7 @@ impl<'a> Socket<'a> {
         Ok(())
     }
 
-    /// Sends the replies so far. Goes on reading: some clients take none before their whole pipeline is out.
+    /// Sends the buffered replies. Keeps reading, because some clients read nothing until their whole pipeline is sent.
     pub(super) async fn flush(&mut self) -> Result<(), Closed> {
         let mut out = std::mem::take(&mut self.out);
         let held = take(
@@ -143,10 +144,10 @@ impl<'a> Socket<'a> {
                 out.advance(bytes);
                 continue;
             }
-            may_read &= self.make_room().is_ok();
+            may_read &= self.reserve_input().is_ok();
             let (mut reader, mut writer) = self.stream.split();
             tokio::select! {
-                written = timeout(PATIENCE, writer.write_buf(&mut out)) => {
+                written = timeout(WRITE_TIMEOUT, writer.write_buf(&mut out)) => {
                     let Ok(Ok(1..)) = written else { return Err(Closed(None)) };
                 }
                 read = reader.read_buf(&mut self.input), if may_read => may_read = matches!(read, Ok(1..)),
@@ -158,13 +159,13 @@ impl<'a> Socket<'a> {
         Ok(())
     }
 
-    /// Sends what is left, and closes the connection.
+    /// Sends the remaining replies and closes the connection.
     pub(super) async fn close(mut self, Closed(error): Closed) {
         error.into_iter().for_each(|error| Reply::from(error).write(false, &mut self.out));
         if self.flush().await.is_ok() && self.stream.shutdown().await.is_ok() {
-            // If something came that nobody reads, the system would drop what is on its way to the client.
+            // Closing with unread input resets the connection and discards unsent output.
             let _late =
-                timeout(PARTING_MAX, tokio::io::copy(&mut self.stream, &mut tokio::io::sink()))
+                timeout(LINGER_TIMEOUT, tokio::io::copy(&mut self.stream, &mut tokio::io::sink()))
                     .await;
         }
     }

@@ -1,4 +1,4 @@
-//! Shell: Has the store run batches, and remembers the cursors of `SCAN`.
+//! Shell: Runs command batches on the store, and tracks `SCAN` cursors.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use crate::kv::redis::batch::{Batch, End, Outcome};
 use crate::kv::redis::reply::Answer;
 use crate::problem::Problem;
 
-/// Cursors that are remembered; the oldest is forgotten first.
+/// The maximum number of cursors kept. The oldest is evicted first.
 const CURSORS_MAX: usize = 4_096;
-/// The time between two looks for keys that have expired.
+/// The interval between sweeps for expired keys.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// The members of a new cluster need a moment to agree on their feature level.
+/// Retry delays while the members of a new cluster agree on their feature level.
 const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
 
-/// The store, as the port uses it.
+/// The port's handle to the store.
 pub(super) struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
@@ -39,7 +39,7 @@ impl Store {
         }
     }
 
-    /// Runs at least the first command of a batch, or its transaction; only in `cluster`, if one is named.
+    /// Runs at least the first command of a batch, or its transaction. If `cluster` is given, runs only on that cluster.
     pub(super) async fn run(
         &self,
         batch: &mut Batch,
@@ -49,7 +49,7 @@ impl Store {
         let pinned = cluster.map(|cluster| self.kv.of_cluster(cluster));
         let (client, mut pauses) =
             (pinned.as_ref().unwrap_or(&self.kv).client(), AGREEMENT_PAUSES.iter());
-        let (only_reads, mut has_begun) = (!is_write, false);
+        let (only_reads, mut has_started) = (!is_write, false);
         loop {
             (batch.now, batch.seed) = (client.node().wall().unix_ms(), self.rng.lock().u64(..));
             let answer = match is_write {
@@ -59,7 +59,7 @@ impl Store {
             let (_, applied) =
                 answer.map_err(|error| match Problem::from(kv::Error::from(error)) {
                     problem if only_reads => problem.of_read(),
-                    problem if has_begun => problem.in_part(),
+                    problem if has_started => problem.in_part(),
                     problem => problem,
                 })?;
             let Ok(outcome) = Outcome::decode(applied.response) else {
@@ -70,7 +70,7 @@ impl Store {
             if !outcome.replies.is_empty() || !matches!(outcome.end, End::Writes | End::Again) {
                 return Ok(outcome);
             }
-            (is_write, has_begun) = (true, outcome.end == End::Again);
+            (is_write, has_started) = (true, outcome.end == End::Again);
         }
     }
 
@@ -82,7 +82,7 @@ impl Store {
         }
     }
 
-    /// The key at which a scan goes on.
+    /// Returns the key at which a scan resumes.
     pub(super) fn key_of(&self, cursor: &[u8]) -> Answer<Bytes> {
         let known =
             |cursor| self.cursors.lock().iter().find(|it| it.0 == cursor).map(|it| it.1.clone());
@@ -94,7 +94,7 @@ impl Store {
         }
     }
 
-    /// The reply of a command without arguments that returns a number.
+    /// Runs a command without arguments and returns its integer reply.
     pub(super) async fn number(&self, name: &'static str) -> Option<u64> {
         let mut batch = Batch { commands: vec![vec![name.into()]], ..Batch::default() };
         parsed(
@@ -108,7 +108,7 @@ impl Store {
         )
     }
 
-    /// Deletes keys that expire while nobody reads them. Writes nothing as long as there are none.
+    /// Deletes expired keys that are never read. Writes nothing while there are none.
     pub(super) async fn sweep(&self) {
         loop {
             sleep(SWEEP_INTERVAL).await;

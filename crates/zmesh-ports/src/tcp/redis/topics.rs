@@ -1,7 +1,6 @@
-//! Shell: Topics of the log as streams. The key `zmesh:NAME` is the topic `NAME`.
+//! Shell: Exposes topics as Redis streams. The key `zmesh:NAME` is the topic `NAME`.
 //!
-//! The id of a record is `OFFSET-1`. Its fields are `value`, after `key` if it has one. Other fields are
-//! stored as a JSON array, with a header that says so.
+//! A record's id is `OFFSET-1`. Its fields are `key`, if it has one, and `value`. Any other set of fields is stored as a JSON array, marked by a header.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,14 +20,14 @@ use crate::protocol::headers::Headers;
 
 const PREFIX: &[u8] = b"zmesh:";
 const FIELDS: (&str, &str) = ("content-type", "application/redis-fields+json");
-/// Deliveries that wait for their `XACK`. One that is forgotten is delivered again.
+/// The maximum number of deliveries awaiting `XACK`. An evicted one is redelivered.
 const RECEIPTS_MAX: usize = 65_536;
-/// Records that one read gives to a consumer, and to another reader.
+/// The maximum number of records per read: for a consumer, and below for any other reader.
 const FETCHED_MAX: u32 = 100;
 const READ_MAX: usize = 1_000;
 
-/// Whether a command is for streams, and names a topic.
-pub(super) fn is_meant(name: &str, words: &[Bytes]) -> bool {
+/// Returns whether this is a stream command that names a topic.
+pub(super) fn targets_topic(name: &str, words: &[Bytes]) -> bool {
     let keys = match name {
         "xread" | "xreadgroup" => Reading::read(&mut Args::new(words)).ok().map(|it| it.keys),
         "xgroup" | "xinfo" => words.get(2..3),
@@ -37,14 +36,14 @@ pub(super) fn is_meant(name: &str, words: &[Bytes]) -> bool {
     keys.unwrap_or_default().iter().any(|key| key.starts_with(PREFIX))
 }
 
-/// The log, as the port uses it.
+/// The port's handle to the log.
 pub(super) struct Topics {
     log: Log,
-    /// The receipts, and their deliveries from the oldest on.
+    /// The receipts by delivery, and the deliveries from oldest to newest.
     receipts: Mutex<(BTreeMap<Delivery, Receipt>, VecDeque<Delivery>)>,
 }
 
-/// The topic, the group and the id of a record.
+/// The topic, consumer group and id of a record.
 type Delivery = (String, String, Id);
 
 fn delivery(group: &Group, id: Id) -> Delivery {
@@ -107,7 +106,7 @@ impl Topics {
             Some((group, consumer)) if id == ">" => {
                 self.fetch(&self.group(key, group)?, consumer, reading, wait).await?
             }
-            // Nobody has to ask for what was not acknowledged: the group delivers it again.
+            // Clients need not request pending records: the consumer group redelivers them.
             Some(_) => return Ok(Reply::Streams(vec![(key.into(), Reply::Array(Vec::new()))])),
         };
         Ok(if entries.is_empty() {
@@ -129,7 +128,7 @@ impl Topics {
         let fetched = group.fetch_as(&String::from_utf8_lossy(consumer), count, wait).await?;
         for one in &fetched {
             if !reading.needs_ack {
-                // An error would lose the records before this one. The group delivers the rest again.
+                // Returning an error would lose the records already acknowledged. The rest are redelivered.
                 if group.settle(one.receipt, Verdict::Ack).await.is_err() {
                     break;
                 }
@@ -169,12 +168,12 @@ fn id_of(offset: u64) -> Id {
     Id { time: offset, sequence: 1 }
 }
 
-/// The first offset whose id is higher than this one.
+/// Returns the first offset whose id is greater than `id`.
 fn after(id: Id) -> u64 {
     id.time.saturating_add((id.sequence > 0).into())
 }
 
-/// The first offset whose id is at least this one.
+/// Returns the first offset whose id is at least `id`.
 fn from(id: Id) -> u64 {
     id.plus(-1).map_or(0, after)
 }
@@ -298,13 +297,13 @@ async fn create(group: &Group, id: &[u8]) -> Answer {
         Some(offset) => Start::Offset(offset),
     };
     require(!exists(group).await?, "BUSYGROUP Consumer Group name already exists")?;
-    // A consumer is silent while it works.
+    // A consumer sends no heartbeats while it processes a record.
     let options = GroupOptions::default();
     group.create(start, GroupOptions { session_timeout: options.ack_timeout, ..options }).await?;
     Ok(OK)
 }
 
-/// An error reply. Unlike [`Error`], `?` also converts errors of the log to it.
+/// An error reply. Unlike [`Error`], it also converts from log errors with `?`.
 struct Failure(Error);
 
 type Answer<T = Reply> = Result<T, Failure>;

@@ -1,7 +1,6 @@
-//! Shell: Clients that are blocked, and the one watch that wakes them.
+//! Shell: Blocked clients, and the single watch that wakes them.
 //!
-//! Of those with the same command only the first is woken, and the next when that one leaves. So a job for a
-//! hundred workers costs a few tries, and goes to who has waited longest.
+//! Among clients blocked on the same command, only the first is woken, and the next when it leaves. A job for a hundred workers therefore costs a few attempts, and goes to the worker that has waited longest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -18,15 +17,15 @@ use crate::kv::redis::batch::Blocked;
 use crate::kv::redis::keyspace::HEADERS;
 use crate::kv::{KeyRange, Kv};
 
-/// How long the watch goes on without anybody waiting.
+/// How long the watch stays open without any waiters.
 const LINGER: Duration = Duration::from_secs(10);
-/// The pause after the watch has failed.
-const PAUSE: Duration = Duration::from_millis(200);
+/// The delay after the watch fails.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Who waits for a key, in their order, each with the hash of its command.
+/// The waiters for one key in arrival order, each with the hash of its command.
 type Queue = BTreeMap<u64, (u64, Arc<Notify>)>;
 
-/// All who wait.
+/// All blocked clients.
 #[derive(Default)]
 pub(super) struct Waiters {
     by_key: Mutex<BTreeMap<Bytes, Queue>>,
@@ -35,7 +34,7 @@ pub(super) struct Waiters {
     joined: Notify,
 }
 
-/// One who waits, until it is dropped.
+/// A blocked client. Dropping it unregisters the client.
 pub(super) struct Waiter<'a> {
     all: &'a Waiters,
     keys: &'a [Bytes],
@@ -59,14 +58,14 @@ impl Waiters {
         Waiter { all: self, keys: &blocked.keys, number, woken }
     }
 
-    /// Watches the headers of all keys whenever somebody waits.
+    /// Watches the headers of all keys while any client is blocked.
     pub(super) async fn watch(&self, kv: &Kv) {
         loop {
             while self.by_key.lock().is_empty() {
                 self.joined.notified().await;
             }
             tokio::select! {
-                _failed = self.follow(kv) => sleep(PAUSE).await,
+                _failed = self.follow(kv) => sleep(RETRY_DELAY).await,
                 () = self.all_left() => {}
             }
         }
@@ -80,7 +79,7 @@ impl Waiters {
 
     async fn follow(&self, kv: &Kv) -> Result<(), crate::kv::Error> {
         let mut watch = kv.watch(KeyRange::prefix(HEADERS)).await?;
-        // Anything may have happened before.
+        // Changes may have been missed before the watch started.
         self.by_key.lock().values().for_each(wake);
         loop {
             let events = watch.next_batch().await?;

@@ -1,4 +1,4 @@
-//! Shell: What the port says about itself: `HELLO`, `INFO`, `CONFIG` and `COMMAND`.
+//! Shell: The introspection commands: `HELLO`, `INFO`, `CONFIG` and `COMMAND`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::port::Port;
-use super::request::OWN;
+use super::request::PORT_COMMANDS;
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
@@ -15,11 +15,11 @@ use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
 use crate::tcp::connection::CONNECTIONS_MAX;
 
-/// The release of Redis whose commands these are. Libraries choose what they send by it.
+/// The Redis version that the port reports. Client libraries select commands by it.
 const REDIS_VERSION: &str = "7.2.0";
-/// How long `INFO` waits for the store. Clients ask at connect, which has to work without a quorum too.
-const STORE_WITHIN: Duration = Duration::from_millis(500);
-/// Parts of the names of settings that only choose how Redis lays data out in memory, or when it frees it.
+/// How long `INFO` waits for the store. Clients send it on connect, which must work without a quorum.
+const STORE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Name fragments of settings that only affect how Redis lays out or frees memory.
 const LAYOUT: [&str; 7] =
     ["-listpack-", "-ziplist-", "-intset-", "list-compress-", "stream-node-", "lazyfree-", "hz"];
 
@@ -35,9 +35,11 @@ pub(super) fn hello(id: u64, is_resp3: bool) -> Reply {
     ])
 }
 
-pub(super) async fn info(port: &Port, asked: &[Bytes]) -> Reply {
-    let is_asked = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-    let is_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(is_asked);
+pub(super) async fn info(port: &Port, requested: &[Bytes]) -> Reply {
+    let is_requested =
+        |name: &str| requested.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let is_all =
+        requested.is_empty() || ["all", "default", "everything"].into_iter().any(is_requested);
     let mut sections = Vec::new();
     for name in [
         "Server",
@@ -49,9 +51,12 @@ pub(super) async fn info(port: &Port, asked: &[Bytes]) -> Reply {
         "Cluster",
         "Keyspace",
     ] {
-        if is_all || is_asked(name) {
-            let lines =
-                timeout(STORE_WITHIN, section(port, name)).await.ok().flatten().unwrap_or_default();
+        if is_all || is_requested(name) {
+            let lines = timeout(STORE_TIMEOUT, section(port, name))
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default();
             sections.push(format!("# {name}\n{lines}"));
         }
     }
@@ -87,7 +92,7 @@ async fn section(port: &Port, name: &str) -> Option<String> {
             port.clients.lock().total,
             port.traffic.refused()
         ),
-        // Every node takes writes, and no client has to know the others.
+        // Every node accepts writes, so clients need not know the other nodes.
         "Replication" => "role:master\nconnected_slaves:0\n".to_owned(),
         "Cluster" => "cluster_enabled:0\n".to_owned(),
         _ => format!("db0:keys={}\n", port.store.number("dbsize").await?),
@@ -129,7 +134,7 @@ pub(super) fn config(args: &mut Args<'_>) -> Answer {
 pub(super) fn command(args: &mut Args<'_>) -> Answer {
     let of_store = commands::all()
         .map(|it| (it.name, (it.arity, Some(if it.is_write { "write" } else { "readonly" }))));
-    let all = of_store.chain(OWN.iter().map(|&(name, arity)| (name, (arity, None))));
+    let all = of_store.chain(PORT_COMMANDS.iter().map(|&(name, arity)| (name, (arity, None))));
     let all: BTreeMap<_, _> = all.filter(|(name, _)| !name.starts_with('_')).collect();
     let describe = |name: &str| {
         let (arity, flag) = *all.get(name)?;
@@ -138,7 +143,7 @@ pub(super) fn command(args: &mut Args<'_>) -> Answer {
             i64::from(arity).into(),
             Reply::Set(flag.map(Reply::Status).into_iter().collect()),
         ];
-        // Where the keys are matters only to clients of a Redis cluster.
+        // Key positions matter only to Redis Cluster clients.
         let rest = [vec![Reply::Integer(0); 3], vec![Reply::Array(Vec::new()); 4]];
         Some(Reply::array(known.into_iter().chain(rest.concat())))
     };
@@ -149,7 +154,7 @@ pub(super) fn command(args: &mut Args<'_>) -> Answer {
         (Some("INFO"), names) => {
             Ok(Reply::array(names.iter().map(|it| describe(&shown(it).to_ascii_lowercase()))))
         }
-        // `DOCS` too: redis-cli then shows its own help.
+        // This includes `DOCS`, so redis-cli falls back to its built-in help.
         _ => Err(args.unknown_subcommand()),
     }
 }
