@@ -1,8 +1,6 @@
-//! Shell: A node over HTTP: metrics, probes, and an API for programs that have no zmesh.
+//! Shell: The HTTP gateway: metrics, health probes, and an API for programs without a zmesh node.
 //!
-//! [`Gateway::start`] serves a node at an address. What clients may do is what a client of the mesh may do, under the
-//! name of the node; docs/reference/http.md describes it. The gateway has a thread of its own: however large an answer is, it
-//! holds up no heartbeat of the node.
+//! [`Gateway::start`] serves a node on an address. HTTP clients can do what any mesh client can, under the node's name; see docs/reference/http.md. The gateway runs on a dedicated thread, so a large response never delays the node's heartbeats.
 
 use std::fmt;
 use std::io;
@@ -36,62 +34,62 @@ use mesh::Mesh;
 use server::{CONNECTIONS_MAX, Server};
 use tls::Certificate;
 
-/// How a node is served.
+/// The configuration of a [`Gateway`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where to listen; always TCP.
+    /// The TCP address to listen on.
     pub address: Address,
-    /// The file with the tokens that clients may show; none if everybody who reaches the address may come in.
+    /// The file of accepted bearer tokens. `None` disables authentication.
     pub token_file: Option<PathBuf>,
-    /// The files with a certificate and with its secret key; none for no TLS.
+    /// The certificate file and the private key file. `None` disables TLS.
     pub tls: Option<(PathBuf, PathBuf)>,
-    /// Where the replicas of the node keep their files, to tell how much room there is.
+    /// The data directory of the node's replicas, used to report free disk space.
     pub data_dir: Option<PathBuf>,
-    /// What only the program knows about itself.
+    /// The build information of the program.
     pub build: Build,
 }
 
-/// A node that is served over HTTP, until this is dropped.
+/// A running HTTP gateway. Dropping it stops the gateway.
 pub struct Gateway {
     listening: Listening,
     #[cfg(feature = "tcp")]
     tcp: Arc<parking_lot::Mutex<Vec<crate::tcp::Traffic>>>,
 }
 
-/// Why a node is not served.
+/// An error starting the gateway.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GatewayError {
-    /// The address is taken, forbidden, or does not exist here.
+    /// The address is in use, not permitted, or not local.
     #[error("cannot listen on {address} for HTTP: {source}")]
     Bind {
         /// The address.
         address: String,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
-    /// The certificate or its key cannot be used.
-    #[error("no TLS for HTTP: {0}")]
+    /// The certificate or its private key is unusable.
+    #[error("cannot set up TLS for HTTP: {0}")]
     Certificate(#[source] io::Error),
-    /// The system gives no thread, or no timer.
-    #[error("cannot start HTTP: {0}")]
+    /// The thread or its runtime could not be created.
+    #[error("cannot start the HTTP gateway: {0}")]
     Start(#[source] io::Error),
-    /// The file of tokens cannot be used.
+    /// The token file is unusable.
     #[error("{path}: {source}", path = path.display())]
     Tokens {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: io::Error,
     },
 }
 
 impl Gateway {
-    /// Serves `node`, with the replicas that it runs.
+    /// Starts serving `node` and the replicas that `host` runs on it.
     ///
     /// # Errors
     ///
-    /// [`GatewayError`]: nothing is served.
+    /// Returns a [`GatewayError`] if the gateway could not start.
     pub fn start(node: &Node, host: Option<&Host>, options: Options) -> Result<Self, GatewayError> {
         let Options { address, token_file, tls, data_dir, build } = options;
         let clock = node.clock();
@@ -104,7 +102,7 @@ impl Gateway {
         #[cfg(feature = "tcp")]
         let tcp = Arc::clone(&mesh.tcp);
         let server = Arc::new(Server::new(mesh, tokens.transpose()?, certificate));
-        let serve = move |stream, quota, stop| Arc::clone(&server).take(stream, quota, stop);
+        let serve = move |stream, quota, stop| Arc::clone(&server).accept(stream, quota, stop);
         let listening = Listening::start("zmesh-http", &address, CONNECTIONS_MAX, serve);
         let listening = listening.map_err(|error| match error {
             ListenError::Bind(source) => {
@@ -119,22 +117,22 @@ impl Gateway {
         })
     }
 
-    /// Shows what another server of the node counts among its metrics.
+    /// Adds the metrics of a TCP server on this node to the gateway's metrics.
     #[cfg(feature = "tcp")]
     pub fn measure(&self, server: &crate::tcp::Server) {
         self.tcp.lock().push(server.traffic().clone());
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.listening.address()
     }
 
-    /// Takes no more connections, and returns when the requests under way are answered, or after a second.
+    /// Stops accepting connections and waits up to one second for in-flight requests.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops it nevertheless.
+    /// The gateway stops even if the future is dropped.
     pub async fn stop(self) {
         self.listening.stop().await;
     }

@@ -1,7 +1,6 @@
-//! Shell: Where programs without zmesh connect: an address, a thread of its own, and a limit for connections.
+//! Shell: The listener for clients without a zmesh node: an address, a dedicated thread, and a connection limit.
 //!
-//! The gateway for HTTP and the protocols over plain TCP have this in common. Each has a thread: however much its
-//! clients ask for, no heartbeat of the node waits.
+//! The HTTP gateway and the plain TCP protocols share this code. Each has its own thread, so client load never delays the node's heartbeats.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -16,23 +15,20 @@ use tokio::time::{sleep, timeout};
 use crate::transport::Address;
 
 pub(crate) mod tokens;
-#[cfg_attr(
-    not(feature = "http"),
-    allow(dead_code, reason = "only the gateway shows what is counted")
-)]
+#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the gateway reads the counters"))]
 pub(crate) mod traffic;
 pub(crate) mod write_timeout;
 
-/// Connections that may wait to be accepted. A client that finds no room tries again only after a second.
+/// The listen backlog. A client that finds it full retries only after a second.
 const BACKLOG: i32 = 4_096;
-/// Connections beyond the limit, which get no more than a short answer.
+/// The number of connections allowed beyond the limit. They get only a short response.
 const SPARE_MAX: usize = 16;
-/// Time for answers that are under way at the end.
-const CLOSING_MAX: Duration = Duration::from_secs(1);
-/// Pause after the system refused a connection, such as for want of descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The grace period for in-flight responses at shutdown.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+/// The delay after `accept` fails, for example for lack of file descriptors.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Listens and serves, until it is dropped.
+/// A running listener. Dropping it stops the listener.
 #[derive(Debug)]
 pub(crate) struct Listening {
     address: SocketAddr,
@@ -40,12 +36,12 @@ pub(crate) struct Listening {
     stopped: oneshot::Receiver<()>,
 }
 
-/// Why nobody listens.
+/// An error starting a listener.
 #[derive(Debug)]
 pub(crate) enum ListenError {
-    /// The address is taken, forbidden, or does not exist here.
+    /// The address is in use, not permitted, or not local.
     Bind(io::Error),
-    /// The system gives no thread, or no timer.
+    /// The thread or its runtime could not be created.
     Start(io::Error),
 }
 
@@ -57,8 +53,7 @@ pub(crate) enum Quota {
 }
 
 impl Listening {
-    /// Takes connections on a thread called `name`, up to `connections_max` at once. `serve` gets each of them, and
-    /// a receiver that changes, or whose sender is gone, when it should end.
+    /// Accepts up to `connections_max` concurrent connections on a thread called `name`. `serve` gets each connection, and a receiver that changes or closes at shutdown.
     pub(crate) fn start<F>(
         name: &'static str,
         address: &Address,
@@ -81,11 +76,11 @@ impl Listening {
             runtime.block_on(async {
                 match tokio::net::TcpListener::from_std(listener) {
                     Ok(listener) => accept(listener, connections_max, stopping, serve).await,
-                    Err(error) => tracing::error!(%error, name, "nobody is served"),
+                    Err(error) => tracing::error!(%error, name, "cannot start the listener"),
                 }
             });
             drop(runtime);
-            // Nobody may wait for it.
+            // The receiver may have been dropped.
             let _ = ended.send(());
         };
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
@@ -93,16 +88,16 @@ impl Listening {
         Ok(Self { address, stop, stopped })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Takes no more connections, and returns when the requests under way are answered, or after a second.
+    /// Stops accepting connections and waits up to one second for in-flight requests.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops it nevertheless.
+    /// The listener stops even if the future is dropped.
     pub(crate) async fn stop(self) {
         let Self { stop, stopped, .. } = self;
         drop(stop);
@@ -110,7 +105,7 @@ impl Listening {
     }
 }
 
-/// Takes connections until `stop` changes, or its sender is dropped.
+/// Accepts connections until `stop` changes or its sender is dropped.
 async fn accept<F>(
     listener: tokio::net::TcpListener,
     connections_max: usize,
@@ -128,20 +123,20 @@ async fn accept<F>(
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot take a connection");
-                    sleep(PAUSE).await;
+                    tracing::warn!(%error, "cannot accept a connection");
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             },
             Some(_) = connections.join_next() => continue,
         };
-        // Answers are written whole; to wait for more would only delay them.
+        // Responses are written whole, so Nagle's algorithm would only delay them.
         let _best_effort = stream.set_nodelay(true);
         let permit = Arc::clone(&regular).try_acquire_owned().map(|it| (Quota::Regular, it));
         let permit = permit.or_else(|_| {
             Arc::clone(&spare).try_acquire_owned().map(|permit| (Quota::Spare, permit))
         });
-        // Whoever comes when even these are taken finds the connection closed.
+        // If the spare slots are also in use, close the connection.
         let Ok((quota, permit)) = permit else { continue };
         let served = serve(stream, quota, stop.clone());
         connections.spawn(async move {
@@ -151,10 +146,10 @@ async fn accept<F>(
     }
     drop(listener);
     let all = async { while connections.join_next().await.is_some() {} };
-    let _late = timeout(CLOSING_MAX, all).await;
+    let _late = timeout(SHUTDOWN_GRACE, all).await;
 }
 
-/// The addresses that a name stands for. `*` is every interface.
+/// Resolves an address. The host `*` means every interface.
 fn addresses(address: &Address) -> io::Result<Vec<SocketAddr>> {
     match address {
         Address::Tcp { host, port, .. } if host == "*" => {
@@ -162,12 +157,12 @@ fn addresses(address: &Address) -> io::Result<Vec<SocketAddr>> {
         }
         Address::Tcp { host, port, .. } => Ok((host.as_str(), *port).to_socket_addrs()?.collect()),
         Address::Inproc { .. } | Address::Ipc { .. } => {
-            Err(io::Error::other("an address such as 127.0.0.1:7780 is needed"))
+            Err(io::Error::other("a TCP address such as 127.0.0.1:7780 is required"))
         }
     }
 }
 
-/// An address as people write it here.
+/// Formats an address as `host:port`.
 pub(crate) fn host_and_port(address: &Address) -> String {
     address.to_string().trim_start_matches("tcp://").to_owned()
 }

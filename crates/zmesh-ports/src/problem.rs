@@ -9,7 +9,7 @@ use crate::node::{RequestError, TickError};
 use crate::publish::PublishError;
 use crate::{kv, log};
 
-/// An error of the mesh, in words for clients that know none of its codes.
+/// A mesh error, with a message for clients that do not know the error codes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Problem {
     pub(crate) code: ErrorCode,
@@ -20,7 +20,7 @@ pub(crate) struct Problem {
 impl Problem {
     pub(crate) fn new(code: ErrorCode, effect: Effect, message: impl Into<String>) -> Self {
         let message = message.into();
-        // The code is said anyway.
+        // The code is reported separately.
         let message = match message.strip_prefix(&format!("{code}: ")) {
             Some(rest) => rest.to_owned(),
             None => message,
@@ -28,22 +28,22 @@ impl Problem {
         Self { code, effect, message }
     }
 
-    /// Something has reached a limit. Nothing was done.
+    /// A limit was reached and the request had no effect.
     pub(crate) fn busy(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Busy, Effect::None, message)
     }
 
-    /// The request itself is wrong. Nothing was done.
+    /// The request is invalid and had no effect.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::InvalidPayload, Effect::None, message)
     }
 
-    /// As an error of something of which a part was done before.
+    /// Marks this as the error of a partially applied operation.
     pub(crate) fn in_part(self) -> Self {
         Self { effect: Effect::Unknown, ..self }
     }
 
-    /// As an error of something that changes nothing, whatever became of it.
+    /// Marks this as the error of a read, which never has an effect.
     pub(crate) fn of_read(self) -> Self {
         Self { effect: Effect::None, ..self }
     }
@@ -85,7 +85,7 @@ impl From<RequestError> for Problem {
 
 impl From<TickError> for Problem {
     fn from(error: TickError) -> Self {
-        // A tick that was refused to the caller was not sent.
+        // A tick that returned an error was not sent.
         Self::new(error.code(), Effect::None, error.to_string())
     }
 }

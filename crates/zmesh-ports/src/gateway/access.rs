@@ -1,8 +1,6 @@
-//! Who may ask: whoever shows a token, if one is needed, and no page of another site in any case.
+//! Access control: bearer tokens, and protection from cross-site requests and DNS rebinding.
 //!
-//! A browser sends requests to this machine for any page that it shows. Such a page gives itself away by its
-//! `Origin` or `Sec-Fetch-Site`; and one whose name was made to lead here, by the name in `Host`. Names are only
-//! looked at where no token is needed: a page that has none gets nowhere, whatever its name.
+//! Any web page can make a browser send requests to this machine. `Origin` and `Sec-Fetch-Site` reveal a cross-site request, and `Host` reveals DNS rebinding. `Host` is only checked when no token is required: a page without the token is rejected whatever its host name.
 //!
 //! Pure.
 
@@ -14,7 +12,7 @@ use hyper::{Method, StatusCode};
 use super::problem::Problem;
 use crate::error::{Effect, ErrorCode};
 
-/// Refuses what a page of another site asks for. `is_open` says that no token is needed.
+/// Rejects cross-site requests. `is_open` means that no token is required.
 pub(super) fn check_site(
     method: &Method,
     headers: &HeaderMap,
@@ -22,53 +20,53 @@ pub(super) fn check_site(
 ) -> Result<(), Problem> {
     let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = header(HOST.as_str());
-    if let Some(host) = host.filter(|host| is_open && !is_of_this_machine(host)) {
-        let message = format!("the name {host:?} may have been made to lead here");
+    if let Some(host) = host.filter(|host| is_open && !is_safe_host(host)) {
+        let message = format!("host name {host:?} is not allowed: possible DNS rebinding");
         return Err(refused(message).next("use localhost, or an address such as 127.0.0.1"));
     }
     if let Some(origin) = header(ORIGIN.as_str())
         && origin.split_once("://").map(|(_, route)| route) != host
     {
-        let message = format!("pages of {origin} may not use this");
-        return Err(refused(message).next("open the page that this address has itself"));
+        let message = format!("cross-origin requests from {origin} are not allowed");
+        return Err(refused(message).next("open the console at this address"));
     }
-    // A link may lead here: the page with the link does not see what comes.
+    // Following a link is allowed: the linking page cannot read the response.
     let is_link = *method == Method::GET
         && header("sec-fetch-mode") == Some("navigate")
         && header("sec-fetch-dest") == Some("document");
     match header("sec-fetch-site") {
         None | Some("none" | "same-origin") => Ok(()),
         Some(_) if is_link => Ok(()),
-        Some(_) => Err(refused("pages of other sites may not use this".to_owned())),
+        Some(_) => Err(refused("cross-site requests are not allowed".to_owned())),
     }
 }
 
-/// The token that a client shows.
+/// Returns the request's bearer token.
 pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
     let value = headers.get(AUTHORIZATION)?.as_bytes();
     let (scheme, token) = value.split_at_checked(7)?;
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| token.trim_ascii())
 }
 
-/// A client without a token that is good.
-pub(super) fn no_token(was_shown: bool) -> Problem {
-    let message = match was_shown {
-        true => "the token is not one of those that are let in",
-        false => "a token is needed",
+/// Returns the error for a missing or invalid token.
+pub(super) fn unauthorized(was_presented: bool) -> Problem {
+    let message = match was_presented {
+        true => "the token is not valid",
+        false => "a token is required",
     };
     refused(message.to_owned())
         .status(StatusCode::UNAUTHORIZED)
-        .next("send the header `Authorization: Bearer TOKEN`, with one of gateway.token_file")
+        .next("send the header `Authorization: Bearer TOKEN`, with a token from gateway.token_file")
 }
 
 fn refused(message: String) -> Problem {
     Problem::new(ErrorCode::Refused, Effect::None, message)
 }
 
-/// Whether a name leads here without anybody's help: an address, or a name that is always this machine's.
-fn is_of_this_machine(host: &str) -> bool {
+/// Returns whether `host` is immune to DNS rebinding: an IP address or a `localhost` name.
+fn is_safe_host(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
-        // An address of IPv6 without brackets has colons of its own.
+        // An IPv6 address without brackets also contains colons.
         Some((name, port))
             if port.bytes().all(|byte| byte.is_ascii_digit())
                 && host.parse::<IpAddr>().is_err() =>
@@ -94,9 +92,9 @@ mod tests {
     }
 
     #[test]
-    fn other_sites_are_kept_out() {
+    fn cross_site_requests_are_rejected() {
         let here = ("host", "localhost:7780");
-        for (method, headers, fine) in [
+        for (method, headers, allowed) in [
             (Method::GET, vec![here], true),
             (Method::GET, vec![], true),
             (Method::PUT, vec![here, ("origin", "http://localhost:7780")], true),
@@ -106,8 +104,8 @@ mod tests {
             (Method::GET, vec![here, ("sec-fetch-site", "same-site")], false),
             (Method::GET, vec![here, ("sec-fetch-site", "same-origin")], true),
         ] {
-            assert_eq!(check(method.clone(), &headers, true), fine, "{method} {headers:?}");
-            assert_eq!(check(method.clone(), &headers, false), fine, "{method} {headers:?}");
+            assert_eq!(check(method.clone(), &headers, true), allowed, "{method} {headers:?}");
+            assert_eq!(check(method.clone(), &headers, false), allowed, "{method} {headers:?}");
         }
         let link = [
             here,
@@ -119,10 +117,10 @@ mod tests {
         assert!(!check(Method::POST, &link, true));
     }
 
-    /// A page of `site.example` may have its name lead to 127.0.0.1 after it was loaded.
+    /// A page from `site.example` can rebind its host name to 127.0.0.1 after it has loaded.
     #[test]
-    fn names_that_lead_here_need_a_token() {
-        for (host, fine) in [
+    fn rebindable_host_names_require_a_token() {
+        for (host, allowed) in [
             ("127.0.0.1:7780", true),
             ("[::1]:7780", true),
             ("::1", true),
@@ -132,20 +130,20 @@ mod tests {
             ("localhost.site.example", false),
             ("127.0.0.1.site.example:7780", false),
         ] {
-            assert_eq!(check(Method::GET, &[("host", host)], true), fine, "{host}");
+            assert_eq!(check(Method::GET, &[("host", host)], true), allowed, "{host}");
             assert!(check(Method::GET, &[("host", host)], false), "{host}");
         }
     }
 
     #[test]
-    fn tokens_are_taken_from_the_header() {
-        let shown = |value: &str| {
+    fn token_is_parsed_from_the_header() {
+        let parse = |value: &str| {
             let headers: HeaderMap =
                 [(AUTHORIZATION, value.parse().unwrap())].into_iter().collect();
             token(&headers).map(<[u8]>::to_vec)
         };
-        assert_eq!(shown("Bearer abc"), Some(b"abc".to_vec()));
-        assert_eq!(shown("bearer  abc"), Some(b"abc".to_vec()));
-        assert_eq!((shown("Basic abc"), shown("Bear")), (None, None));
+        assert_eq!(parse("Bearer abc"), Some(b"abc".to_vec()));
+        assert_eq!(parse("bearer  abc"), Some(b"abc".to_vec()));
+        assert_eq!((parse("Basic abc"), parse("Bear")), (None, None));
     }
 }

@@ -1,4 +1,4 @@
-//! What is answered at each route.
+//! Dispatches each route to its handler.
 
 use hyper::header::{ACCEPT, CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::{Response, StatusCode};
@@ -22,20 +22,20 @@ mod status;
 mod topics;
 mod watches;
 
-/// What the page may load.
+/// The content security policy of the console.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
-/// Every route, its parameters and its answers, for programs that make clients.
+/// The OpenAPI description of every route, for client generators.
 const OPENAPI: &str = include_str!("openapi.json");
 
-/// Answers a request.
-pub(super) async fn answer(
+/// Handles a request.
+pub(super) async fn handle(
     mesh: &Mesh,
     traffic: &Traffic,
     route: Route<'_>,
     request: &Request,
 ) -> Result<Response<Body>, Problem> {
-    let answered = match route {
+    let result = match route {
         Route::Deliveries { topic, group } => {
             groups::fetch(request, groups::named(mesh, topic, group)?).await
         }
@@ -53,22 +53,24 @@ pub(super) async fn answer(
         Route::Livez => probe(request, &health::live(&mesh.status().await)),
         Route::Readyz => probe(request, &health::ready(&mesh.status().await)),
         Route::OpenApi => {
-            reading(request)?;
-            Ok(response::whole(StatusCode::OK, response::JSON, OPENAPI))
+            require_read(request)?;
+            Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI))
         }
-        Route::Page => page(request, "text/html; charset=utf-8", include_str!("page/index.html")),
-        Route::PageScript => {
-            page(request, "text/javascript; charset=utf-8", include_str!("page/page.js"))
+        Route::Console => {
+            console_file(request, "text/html; charset=utf-8", include_str!("page/index.html"))
         }
-        Route::PageStyle => {
-            page(request, "text/css; charset=utf-8", include_str!("page/style.css"))
+        Route::ConsoleScript => {
+            console_file(request, "text/javascript; charset=utf-8", include_str!("page/page.js"))
+        }
+        Route::ConsoleStyle => {
+            console_file(request, "text/css; charset=utf-8", include_str!("page/style.css"))
         }
         Route::Publications { subject } => publications::subject(mesh, request, subject).await,
         Route::Record { topic, offset } => topics::record(mesh, request, topic, offset).await,
         Route::Records { topic } => topics::records(mesh, request, topic).await,
         Route::Request { subject } => messages::request(mesh, request, subject).await,
         Route::Status => {
-            reading(request)?;
+            require_read(request)?;
             status::status(mesh, request).await
         }
         Route::Tick { subject } => messages::tick(mesh, request, subject),
@@ -76,38 +78,38 @@ pub(super) async fn answer(
         Route::Topics => topics::list(mesh, request).await,
         Route::Transactions => keys::transaction(mesh, request).await,
         Route::Metrics => {
-            reading(request)?;
+            require_read(request)?;
             let format = Format::accepted(request.text(ACCEPT));
             let text = metrics(mesh, traffic, format).await;
-            Ok(response::whole(StatusCode::OK, format.kind(), text))
+            Ok(response::buffered(StatusCode::OK, format.kind(), text))
         }
     };
-    answered.map_err(|problem| idempotency::advise(request, problem))
+    result.map_err(|problem| idempotency::advise(request, problem))
 }
 
-/// A file of the page, which may load nothing from anywhere else.
-fn page(
+/// Serves a console file, with a policy that forbids loading from other origins.
+fn console_file(
     request: &Request,
     kind: &'static str,
     text: &'static str,
 ) -> Result<Response<Body>, Problem> {
-    reading(request)?;
-    let mut answer = response::whole(StatusCode::OK, kind, text);
-    answer.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
-    Ok(answer)
+    require_read(request)?;
+    let mut response = response::buffered(StatusCode::OK, kind, text);
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    Ok(response)
 }
 
-/// A probe looks at the status; people and programs may read why.
+/// Responds to a health probe. The status code carries the result and the body the reasons.
 fn probe(request: &Request, health: &Health) -> Result<Response<Body>, Problem> {
-    reading(request)?;
+    require_read(request)?;
     let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let wants_json = request.text(ACCEPT).is_some_and(|accept| accept.contains(response::JSON));
     Ok(match wants_json {
         true => response::json(status, health),
-        false => response::whole(status, "text/plain; charset=utf-8", health.to_text()),
+        false => response::buffered(status, "text/plain; charset=utf-8", health.to_text()),
     })
 }
 
-fn reading(request: &Request) -> Result<(), Problem> {
+fn require_read(request: &Request) -> Result<(), Problem> {
     if request.is_read() { Ok(()) } else { Err(Problem::method("GET, HEAD")) }
 }

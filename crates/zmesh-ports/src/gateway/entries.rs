@@ -1,4 +1,4 @@
-//! Keys of the store and their changes, as JSON.
+//! JSON representations of store entries and change events.
 //!
 //! Pure.
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::kv::{Entry, Event};
 use crate::protocol::json::encoded;
 
-/// A key that was set or cleared.
+/// Converts a set or clear event to JSON.
 pub(super) fn change(event: &Event) -> Value {
     let mut json = match &event.entry {
         Some(found) => entry(found, false),
@@ -21,7 +21,7 @@ pub(super) fn change(event: &Event) -> Value {
     json
 }
 
-/// A key with everything that is known about it.
+/// Converts an entry and its metadata to JSON.
 pub(super) fn entry(entry: &Entry, key_only: bool) -> Value {
     let mut json = json!({
         "revision": entry.revision, "created": entry.created, "version": entry.version,

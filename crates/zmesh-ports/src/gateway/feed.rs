@@ -1,6 +1,6 @@
-//! Shell: The one watch on the store from which all [watchers](super::watchers) of a gateway are fed.
+//! Shell: The single store watch that feeds all [watchers](super::watchers) of a gateway.
 //!
-//! Everything here runs on the thread of the gateway, so a task that is aborted feeds nothing more.
+//! Everything here runs on the gateway's thread, so an aborted task delivers no further changes.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -17,12 +17,12 @@ use crate::kv::{
     Error, EventQuery, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
 };
 
-/// Time between an answer and the next question, in which changes gather. One after a quiet time comes at once.
-const GATHERING: Duration = Duration::from_millis(20);
-/// Time after an error.
-const PAUSE: Duration = Duration::from_millis(200);
+/// The delay between a response and the next query, which batches changes. The first change after an idle period is delivered immediately.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// The delay after an error.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// See the [module](self).
+/// The watchers of a gateway and the task that feeds them.
 #[derive(Debug)]
 pub(super) struct Feed {
     kv: Kv,
@@ -30,9 +30,9 @@ pub(super) struct Feed {
     task: Mutex<Option<AbortHandle>>,
 }
 
-/// A watcher that is fed until this is dropped.
+/// A registered watcher. Dropping it unregisters the watcher.
 #[derive(Debug)]
-pub(super) struct Fed {
+pub(super) struct WatcherHandle {
     feed: Arc<Feed>,
     id: u64,
 }
@@ -42,11 +42,11 @@ impl Feed {
         Self { kv, watchers: Mutex::default(), task: Mutex::default() }
     }
 
-    pub(super) fn watch(self: &Arc<Self>, keys: Keys) -> Fed {
-        Fed { feed: Arc::clone(self), id: self.change(|watchers| watchers.add(keys)) }
+    pub(super) fn watch(self: &Arc<Self>, keys: Keys) -> WatcherHandle {
+        WatcherHandle { feed: Arc::clone(self), id: self.change(|watchers| watchers.add(keys)) }
     }
 
-    /// Changes the watchers, and follows the keys that they want then.
+    /// Modifies the watchers, and restarts the task if their common prefix has changed.
     fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut Watchers) -> T) -> T {
         let mut watchers = self.watchers.lock();
         let before = watchers.prefix.clone();
@@ -63,10 +63,10 @@ impl Feed {
         let mut seen = self.watchers.lock().seen;
         loop {
             let Err(error) = self.follow(&range, seen).await;
-            tracing::debug!(%error, "HTTP: watchers wait for the store");
-            // If changes are gone, or the cluster is, each watcher finds out what that means for it.
+            tracing::debug!(%error, "HTTP: store watch failed; retrying");
+            // After a compaction or a cluster change, restart; each watcher then checks its own position.
             seen = self.watchers.lock().seen.filter(|_| error.is_retryable());
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -74,7 +74,7 @@ impl Feed {
         let after = match after {
             Some(after) => after,
             None => {
-                let now = present(&self.kv).await?;
+                let now = current_revision(&self.kv).await?;
                 self.watchers.lock().begin(now);
                 now
             }
@@ -85,46 +85,46 @@ impl Feed {
             let found = kv.next_changes(page(range.clone(), from, PAGE_BYTES_MAX)).await?;
             from = found.next;
             events.extend(found.events);
-            // A page may end within a revision.
+            // A page may end in the middle of a revision.
             let whole = events.partition_point(|event| event.revision < from.revision);
             let seen = Revision { number: from.revision.saturating_sub(1), ..after };
             self.watchers.lock().feed(events.drain(..whole).as_slice(), seen);
             if found.revision <= seen.number {
-                sleep(GATHERING).await;
+                sleep(BATCH_DELAY).await;
             }
         }
     }
 }
 
-impl Fed {
-    /// Waits until there is something to take.
-    pub(super) async fn news(&self) {
-        poll_fn(|cx| match self.feed.watchers.lock().has_news(self.id, cx.waker()) {
+impl WatcherHandle {
+    /// Waits until there is a backlog to take.
+    pub(super) async fn changed(&self) {
+        poll_fn(|cx| match self.feed.watchers.lock().has_update(self.id, cx.waker()) {
             true => Poll::Ready(()),
             false => Poll::Pending,
         })
         .await;
     }
 
-    /// See [`Watchers::take`].
+    /// Takes this watcher's backlog; see [`Watchers::take`].
     pub(super) fn take(&self) -> Option<(Backlog, Revision)> {
         self.feed.watchers.lock().take(self.id)
     }
 }
 
-impl Drop for Fed {
+impl Drop for WatcherHandle {
     fn drop(&mut self) {
         self.feed.change(|watchers| watchers.remove(self.id));
     }
 }
 
-/// The revision of the store now.
-pub(super) async fn present(kv: &Kv) -> Result<Revision, Error> {
+/// Returns the store's current revision.
+pub(super) async fn current_revision(kv: &Kv) -> Result<Revision, Error> {
     let kv = kv.pinned().await?;
     Ok(Revision { number: kv.state().await?.revision, cluster: kv.client().cluster() })
 }
 
-/// The question for a page of changes.
+/// Builds the query for one page of changes.
 pub(super) fn page(range: KeyRange, from: Position, bytes_max: u32) -> EventQuery {
     EventQuery { range, from, limit: PAGE_LIMIT_MAX, bytes_max, wants_previous: false }
 }

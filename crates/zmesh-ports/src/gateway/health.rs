@@ -1,8 +1,6 @@
-//! Probes: whether the node lives, and whether it can do its work.
+//! Liveness and readiness probes.
 //!
-//! A node that waits for a quorum, a peer or a disk is alive: to start it anew would help nobody, and with three of
-//! them at once would end what is left. So `livez` fails only if a replica has stopped for good; and a node that does
-//! not answer at all is not alive either. `readyz` fails as long as work sent here would fail.
+//! A node that is waiting for a quorum, a peer or a disk is alive: restarting it would not help, and restarting three concurrently would take down the rest of the cluster. So `livez` fails only if a replica has stopped permanently, or if the node does not respond at all. `readyz` fails while requests sent to this node would fail.
 //!
 //! Pure.
 
@@ -12,7 +10,7 @@ use crate::log::service;
 use crate::replica::Role;
 use crate::status::{ReplicaStatus, Status};
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub(super) struct Check {
     name: &'static str,
@@ -20,7 +18,7 @@ pub(super) struct Check {
     reason: String,
 }
 
-/// The answer to a probe.
+/// The response to a probe.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub(super) struct Health {
     pub(super) ok: bool,
@@ -32,7 +30,7 @@ impl Health {
         Self { ok: checks.iter().all(|check| check.ok), checks }
     }
 
-    /// As text, one line for each check.
+    /// Formats the result as text, one line per check.
     pub(super) fn to_text(&self) -> String {
         let line = |check: &Check| {
             let Check { name, ok, reason } = check;
@@ -43,19 +41,19 @@ impl Health {
     }
 }
 
-/// Whether the node lives.
+/// Runs the liveness checks.
 pub(super) fn live(status: &Status) -> Health {
     let check = |(name, replica): (&'static str, &ReplicaStatus)| {
         if let ReplicaStatus::Stopped(stopped) = replica {
-            Check { name, ok: false, reason: format!("has stopped: {}", stopped.reason) }
+            Check { name, ok: false, reason: format!("stopped: {}", stopped.reason) }
         } else {
-            Check { name, ok: true, reason: "runs".to_owned() }
+            Check { name, ok: true, reason: "running".to_owned() }
         }
     };
     Health::new(std::iter::once(node()).chain(replicas(status).map(check)).collect())
 }
 
-/// Whether the node can do its work.
+/// Runs the readiness checks.
 pub(super) fn ready(status: &Status) -> Health {
     let check = |(name, replica): (&'static str, &ReplicaStatus)| {
         let (ok, reason) = readiness(replica);
@@ -65,7 +63,7 @@ pub(super) fn ready(status: &Status) -> Health {
 }
 
 fn node() -> Check {
-    Check { name: "node", ok: true, reason: "answers".to_owned() }
+    Check { name: "node", ok: true, reason: "responding".to_owned() }
 }
 
 fn replicas(status: &Status) -> impl Iterator<Item = (&'static str, &ReplicaStatus)> {
@@ -76,25 +74,25 @@ fn replicas(status: &Status) -> impl Iterator<Item = (&'static str, &ReplicaStat
 fn readiness(replica: &ReplicaStatus) -> (bool, String) {
     match replica {
         ReplicaStatus::Doubtful => {
-            let reason = "may have lost writes, and waits until the others have a leader";
+            let reason = "may have lost writes; waiting for the other members to elect a leader";
             (false, reason.to_owned())
         }
         ReplicaStatus::Forming { missing } if missing.is_empty() => {
-            (false, "waits for a cluster to join".to_owned())
+            (false, "waiting for a cluster to join".to_owned())
         }
         ReplicaStatus::Forming { missing } => {
             let missing: Vec<_> = missing.iter().map(crate::id::NodeId::as_str).collect();
-            (false, format!("waits for the other members: {}", missing.join(", ")))
+            (false, format!("waiting for the other members: {}", missing.join(", ")))
         }
         ReplicaStatus::Running(running) if !running.has_room => {
-            // Reads need this node as much as ever.
-            (true, "its disk is full: reads go on, writes are refused".to_owned())
+            // The node is still needed to serve reads.
+            (true, "disk full: reads continue, writes are rejected".to_owned())
         }
         ReplicaStatus::Running(running) => match &running.leader {
-            None => (false, "has no leader: more than half of the members must be up".to_owned()),
-            Some(_) if running.role == Role::Leader => (true, "leads".to_owned()),
-            Some(leader) => (true, format!("follows {leader}")),
+            None => (false, "no leader: a majority of the members must be up".to_owned()),
+            Some(_) if running.role == Role::Leader => (true, "leader".to_owned()),
+            Some(leader) => (true, format!("following {leader}")),
         },
-        ReplicaStatus::Stopped(stopped) => (false, format!("has stopped: {}", stopped.reason)),
+        ReplicaStatus::Stopped(stopped) => (false, format!("stopped: {}", stopped.reason)),
     }
 }

@@ -1,7 +1,6 @@
-//! Shell: What the gateway serves: a node with its replicas, and handles to the store and the log.
+//! Shell: The state that handlers share: the node, its replicas, and store and log handles.
 //!
-//! Everything that a client asks for goes through these public handles, under the name of the node. So it can do
-//! what any program on the node could, and no more.
+//! Every client request goes through these public handles, under the node's name. A client can therefore do what any program on the node could, and no more.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,19 +15,19 @@ use crate::log::Log;
 use crate::node::Node;
 use crate::status::{Build, Overview, Status};
 
-/// Watches and subscriptions at once. They share what they are sent.
+/// The maximum number of concurrent watches and subscriptions, which share their data.
 const STREAMS_MAX: usize = 1_536;
-/// Streams of a topic at once. Each reads for itself.
+/// The maximum number of concurrent topic streams, each of which reads independently.
 const TAILS_MAX: usize = 64;
-/// Watches that ask the store at once for what they lack.
+/// The maximum number of watches that concurrently query the store to catch up.
 const CATCHING_UP_MAX: usize = 16;
-/// Bytes of events that wait for all clients together.
+/// The budget for unsent events across all clients, in bytes.
 const UNSENT_BYTES_MAX: usize = 256 << 20;
 
-/// Requests by their method, their route, and the status of the answer.
+/// Request metrics by method, route and response status.
 pub(super) type Traffic = traffic::Traffic<(&'static str, &'static str, u16)>;
 
-/// A node, and what is reached through it.
+/// A node and the services reachable through it.
 #[derive(Clone, Debug)]
 pub(super) struct Mesh {
     pub(super) node: Node,
@@ -36,15 +35,15 @@ pub(super) struct Mesh {
     pub(super) kv: Kv,
     pub(super) log: Log,
     build: Build,
-    /// Where the replicas keep their files.
+    /// The data directory of the replicas.
     pub(super) data_dir: Option<PathBuf>,
     pub(super) feed: Arc<Feed>,
-    /// What is left of the limits above.
+    /// This semaphore and the next three enforce the `*_MAX` limits.
     pub(super) streams: Arc<Semaphore>,
     pub(super) tails: Arc<Semaphore>,
     pub(super) catching_up: Arc<Semaphore>,
     pub(super) unsent: Arc<Semaphore>,
-    /// What other servers of this node count.
+    /// The counters of this node's TCP servers.
     #[cfg(feature = "tcp")]
     pub(super) tcp: Arc<parking_lot::Mutex<Vec<crate::tcp::Traffic>>>,
 }
@@ -77,12 +76,12 @@ impl Mesh {
         }
     }
 
-    /// The status of the node, as `zmesh status` shows it.
+    /// Returns the node's status, as `zmesh status` shows it.
     pub(super) async fn status(&self) -> Status {
         self.overview().await.status
     }
 
-    /// The same with missing links and latencies.
+    /// Returns the node's status, plus missing links and latencies.
     pub(super) async fn overview(&self) -> Overview {
         let log = self.host.as_ref().map(Host::log).unwrap_or_default();
         let store = self.host.as_ref().map(Host::store);

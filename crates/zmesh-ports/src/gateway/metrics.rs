@@ -1,7 +1,6 @@
-//! What Prometheus is told: the status of the node as numbers, with names by its conventions.
+//! Prometheus metrics: the node's status, named by Prometheus conventions.
 //!
-//! The number of series is bounded: there is none for a peer, which may be one of thousands and gone tomorrow, and
-//! at most a thousand for topics, groups and cursors each.
+//! Cardinality is bounded. There are no per-peer series, because peers can be numerous and short-lived, and at most a thousand each for topics, consumer groups and cursors.
 
 mod consumers;
 mod mirrors;
@@ -21,7 +20,7 @@ use consumers::Consumers;
 pub(super) use text::Format;
 use text::{Number, Text};
 
-/// What the text is made of.
+/// The data from which the metrics are rendered.
 struct Numbers {
     status: Status,
     store: Option<State>,
@@ -30,7 +29,7 @@ struct Numbers {
     disk_free: Option<u64>,
 }
 
-/// The metrics of a node. Asks nobody else.
+/// Renders the node's metrics without querying other nodes.
 pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> String {
     let status = mesh.status().await;
     let leads = |group: &ReplicaStatus| group.running().is_some_and(|it| it.role == Role::Leader);
@@ -63,7 +62,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     text.finish()
 }
 
-/// The size of the store, as this replica knows it.
+/// Returns the size of the store according to the local replica.
 async fn state(store: &Replica) -> Option<State> {
     let applied = store.read_stale(Query::State.encode().ok()?).await.ok()?;
     let Ok(Response::State(state)) = Response::decode(&applied.response) else { return None };
@@ -86,7 +85,7 @@ impl Numbers {
         for (cause, count) in &self.status.drops {
             drops.with(&[("cause", cause)], *count);
         }
-        text.gauge("zmesh_requests_in_flight", "Requests of this node that wait for a reply.")
+        text.gauge("zmesh_requests_in_flight", "Requests from this node awaiting a reply.")
             .value(self.status.in_flight);
         text.gauge("zmesh_peers", "Peers that have joined.").value(peers.len());
         let mut links = text.gauge("zmesh_links", "Links to peers, by the side that dialed.");
@@ -95,17 +94,17 @@ impl Numbers {
             links.with(&[("dialed_by", by)], there.count());
         }
         let queued = || peers.iter().map(|peer| peer.queued);
-        text.gauge("zmesh_queued_messages", "Messages that wait to be sent, to all peers.")
+        text.gauge("zmesh_queued_messages", "Messages queued for all peers.")
             .value(queued().sum::<usize>());
         text.gauge("zmesh_queued_messages_longest", "Messages in the longest queue to a peer.")
             .value(queued().max().unwrap_or(0));
         if let Some(free) = self.disk_free {
-            text.gauge("zmesh_disk_free_bytes", "Free bytes where the data directory is.")
+            text.gauge("zmesh_disk_free_bytes", "Free bytes on the data directory's disk.")
                 .value(free);
         }
     }
 
-    /// The replicas of this node, with the names of their services.
+    /// Returns this node's replicas with their service names.
     fn all_replicas(&self) -> Vec<(&'static str, &ReplicaStatus)> {
         let groups =
             self.status.log.iter().zip(0..).map(|(group, number)| (service(number), group));
@@ -117,7 +116,7 @@ impl Numbers {
         if replicas.is_empty() {
             return;
         }
-        let mut up = text.gauge("zmesh_replica_running", "Whether the replica takes part.");
+        let mut up = text.gauge("zmesh_replica_running", "Whether the replica is running.");
         for (service, replica) in &replicas {
             up.with(&[("service", service)], replica.running().is_some());
         }
@@ -138,14 +137,14 @@ impl Numbers {
                 .for_each(|(service, it)| metric.with(&[("service", service)], value(it)));
         }
         let mut lag =
-            text.gauge("zmesh_follower_lag_entries", "On a leader: entries that a member lacks.");
+            text.gauge("zmesh_follower_lag_entries", "On a leader: a member's lag in entries.");
         for (service, replica) in &running {
             for follower in &replica.followers {
                 lag.with(&[("service", service), ("member", follower.node.as_str())], follower.lag);
             }
         }
         let mut up =
-            text.gauge("zmesh_follower_up", "On a leader: whether a member was heard of lately.");
+            text.gauge("zmesh_follower_up", "On a leader: whether a member was recently active.");
         for (service, replica) in &running {
             for it in &replica.followers {
                 up.with(&[("service", service), ("member", it.node.as_str())], it.active);
@@ -155,9 +154,9 @@ impl Numbers {
 
     fn store(&self, text: &mut Text) {
         let Some(state) = &self.store else { return };
-        text.gauge("zmesh_store_keys", "Keys that have a value.").value(state.keys);
+        text.gauge("zmesh_store_keys", "Keys in the store.").value(state.keys);
         text.gauge("zmesh_store_bytes", "Bytes of keys and values.").value(state.bytes);
-        text.gauge("zmesh_store_limit_bytes", "Bytes that keys and values may have.")
+        text.gauge("zmesh_store_limit_bytes", "Limit on the bytes of keys and values.")
             .value(state.limits.bytes_max);
     }
 
@@ -168,19 +167,19 @@ impl Numbers {
         }
         text.gauge(
             "zmesh_topics_cut",
-            "Whether there are more topics, groups or cursors than are told about.",
+            "Whether some topics, consumer groups or cursors are omitted from the metrics.",
         )
         .value(*is_cut);
-        let mut records = text
-            .counter("zmesh_topic_appended_records_total", "Records appended since it was made.");
+        let mut records =
+            text.counter("zmesh_topic_appended_records_total", "Records appended since creation.");
         for (topic, view) in topics {
             records.with(&[("topic", topic)], view.next);
         }
-        let mut bytes = text.gauge("zmesh_topic_bytes", "Bytes of the records that are kept.");
+        let mut bytes = text.gauge("zmesh_topic_bytes", "Bytes of retained records.");
         for (topic, view) in topics {
             bytes.with(&[("topic", topic)], view.bytes);
         }
-        let mut lag = text.gauge("zmesh_cursor_lag_records", "Records behind a cursor.");
+        let mut lag = text.gauge("zmesh_cursor_lag_records", "Lag of a cursor in records.");
         for (topic, cursor, records) in cursors {
             lag.with(&[("topic", topic), ("cursor", cursor)], *records);
         }
@@ -193,72 +192,72 @@ impl Numbers {
     }
 }
 
-/// Name, help, and how a number is taken from what is known.
+/// A metric's name, its help text, and the function that extracts its value.
 type Of<T> = (&'static str, &'static str, fn(&T) -> Number);
 
 const GAUGES: &[Of<Running>] = &[
-    ("zmesh_replica_leads", "Whether it leads.", |it| (it.role == Role::Leader).into()),
-    ("zmesh_replica_has_leader", "Whether it knows a leader.", |it| it.leader.is_some().into()),
-    ("zmesh_replica_term", "Its term; every election makes it larger.", |it| it.term.into()),
-    ("zmesh_replica_log_entries", "Entries in its log.", |it| it.entries.into()),
-    ("zmesh_replica_unapplied_entries", "Committed entries it has not applied.", |it| {
+    ("zmesh_replica_leads", "Whether it is the leader.", |it| (it.role == Role::Leader).into()),
+    ("zmesh_replica_has_leader", "Whether a leader is known.", |it| it.leader.is_some().into()),
+    ("zmesh_replica_term", "Raft term; increases with every election.", |it| it.term.into()),
+    ("zmesh_replica_log_entries", "Entries in the Raft log.", |it| it.entries.into()),
+    ("zmesh_replica_unapplied_entries", "Committed entries not yet applied.", |it| {
         it.commit.saturating_sub(it.applied).into()
     }),
-    ("zmesh_replica_voters", "Members that vote.", |it| it.voters.len().into()),
-    ("zmesh_replica_learners", "Members that do not vote.", |it| it.learners.len().into()),
+    ("zmesh_replica_voters", "Voting members.", |it| it.voters.len().into()),
+    ("zmesh_replica_learners", "Non-voting members.", |it| it.learners.len().into()),
     ("zmesh_replica_under_replicated", "On a leader: whether a voter is not in sync.", |it| {
         it.under_replicated.into()
     }),
-    ("zmesh_replica_waiting_writes", "Writes that wait for the quorum.", |it| {
+    ("zmesh_replica_waiting_writes", "Writes waiting for a quorum.", |it| {
         it.proposals_waiting.into()
     }),
-    ("zmesh_replica_waiting_reads", "Reads that wait for the quorum.", |it| {
-        it.reads_waiting.into()
-    }),
-    ("zmesh_replica_has_room", "Whether its disk has room for more.", |it| it.has_room.into()),
-    ("zmesh_replica_damaged", "Whether a file of it was found damaged.", |it| {
+    ("zmesh_replica_waiting_reads", "Reads waiting for a quorum.", |it| it.reads_waiting.into()),
+    ("zmesh_replica_has_room", "Whether the disk has free space.", |it| it.has_room.into()),
+    ("zmesh_replica_damaged", "Whether a corrupt file was detected.", |it| {
         it.damage.is_some().into()
     }),
-    ("zmesh_replica_diverged", "Whether its state differs from that of others.", |it| {
+    ("zmesh_replica_diverged", "Whether the state differs from other replicas.", |it| {
         it.divergence.is_some().into()
     }),
-    ("zmesh_replica_snapshot_bytes", "Bytes of its newest snapshot.", |it| {
+    ("zmesh_replica_snapshot_bytes", "Size of the latest snapshot in bytes.", |it| {
         it.snapshot_bytes.into()
     }),
 ];
 
 const COUNTERS: &[Of<Running>] = &[
-    ("zmesh_replica_committed_entries_total", "Entries committed since the cluster began.", |it| {
+    ("zmesh_replica_committed_entries_total", "Entries committed since cluster creation.", |it| {
         it.commit.into()
     }),
     ("zmesh_replica_snapshots_total", "Snapshots written.", |it| it.snapshots_taken.into()),
-    ("zmesh_replica_sync_losses_total", "Voters that fell out of sync while it led.", |it| {
-        it.in_sync_shrinks.into()
-    }),
+    (
+        "zmesh_replica_sync_losses_total",
+        "Voters that left the in-sync set under this leader.",
+        |it| it.in_sync_shrinks.into(),
+    ),
     (
         "zmesh_replica_unanswered_drops_total",
-        "Writes that wait for nobody, and got no further than this node.",
+        "Fire-and-forget writes dropped at this node.",
         |it| it.unanswered_dropped.into(),
     ),
 ];
 
 const GROUP_GAUGES: &[Of<GroupStatus>] = &[
-    ("zmesh_group_lag_records", "Records that a group has not done.", |it| it.lag.into()),
-    ("zmesh_group_in_flight_records", "Records that members work on.", |it| it.in_flight.into()),
-    ("zmesh_group_dead_records", "Records that a group has given up.", |it| it.dead.into()),
-    ("zmesh_group_members", "Members of a group.", |it| it.members.into()),
+    ("zmesh_group_lag_records", "Records pending in a consumer group.", |it| it.lag.into()),
+    ("zmesh_group_in_flight_records", "Records being processed.", |it| it.in_flight.into()),
+    ("zmesh_group_dead_records", "Dead-lettered records.", |it| it.dead.into()),
+    ("zmesh_group_members", "Consumers in a consumer group.", |it| it.members.into()),
 ];
 
-/// How long things take: one series for the node, and one for each of its replicas.
+/// Writes the latency histograms: one series for the node, and one per replica.
 fn durations(mesh: &Mesh, text: &mut Text) {
-    let help = "Time that a handler of this node takes for a request.";
+    let help = "Duration of request handlers on this node.";
     text.histogram("zmesh_handler_duration_seconds", help).durations(&[], &mesh.node.handled());
     let Some(host) = &mesh.host else { return };
     let replicas: Vec<_> = host.replicas().map(|(name, it)| (name, it.durations())).collect();
     for (at, (name, help)) in [
         ("zmesh_commit_duration_seconds", "On a leader: time from a write to its commit."),
-        ("zmesh_disk_sync_duration_seconds", "Time that the disk takes to sync writes."),
-        ("zmesh_election_duration_seconds", "Time without a leader, after there was one."),
+        ("zmesh_disk_sync_duration_seconds", "Duration of disk syncs."),
+        ("zmesh_election_duration_seconds", "Time from losing a leader to having one."),
     ]
     .into_iter()
     .enumerate()
@@ -271,7 +270,7 @@ fn durations(mesh: &Mesh, text: &mut Text) {
 }
 
 fn requests(traffic: &Traffic, text: &mut Text) {
-    let help = "Time from a request over HTTP to its answer.";
+    let help = "Time from an HTTP request to its response.";
     let mut times = text.histogram("zmesh_http_request_duration_seconds", help);
     for ((method, route, status), found) in traffic.totals() {
         let status = status.to_string();
@@ -280,22 +279,22 @@ fn requests(traffic: &Traffic, text: &mut Text) {
     }
 }
 
-/// The clients over plain TCP.
+/// Writes the metrics of the plain TCP servers.
 #[cfg(feature = "tcp")]
 fn tcp(servers: &[crate::tcp::Traffic], text: &mut Text) {
     if servers.is_empty() {
         return;
     }
-    let mut open = text.gauge("zmesh_tcp_connections", "Connections of clients over plain TCP.");
+    let mut open = text.gauge("zmesh_tcp_connections", "Open plain TCP client connections.");
     for server in servers {
         open.with(&[("protocol", server.protocol())], server.connections());
     }
-    let help = "Connections over plain TCP that were too many.";
+    let help = "Plain TCP connections rejected at the connection limit.";
     let mut refused = text.counter("zmesh_tcp_connections_refused_total", help);
     for server in servers {
         refused.with(&[("protocol", server.protocol())], server.refused());
     }
-    let help = "Time from a request over plain TCP to its answer.";
+    let help = "Time from a plain TCP request to its response.";
     let mut times = text.histogram("zmesh_tcp_request_duration_seconds", help);
     for server in servers {
         for ((request, outcome), found) in server.requests() {

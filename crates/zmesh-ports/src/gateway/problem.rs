@@ -1,7 +1,6 @@
-//! Errors over HTTP: the codes and the certainty of the rest of zmesh, with a status that fits.
+//! HTTP errors: zmesh's error codes and effects, mapped to HTTP statuses.
 //!
-//! Every error is one JSON object: `code`, `message`, `effect` (`none`: it was not done, `unknown`: it may have
-//! been done) and `next`, what can be done about it.
+//! Every error is one JSON object with `code`, `message`, `effect` (`none`: not applied, `unknown`: possibly applied) and `next`, the suggested next step.
 //!
 //! Pure.
 
@@ -13,10 +12,10 @@ use super::response::{self, Body};
 use crate::error::{Effect, ErrorCode};
 use crate::problem;
 
-/// Seconds after which a client may try again what can be tried again.
+/// The `Retry-After` value for retryable errors, in seconds.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
-/// Why a request was not answered as its sender wished.
+/// The error response to a request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Problem {
     pub(super) status: StatusCode,
@@ -24,52 +23,55 @@ pub(super) struct Problem {
     pub(super) message: String,
     pub(super) effect: Effect,
     next: Option<String>,
-    /// The methods that there are, if it was another one.
+    /// The allowed methods, if the request used a different one.
     allow: Option<&'static str>,
 }
 
 impl Problem {
-    /// An error of the mesh.
+    /// Creates an error with the default status and advice for `code`.
     pub(super) fn new(code: ErrorCode, effect: Effect, message: impl Into<String>) -> Self {
         problem::Problem::new(code, effect, message).into()
     }
 
-    /// Something is wrong with the request itself. Nothing was done.
+    /// The request is invalid and had no effect.
     pub(super) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::InvalidPayload, Effect::None, message)
-            .next("see /openapi.json for what can be asked")
+            .next("see /openapi.json for valid requests")
     }
 
-    /// Nothing is at this address.
+    /// No route matches the path.
     pub(super) fn no_such_path(path: &str) -> Self {
-        Self::new(ErrorCode::NotFound, Effect::None, format!("there is nothing at {path}"))
-            .next("see /openapi.json for what there is")
+        Self::new(ErrorCode::NotFound, Effect::None, format!("no route matches {path}"))
+            .next("see /openapi.json for the routes")
     }
 
-    /// There is something at this address, for other methods.
+    /// The route exists but does not support the method.
     pub(super) fn method(allow: &'static str) -> Self {
-        let message = format!("only {allow} can be used here");
+        let message = format!("this route only allows {allow}");
         let problem = Self::new(ErrorCode::Refused, Effect::None, message);
         let allow = Some(allow);
-        Self { allow, ..problem.status(StatusCode::METHOD_NOT_ALLOWED).next("use one of them") }
+        Self {
+            allow,
+            ..problem.status(StatusCode::METHOD_NOT_ALLOWED).next("use an allowed method")
+        }
     }
 
-    /// A limit of the gateway is reached. Nothing was done.
+    /// A gateway limit was reached and the request had no effect.
     pub(super) fn busy(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Busy, Effect::None, message)
     }
 
-    /// With another status than that of its code.
+    /// Overrides the default status.
     pub(super) fn status(self, status: StatusCode) -> Self {
         Self { status, ..self }
     }
 
-    /// With this advice.
+    /// Sets the suggested next step.
     pub(super) fn next(self, next: impl Into<String>) -> Self {
         Self { next: Some(next.into()), ..self }
     }
 
-    /// As an error of something that changes nothing, whatever became of it.
+    /// Marks this as the error of a read, which never has an effect.
     pub(super) fn of_read(self) -> Self {
         match self.effect {
             Effect::None => self,
@@ -80,16 +82,16 @@ impl Problem {
         }
     }
 
-    /// As JSON.
+    /// Converts the error to JSON.
     pub(super) fn to_json(&self) -> serde_json::Value {
         let Self { code, message, effect, next, .. } = self;
         json!({ "code": code, "message": message, "effect": effect, "next": next })
     }
 
-    /// As an answer.
-    pub(super) fn answer(&self) -> Response<Body> {
-        let mut answer = response::json(self.status, &self.to_json());
-        let headers = answer.headers_mut();
+    /// Converts the error to an HTTP response.
+    pub(super) fn to_response(&self) -> Response<Body> {
+        let mut response = response::json(self.status, &self.to_json());
+        let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
@@ -99,7 +101,7 @@ impl Problem {
         if let Some(allow) = self.allow {
             headers.insert(ALLOW, HeaderValue::from_static(allow));
         }
-        answer
+        response
     }
 }
 
@@ -181,41 +183,43 @@ fn status(code: ErrorCode, effect: Effect) -> StatusCode {
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
     match effect {
-        // A client takes 4xx for "not done".
+        // Clients take a 4xx status to mean that the request had no effect.
         Effect::Unknown if status.is_client_error() => StatusCode::BAD_GATEWAY,
         Effect::None | Effect::Unknown => status,
     }
 }
 
-const TRY_AGAIN: &str = "nothing was done: try again";
+const TRY_AGAIN: &str = "the request had no effect: retry";
 
 fn next(code: ErrorCode, effect: Effect) -> Option<&'static str> {
     use ErrorCode as Code;
-    #[expect(clippy::wildcard_enum_match_arm, reason = "for the others, what follows says enough")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other codes get generic advice")]
     let of_code = match code {
-        _ if code.is_applied() => "it is done: do not repeat it",
-        _ if effect == Effect::Unknown => "it may have been done: look before you try again",
+        _ if code.is_applied() => "the write was applied: do not retry",
+        _ if effect == Effect::Unknown => {
+            "the request may have taken effect: check before retrying"
+        }
         Code::NoQuorum | Code::NotLeader => {
-            "more than half of the members must be up: see /readyz on each, then try again"
+            "a majority of the members must be up: check /readyz on each, then retry"
         }
         Code::NoReplica => {
             "start a node with a data directory: zmesh serve --id NAME --data-dir DIR"
         }
-        Code::NotFormed => "start the nodes that are missing; it begins when all have been up",
-        Code::NoNodesMatchFilter | Code::NodeNotFound => "see /v1/status for who is there",
-        Code::NoHandler => "check the subject, or ask another node: ?to=NAME",
+        Code::NotFormed => "start the missing nodes; the cluster forms once all have been up",
+        Code::NoNodesMatchFilter | Code::NodeNotFound => "/v1/status lists the nodes",
+        Code::NoHandler => "check the subject, or try another node: ?to=NAME",
         Code::TopicUnknown => "see /v1/topics, or append a record to create it",
-        Code::LeaseNotFound | Code::LockLost => "take another lease, and renew it in time",
-        Code::StaleDelivery => "it is settled, or with another member: go on with the next record",
-        Code::CasFailed => "read it again, and decide anew",
-        Code::Compacted => "read the keys again, and watch from there",
+        Code::LeaseNotFound | Code::LockLost => "get a new lease, and renew it before it expires",
+        Code::StaleDelivery => "already settled or redelivered: continue with the next record",
+        Code::CasFailed => "read the current value, then decide whether to retry",
+        Code::Compacted => "read the keys again, and watch from that revision",
         Code::OffsetTooOld | Code::TopicRemade => "read from ?from=first",
-        Code::OtherCluster => "read again: this is another cluster than before",
+        Code::OtherCluster => "read again: this is a different cluster",
         Code::SerialMismatch => {
             "the Idempotency-Key belongs to another request: use a new one for each write"
         }
-        Code::QuotaExceeded => "delete keys, or give them a time to live",
-        Code::NoSpace => "free space on the disks of the members",
+        Code::QuotaExceeded => "delete keys, or give them a TTL",
+        Code::NoSpace => "free disk space on the members",
         _ if code.is_retryable() => TRY_AGAIN,
         _ => return None,
     };
@@ -226,24 +230,24 @@ fn next(code: ErrorCode, effect: Effect) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    /// Clients and proxies decide by the status whether to repeat a request.
+    /// Clients and proxies use the status to decide whether to retry.
     #[test]
-    fn status_says_whether_it_may_have_been_done() {
+    fn status_shows_whether_the_request_may_have_taken_effect() {
         for code in ErrorCode::ALL {
             for effect in [Effect::None, Effect::Unknown] {
                 let problem = Problem::new(*code, effect, "");
                 assert!(problem.status.as_u16() >= 400, "{code}");
                 let certain = effect == Effect::None;
                 assert!(certain || problem.status.is_server_error(), "{code}: {}", problem.status);
-                assert!(certain || problem.next.is_some(), "{code} says nothing to do");
+                assert!(certain || problem.next.is_some(), "{code} has no next step");
             }
         }
         let done = Problem::new(ErrorCode::NotOnAll, Effect::Unknown, "");
-        assert_eq!(done.next.as_deref(), Some("it is done: do not repeat it"));
+        assert_eq!(done.next.as_deref(), Some("the write was applied: do not retry"));
     }
 
     #[test]
-    fn code_is_said_once_and_reads_have_no_effect() {
+    fn code_appears_once_and_reads_have_no_effect() {
         let late =
             Problem::new(ErrorCode::RequestTimeout, Effect::Unknown, "REQUEST_TIMEOUT: late");
         assert_eq!((late.message.as_str(), late.effect), ("late", Effect::Unknown));

@@ -1,4 +1,4 @@
-//! Shell: Answers: a status, headers, and a body that is there, or that comes bit by bit through a channel.
+//! Shell: HTTP responses, with a body that is either buffered or streamed through a channel.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -12,21 +12,21 @@ use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::Receiver;
 
-/// The type of JSON.
+/// The media type of JSON.
 pub(super) const JSON: &str = "application/json";
-/// The type of bytes that are taken as they are.
+/// The media type of raw bytes.
 pub(super) const BYTES: &str = "application/octet-stream";
 
-/// Bytes that are handed on at once. The rest stays here, and is counted, until the client has taken them.
-const PART_BYTES: usize = 64 << 10;
+/// The size of the chunks passed to hyper. The rest stays here, and counts against the budget, until the client has read them.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// The body of an answer.
+/// A response body.
 #[derive(Debug)]
 pub(super) enum Body {
-    /// What is there and not yet sent, and what it holds of the memory for all answers.
-    Whole(Bytes, Option<OwnedSemaphorePermit>),
-    /// What comes, until the other end is dropped.
-    Coming(Receiver<Bytes>),
+    /// The unsent bytes, and their share of the memory budget for responses.
+    Buffered(Bytes, Option<OwnedSemaphorePermit>),
+    /// A stream that ends when the sender is dropped.
+    Streaming(Receiver<Bytes>),
 }
 
 impl hyper::body::Body for Body {
@@ -38,75 +38,77 @@ impl hyper::body::Body for Body {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut *self {
-            Self::Whole(bytes, _) if bytes.is_empty() => Poll::Ready(None),
-            Self::Whole(bytes, _) => Poll::Ready(Some(bytes.split_to(bytes.len().min(PART_BYTES)))),
-            Self::Coming(receiver) => receiver.poll_recv(cx),
+            Self::Buffered(bytes, _) if bytes.is_empty() => Poll::Ready(None),
+            Self::Buffered(bytes, _) => {
+                Poll::Ready(Some(bytes.split_to(bytes.len().min(CHUNK_BYTES))))
+            }
+            Self::Streaming(receiver) => receiver.poll_recv(cx),
         };
         next.map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self, Self::Whole(bytes, _) if bytes.is_empty())
+        matches!(self, Self::Buffered(bytes, _) if bytes.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(bytes, _) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Coming(_) => SizeHint::default(),
+            Self::Buffered(bytes, _) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming(_) => SizeHint::default(),
         }
     }
 }
 
 impl Body {
-    /// Its size, if it is there.
+    /// Returns the size of a buffered body, or 0 for a stream.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Whole(bytes, _) => bytes.len(),
-            Self::Coming(_) => 0,
+            Self::Buffered(bytes, _) => bytes.len(),
+            Self::Streaming(_) => 0,
         }
     }
 
-    /// Holds this until it is sent.
+    /// Holds `permit` until the body is sent.
     pub(super) fn hold(&mut self, permit: OwnedSemaphorePermit) {
-        if let Self::Whole(_, held) = self {
+        if let Self::Buffered(_, held) = self {
             *held = Some(permit);
         }
     }
 }
 
-/// Bytes of a type.
-pub(super) fn whole(
+/// Builds a buffered response with the media type `kind`.
+pub(super) fn buffered(
     status: StatusCode,
     kind: &'static str,
     bytes: impl Into<Bytes>,
 ) -> Response<Body> {
-    with(status, kind, Body::Whole(bytes.into(), None))
+    with(status, kind, Body::Buffered(bytes.into(), None))
 }
 
-/// A value as JSON.
+/// Builds a JSON response.
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body> {
-    let mut text = serde_json::to_vec(value).expect("our own answers have texts as keys");
+    let mut text = serde_json::to_vec(value).expect("responses only have string keys");
     text.push(b'\n');
-    whole(status, JSON, text)
+    buffered(status, JSON, text)
 }
 
-/// No content.
+/// Builds a response without a body.
 pub(super) fn empty(status: StatusCode) -> Response<Body> {
-    let mut answer = Response::new(Body::Whole(Bytes::new(), None));
-    *answer.status_mut() = status;
-    answer
+    let mut response = Response::new(Body::Buffered(Bytes::new(), None));
+    *response.status_mut() = status;
+    response
 }
 
-/// A body that comes, of a type.
-pub(super) fn coming(kind: &'static str, receiver: Receiver<Bytes>) -> Response<Body> {
-    with(StatusCode::OK, kind, Body::Coming(receiver))
+/// Builds a streaming response with the media type `kind`.
+pub(super) fn streaming(kind: &'static str, receiver: Receiver<Bytes>) -> Response<Body> {
+    with(StatusCode::OK, kind, Body::Streaming(receiver))
 }
 
 fn with(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
-    let mut answer = Response::new(body);
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    // Everything here is as it is now.
-    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    // Responses describe live state and must not be cached.
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
 }

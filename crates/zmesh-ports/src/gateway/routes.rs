@@ -1,10 +1,10 @@
-//! The routes that there are, by their paths.
+//! Maps request paths to routes.
 //!
 //! Pure.
 
 use super::problem::Problem;
 
-/// What a path leads to. Names in it are as they were written, percent-encoded.
+/// A route. Its path parameters are still percent-encoded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Route<'a> {
     Deliveries { topic: &'a str, group: &'a str },
@@ -18,9 +18,9 @@ pub(super) enum Route<'a> {
     Lock { name: &'a str },
     Metrics,
     OpenApi,
-    Page,
-    PageScript,
-    PageStyle,
+    Console,
+    ConsoleScript,
+    ConsoleStyle,
     Publications { subject: &'a str },
     Readyz,
     Record { topic: &'a str, offset: &'a str },
@@ -34,9 +34,9 @@ pub(super) enum Route<'a> {
 }
 
 impl<'a> Route<'a> {
-    /// The route of a path.
+    /// Returns the route that matches `path`.
     pub(super) fn of(path: &'a str) -> Result<Self, Problem> {
-        // Keys and locks may have slashes, which need not be encoded.
+        // Keys and lock names may contain slashes, which need not be encoded.
         if let Some(key) = path.strip_prefix("/v1/keys/").filter(|key| !key.is_empty()) {
             return Ok(Self::Key { key });
         }
@@ -45,9 +45,9 @@ impl<'a> Route<'a> {
         }
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         Ok(match *parts {
-            [""] => Self::Page,
-            ["page.js"] => Self::PageScript,
-            ["style.css"] => Self::PageStyle,
+            [""] => Self::Console,
+            ["page.js"] => Self::ConsoleScript,
+            ["style.css"] => Self::ConsoleStyle,
             ["livez"] => Self::Livez,
             ["metrics"] => Self::Metrics,
             ["openapi.json"] => Self::OpenApi,
@@ -75,7 +75,7 @@ impl<'a> Route<'a> {
         })
     }
 
-    /// The route without the names in it.
+    /// Returns the path template, with placeholders for the parameters.
     pub(super) const fn pattern(self) -> &'static str {
         match self {
             Self::Deliveries { .. } => "/v1/topics/{topic}/groups/{group}/deliveries",
@@ -89,9 +89,9 @@ impl<'a> Route<'a> {
             Self::Lock { .. } => "/v1/locks/{name}",
             Self::Metrics => "/metrics",
             Self::OpenApi => "/openapi.json",
-            Self::Page => "/",
-            Self::PageScript => "/page.js",
-            Self::PageStyle => "/style.css",
+            Self::Console => "/",
+            Self::ConsoleScript => "/page.js",
+            Self::ConsoleStyle => "/style.css",
             Self::Publications { .. } => "/v1/publications/{subject}",
             Self::Readyz => "/readyz",
             Self::Record { .. } => "/v1/topics/{topic}/records/{offset}",
@@ -105,14 +105,15 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// Whether it is a probe, which is answered to everybody, however much there is to do.
+    /// Returns whether this is a health probe, which is served without a token and even under overload.
     pub(super) const fn is_probe(self) -> bool {
         matches!(self, Self::Livez | Self::Readyz)
     }
 
-    /// Whether there is something in it that only those may see who are let in. The page itself only asks for a token.
+    /// Returns whether the route requires a token. The console's files do not: the console prompts for one.
     pub(super) const fn needs_token(self) -> bool {
-        !matches!(self, Self::Page | Self::PageScript | Self::PageStyle) && !self.is_probe()
+        !matches!(self, Self::Console | Self::ConsoleScript | Self::ConsoleStyle)
+            && !self.is_probe()
     }
 }
 
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_lead_to_routes() {
+    fn paths_map_to_routes() {
         for (path, route) in [
             ("/v1/keys/", Route::Keys),
             ("/v1/keys/a/b%2Fc/", Route::Key { key: "a/b%2Fc/" }),

@@ -1,8 +1,6 @@
-//! Shell: Takes connections and requests, within limits.
+//! Shell: Serves HTTP connections and requests within resource limits.
 //!
-//! What a client can cost: a connection of [`CONNECTIONS_MAX`], a body of [`BODY_BYTES_MAX`] out of
-//! [`BODIES_BYTES_MAX`] for all, an answer out of [`ANSWERS_BYTES_MAX`], and the times below. Beyond the connections there are some spare ones, on
-//! which only probes are answered: a full gateway is not a dead node.
+//! A client can use one of [`CONNECTIONS_MAX`] connections, a request body of [`BODY_BYTES_MAX`] out of a shared [`BODIES_BYTES_MAX`], and a response out of a shared [`RESPONSES_BYTES_MAX`], each subject to the timeouts below. A few spare connections beyond the limit serve only health probes, so that a saturated gateway is not mistaken for a dead node.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -26,7 +24,7 @@ use super::access;
 use super::api;
 use super::mesh::{Mesh, Traffic};
 use super::problem::Problem;
-use super::request::{self, Pass};
+use super::request::{self, Credentials};
 use super::response::Body;
 use super::routes::Route;
 use super::tls::Certificate;
@@ -36,33 +34,33 @@ use crate::listen::tokens::Tokens;
 use crate::listen::write_timeout::WriteTimeout;
 use crate::node::trace::Span;
 
-/// Connections at once. On those beyond, only probes are answered.
+/// The maximum number of concurrent connections. Spare connections beyond it serve only probes.
 pub(super) const CONNECTIONS_MAX: usize = 2_048;
-/// Bytes of the address and the headers. What is far beyond is not even read.
+/// The maximum size of the URL and headers. A much larger request is not read in full.
 const HEADER_BYTES_MAX: usize = 32 << 10;
-/// Bytes of a body: the largest value as base64, and some room.
+/// The maximum size of a request body: the largest value in base64, plus a margin.
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// Bytes of all bodies at once.
+/// The memory budget for all request bodies.
 const BODIES_BYTES_MAX: usize = 64 << 20;
-/// Bytes of all answers that wait for their clients.
-const ANSWERS_BYTES_MAX: usize = 256 << 20;
-/// Time for the headers of a request; so long a connection may also be idle.
-const HEADERS_WITHIN: Duration = Duration::from_secs(30);
-/// Time for a body.
-const BODY_WITHIN: Duration = Duration::from_secs(60);
-/// Time for the greeting of TLS.
-const GREETING_WITHIN: Duration = Duration::from_secs(10);
-/// How long a client may take nothing of its answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The memory budget for all unsent responses.
+const RESPONSES_BYTES_MAX: usize = 256 << 20;
+/// The timeout for reading request headers, which is also the idle timeout.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for reading a request body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client may go without reading any of its response.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What all connections share.
+/// The state shared by all connections.
 pub(super) struct Server {
     mesh: Mesh,
     tokens: Option<Arc<Tokens>>,
     certificate: Option<Certificate>,
     traffic: Traffic,
     bodies: Arc<Semaphore>,
-    answers: Arc<Semaphore>,
+    responses: Arc<Semaphore>,
 }
 
 impl Server {
@@ -72,26 +70,26 @@ impl Server {
         certificate: Option<Certificate>,
     ) -> Self {
         let bodies = Arc::new(Semaphore::new(BODIES_BYTES_MAX));
-        let answers = Arc::new(Semaphore::new(ANSWERS_BYTES_MAX));
+        let responses = Arc::new(Semaphore::new(RESPONSES_BYTES_MAX));
         let tokens = tokens.map(Arc::new);
-        Self { mesh, tokens, certificate, traffic: Traffic::default(), bodies, answers }
+        Self { mesh, tokens, certificate, traffic: Traffic::default(), bodies, responses }
     }
 
-    /// Serves a connection until it ends.
-    pub(super) async fn take(
+    /// Serves a connection until it closes.
+    pub(super) async fn accept(
         self: Arc<Self>,
         stream: TcpStream,
         quota: Quota,
         stop: watch::Receiver<()>,
     ) {
-        let stream = WriteTimeout::new(stream, PATIENCE);
+        let stream = WriteTimeout::new(stream, WRITE_TIMEOUT);
         let Some(certificate) = &self.certificate else {
             return self.serve(stream, quota, stop).await;
         };
-        let greeting = timeout(GREETING_WITHIN, certificate.acceptor().accept(stream));
-        match greeting.await {
+        let handshake = timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(stream));
+        match handshake.await {
             Ok(Ok(stream)) => self.serve(stream, quota, stop).await,
-            Ok(Err(error)) => tracing::debug!(%error, "HTTP: no TLS with a client"),
+            Ok(Err(error)) => tracing::debug!(%error, "HTTP: TLS handshake failed"),
             Err(_late) => {}
         }
     }
@@ -102,17 +100,17 @@ impl Server {
         quota: Quota,
         mut stop: watch::Receiver<()>,
     ) {
-        let answer = service_fn(|request| {
+        let service = service_fn(|request| {
             let server = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(server.answer(request, quota).await) }
+            async move { Ok::<_, Infallible>(server.respond(request, quota).await) }
         });
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEADERS_WITHIN)
+                .header_read_timeout(HEADERS_TIMEOUT)
                 .max_buf_size(HEADER_BYTES_MAX)
                 .keep_alive(quota == Quota::Regular)
-                .serve_connection(TokioIo::new(stream), answer)
+                .serve_connection(TokioIo::new(stream), service)
         );
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
@@ -122,27 +120,27 @@ impl Server {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%error, "HTTP: a connection ended");
+            tracing::debug!(%error, "HTTP: connection failed");
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>, quota: Quota) -> Response<Body> {
+    async fn respond(&self, request: Request<Incoming>, quota: Quota) -> Response<Body> {
         let clock = self.mesh.node.clock();
-        let began = clock.now();
+        let started = clock.now();
         let path = request.uri().path().to_owned();
         let route = Route::of(&path);
         let method = name(request.method());
         let pattern = route.as_ref().map_or("other", |route| route.pattern());
-        let span = Span::http(method, pattern, || request::of_trace(request.headers()));
-        let answer = match route {
+        let span = Span::http(method, pattern, || request::trace_headers(request.headers()));
+        let response = match route {
             Ok(route) => span.run(self.reply(request, route, quota)).await,
             Err(problem) => Err(problem),
         };
-        let mut answer = answer.unwrap_or_else(|problem| problem.answer());
-        let took = clock.now().saturating_since(began);
-        self.traffic.count((method, pattern, answer.status().as_u16()), took);
-        let headers = answer.headers_mut();
-        // No other page may show this, take it for a script, or take it into itself.
+        let mut response = response.unwrap_or_else(|problem| problem.to_response());
+        let took = clock.now().saturating_since(started);
+        self.traffic.count((method, pattern, response.status().as_u16()), took);
+        let headers = response.headers_mut();
+        // Other sites may not frame the response, run it as a script, or embed it.
         for (name, value) in [
             ("x-content-type-options", "nosniff"),
             ("cross-origin-resource-policy", "same-origin"),
@@ -151,7 +149,7 @@ impl Server {
         ] {
             headers.insert(name, HeaderValue::from_static(value));
         }
-        answer
+        response
     }
 
     async fn reply(
@@ -163,49 +161,49 @@ impl Server {
         let (head, body) = request.into_parts();
         let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         if head.uri.to_string().len() + headers.sum::<usize>() > HEADER_BYTES_MAX {
-            let message = format!("address and headers are larger than {HEADER_BYTES_MAX} bytes");
+            let message = format!("the URL and headers are larger than {HEADER_BYTES_MAX} bytes");
             let large = Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message);
             return Err(large.status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
         }
-        let mut pass = Pass::default();
+        let mut credentials = Credentials::default();
         if !route.is_probe() {
             if quota == Quota::Spare {
                 return Err(Problem::busy(format!("{CONNECTIONS_MAX} connections are open")));
             }
             access::check_site(&head.method, &head.headers, self.tokens.is_none())?;
             if let Some(tokens) = self.tokens.as_ref().filter(|_| route.needs_token()) {
-                let shown = access::token(&head.headers);
-                pass = Pass::new(tokens, shown.unwrap_or_default());
-                if !pass.is_good() {
-                    return Err(access::no_token(shown.is_some()));
+                let token = access::token(&head.headers);
+                credentials = Credentials::new(tokens, token.unwrap_or_default());
+                if !credentials.is_valid() {
+                    return Err(access::unauthorized(token.is_some()));
                 }
             }
         }
         let (body, _held) = self.read(body).await?;
         let (method, uri, headers) = (head.method, head.uri, head.headers);
-        let request = request::Request { method, uri, headers, body, pass };
+        let request = request::Request { method, uri, headers, body, credentials };
         let is_read = request.is_read();
-        let answer = api::answer(&self.mesh, &self.traffic, route, &request).await;
-        let answer = answer.and_then(|answer| self.hold(answer));
-        answer.map_err(|problem| if is_read { problem.of_read() } else { problem })
+        let response = api::handle(&self.mesh, &self.traffic, route, &request).await;
+        let response = response.and_then(|response| self.hold(response));
+        response.map_err(|problem| if is_read { problem.of_read() } else { problem })
     }
 
-    /// Counts an answer until its client has taken it. If too much waits already, it is dropped.
-    fn hold(&self, mut answer: Response<Body>) -> Result<Response<Body>, Problem> {
-        let bytes = u32::try_from(answer.body().bytes()).unwrap_or(u32::MAX);
-        match Arc::clone(&self.answers).try_acquire_many_owned(bytes) {
+    /// Charges a response to the budget until it is sent, or drops it if the budget is exhausted.
+    fn hold(&self, mut response: Response<Body>) -> Result<Response<Body>, Problem> {
+        let bytes = u32::try_from(response.body().bytes()).unwrap_or(u32::MAX);
+        match Arc::clone(&self.responses).try_acquire_many_owned(bytes) {
             Ok(permit) => {
-                answer.body_mut().hold(permit);
-                Ok(answer)
+                response.body_mut().hold(permit);
+                Ok(response)
             }
             Err(_) => {
-                let message = "too many answers wait for their clients, and this one was dropped";
+                let message = "the response was dropped: too many responses are queued for clients";
                 Err(Problem::new(ErrorCode::Busy, Effect::Unknown, message))
             }
         }
     }
 
-    /// Reads a body, and what it holds of the memory for all of them.
+    /// Reads a request body. Returns it with its share of the memory budget.
     async fn read(
         &self,
         mut body: Incoming,
@@ -221,14 +219,14 @@ impl Server {
         let mut held: Option<OwnedSemaphorePermit> = None;
         let all = async {
             while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-                let frame = frame.map_err(|_| Problem::invalid("the body ended too soon"))?;
+                let frame = frame.map_err(|_| Problem::invalid("the body is truncated"))?;
                 let Ok(part) = frame.into_data() else { continue };
                 if whole.len() + part.len() > BODY_BYTES_MAX {
                     return Err(too_large());
                 }
                 let bytes = u32::try_from(part.len()).map_err(|_| too_large())?;
                 let more = Arc::clone(&self.bodies).try_acquire_many_owned(bytes);
-                let more = more.map_err(|_| Problem::busy("too many bodies are under way"))?;
+                let more = more.map_err(|_| Problem::busy("too many request bodies in flight"))?;
                 match &mut held {
                     Some(held) => held.merge(more),
                     None => held = Some(more),
@@ -237,10 +235,10 @@ impl Server {
             }
             Ok(())
         };
-        match timeout(BODY_WITHIN, all).await {
+        match timeout(BODY_TIMEOUT, all).await {
             Ok(read) => read?,
             Err(_late) => {
-                let message = format!("the body did not come within {BODY_WITHIN:?}");
+                let message = format!("the body did not arrive within {BODY_TIMEOUT:?}");
                 let late = Problem::new(ErrorCode::Expired, Effect::None, message);
                 return Err(late.status(StatusCode::REQUEST_TIMEOUT));
             }
@@ -249,7 +247,7 @@ impl Server {
     }
 }
 
-/// The name of a method, of those that are counted.
+/// Returns the metric label for a method.
 fn name(method: &Method) -> &'static str {
     match *method {
         Method::DELETE => "DELETE",

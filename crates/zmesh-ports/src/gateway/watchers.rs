@@ -1,9 +1,8 @@
-//! The watchers of a gateway: which keys each wants, and the changes that wait for it.
+//! The gateway's watchers: the keys that each one watches, and its pending changes.
 //!
-//! All share one [feed](super::feed) of changes, so that a write costs the replica the same for any number of them.
-//! A watcher that begins earlier than the feed, or falls behind it, asks the store for what it lacks.
+//! All watchers share one [feed](super::feed), so the cost of a write to the replica does not depend on their number. A watcher that starts before the feed's position, or falls behind it, queries the store to catch up.
 //!
-//! Pure. Invariant: a backlog has all changes of its keys after its `from`, up to the revision that was fed last.
+//! Pure. Invariant: a backlog holds every change to its keys after `from`, up to the last revision fed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,20 +13,20 @@ use bytes::Bytes;
 use super::entries::change;
 use crate::kv::{Event, KeyRange, Revision};
 
-/// Bytes of changes that may wait for one watcher.
+/// The maximum size of one watcher's backlog, in bytes.
 pub(super) const BACKLOG_BYTES_MAX: u32 = 64 << 10;
 
-/// What is watched.
+/// The keys that a watcher watches.
 #[derive(Clone, Debug)]
 pub(super) enum Keys {
     One(Bytes),
     Prefix(Bytes),
 }
 
-/// A change: its revision, and its JSON.
+/// The revision and the JSON of a change.
 pub(super) type Change = (u64, Arc<str>);
 
-/// What waits for a watcher.
+/// A watcher's pending changes.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     pub(super) from: u64,
@@ -39,20 +38,20 @@ pub(super) struct Backlog {
 struct Watcher {
     keys: Keys,
     backlog: Backlog,
-    has_news: bool,
+    has_update: bool,
     waker: Option<Waker>,
 }
 
-/// See the [module](self).
+/// All watchers of a gateway, indexed by key.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     all: HashMap<u64, Watcher>,
-    /// By the length of their key or prefix, and by that itself.
+    /// Watcher ids by the length of their key or prefix, then by its bytes.
     index: BTreeMap<usize, HashMap<Bytes, Vec<u64>>>,
     last_id: u64,
-    /// What the keys of all begin with, also those of former ones; none while nobody watches.
+    /// The common prefix of all watchers, including removed ones. `None` while there are no watchers.
     pub(super) prefix: Option<Bytes>,
-    /// The revision that was fed last; none before the feed has begun.
+    /// The last revision fed. `None` until the feed has started.
     pub(super) seen: Option<Revision>,
 }
 
@@ -78,7 +77,7 @@ impl Backlog {
 
 impl Watcher {
     fn wake(&mut self) {
-        self.has_news = true;
+        self.has_update = true;
         self.waker.take().into_iter().for_each(Waker::wake);
     }
 }
@@ -93,26 +92,26 @@ impl Watchers {
         let backlog = Backlog::after(self.seen.map_or(0, |seen| seen.number));
         self.all.insert(
             self.last_id,
-            Watcher { keys, backlog, has_news: self.seen.is_some(), waker: None },
+            Watcher { keys, backlog, has_update: self.seen.is_some(), waker: None },
         );
         self.last_id
     }
 
     pub(super) fn remove(&mut self, id: u64) {
         let Some(Watcher { keys, .. }) = self.all.remove(&id) else { return };
-        let as_long = self.index.entry(keys.prefix().len()).or_default();
-        let same = as_long.entry(keys.prefix().clone()).or_default();
+        let same_length = self.index.entry(keys.prefix().len()).or_default();
+        let same = same_length.entry(keys.prefix().clone()).or_default();
         same.retain(|other| *other != id);
         if same.is_empty() {
-            as_long.remove(keys.prefix());
+            same_length.remove(keys.prefix());
         }
-        self.index.retain(|_, as_long| !as_long.is_empty());
+        self.index.retain(|_, same_length| !same_length.is_empty());
         if self.all.is_empty() {
             (self.prefix, self.seen) = (None, None);
         }
     }
 
-    /// The feed begins after this revision, whatever was before.
+    /// Restarts the feed after `revision` and discards all backlogs.
     pub(super) fn begin(&mut self, revision: Revision) {
         self.seen = Some(revision);
         for watcher in self.all.values_mut() {
@@ -121,7 +120,7 @@ impl Watchers {
         }
     }
 
-    /// Takes all further changes of keys with the [`prefix`](Self::prefix), up to a revision.
+    /// Distributes `events`, which must be all new changes under [`prefix`](Self::prefix) up to `seen`.
     pub(super) fn feed(&mut self, events: &[Event], seen: Revision) {
         self.seen = Some(seen);
         for event in events {
@@ -144,18 +143,18 @@ impl Watchers {
         }
     }
 
-    /// Whether there is something to take; if not, `waker` hears when there is.
-    pub(super) fn has_news(&mut self, id: u64, waker: &Waker) -> bool {
+    /// Returns whether the watcher has an update, and registers `waker` for the next one.
+    pub(super) fn has_update(&mut self, id: u64, waker: &Waker) -> bool {
         self.all.get_mut(&id).is_some_and(|watcher| {
             watcher.waker = Some(waker.clone());
-            watcher.has_news
+            watcher.has_update
         })
     }
 
-    /// What waits for a watcher, and up to which revision that is all.
+    /// Takes a watcher's backlog, with the revision up to which it is complete.
     pub(super) fn take(&mut self, id: u64) -> Option<(Backlog, Revision)> {
         let (watcher, seen) = (self.all.get_mut(&id)?, self.seen?);
-        watcher.has_news = false;
+        watcher.has_update = false;
         Some((std::mem::replace(&mut watcher.backlog, Backlog::after(seen.number)), seen))
     }
 }
@@ -174,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn each_gets_its_keys_or_is_told_from_where_it_has_them() {
+    fn watcher_gets_its_changes_or_a_revision_to_catch_up_to() {
         let mut watchers = Watchers::default();
         let ids = [Keys::One("a/b".into()), Keys::Prefix("a/b".into()), Keys::Prefix("a/c".into())];
         let ids = ids.map(|keys| watchers.add(keys));
@@ -187,7 +186,7 @@ mod tests {
         let many: Vec<Event> = (6..5_000).map(|revision| cleared(revision, "a/c")).collect();
         watchers.feed(&many, 5_000.into());
         watchers.feed(&[cleared(5_001, "a/c")], 5_001.into());
-        assert_eq!(ids.map(|id| watchers.has_news(id, Waker::noop())), [false, false, true]);
+        assert_eq!(ids.map(|id| watchers.has_update(id, Waker::noop())), [false, false, true]);
         assert_eq!(take(&mut watchers, ids[2]), (5_000, vec![5_001]));
 
         ids.into_iter().for_each(|id| watchers.remove(id));

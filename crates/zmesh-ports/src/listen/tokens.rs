@@ -1,4 +1,4 @@
-//! Shell: The file with the tokens that are let in. It is read again when it may have changed.
+//! Shell: The file of accepted tokens, reloaded periodically to pick up changes.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -11,81 +11,81 @@ use zeroize::Zeroizing;
 
 use crate::time::{Clock, Time};
 
-/// How old the list in memory may be.
+/// How long the tokens are cached.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// More than any such file has.
+/// The maximum size of a token file, far above any realistic size.
 const FILE_BYTES_MAX: u64 = 64 << 10;
-/// What can be guessed is no secret.
+/// The minimum token length. Shorter tokens could be guessed.
 const TOKEN_BYTES_MIN: usize = 16;
-/// Permissions for everybody.
-const EVERYBODY: u32 = 0o007;
+/// The permission bits for other users.
+const MODE_OTHERS: u32 = 0o007;
 
-/// The tokens that are let in.
+/// The accepted tokens.
 #[derive(Debug)]
 pub(crate) struct Tokens {
     path: PathBuf,
     clock: Clock,
-    known: Mutex<Known>,
+    cached: Mutex<Cached>,
 }
 
-struct Known {
+struct Cached {
     read: Time,
     tokens: Vec<Zeroizing<Vec<u8>>>,
 }
 
-impl std::fmt::Debug for Known {
+impl std::fmt::Debug for Cached {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Known").field("tokens", &self.tokens.len()).finish_non_exhaustive()
+        f.debug_struct("Cached").field("tokens", &self.tokens.len()).finish_non_exhaustive()
     }
 }
 
 impl Tokens {
-    /// Reads the file.
+    /// Loads the token file.
     pub(crate) fn open(path: &Path, clock: Clock) -> Result<Self, io::Error> {
-        let known = Known { read: clock.now(), tokens: read(path)? };
-        Ok(Self { path: path.to_owned(), clock, known: Mutex::new(known) })
+        let cached = Cached { read: clock.now(), tokens: read(path)? };
+        Ok(Self { path: path.to_owned(), clock, cached: Mutex::new(cached) })
     }
 
-    /// Whether a token is among them. If the file cannot be read any more, none is.
+    /// Returns whether `token` is accepted. If the file has become unreadable, no token is.
     pub(crate) fn has(&self, token: &[u8]) -> bool {
-        let mut known = self.known.lock();
+        let mut cached = self.cached.lock();
         let now = self.clock.now();
-        if now.saturating_since(known.read) >= AGE_MAX {
+        if now.saturating_since(cached.read) >= AGE_MAX {
             let tokens = read(&self.path).unwrap_or_else(|error| {
-                tracing::warn!(path = %self.path.display(), %error, "nobody is let in");
+                tracing::warn!(path = %self.path.display(), %error, "cannot load the token file; rejecting all tokens");
                 Vec::new()
             });
-            *known = Known { read: now, tokens };
+            *cached = Cached { read: now, tokens };
         }
-        // All are looked at, or the time would tell which it was.
-        known.tokens.iter().fold(false, |found, known| found | is_same(known, token))
+        // Compare with every token, so that timing does not reveal which one matched.
+        cached.tokens.iter().fold(false, |found, valid| found | constant_time_eq(valid, token))
     }
 }
 
-/// Whether two tokens are the same, in a time that does not tell where they differ.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+/// Compares two tokens in a time that does not reveal where they differ.
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let differing = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
     one.len() == other.len() && std::hint::black_box(differing) == 0
 }
 
 fn read(path: &Path) -> Result<Vec<Zeroizing<Vec<u8>>>, io::Error> {
     let mut file = File::open(path)?;
-    if file.metadata()?.mode() & EVERYBODY != 0 {
-        return Err(io::Error::other("everybody may read or write it: chmod 600 it"));
+    if file.metadata()?.mode() & MODE_OTHERS != 0 {
+        return Err(io::Error::other("accessible to all users: chmod 600 it"));
     }
     let mut bytes = Zeroizing::new(Vec::new());
     if file.by_ref().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other("larger than any file of tokens"));
+        return Err(io::Error::other("too large for a token file"));
     }
     let text = Zeroizing::new(crate::text::decode_any(&bytes));
     let lines =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let tokens: Vec<_> = lines.map(|line| Zeroizing::new(line.as_bytes().to_vec())).collect();
     if tokens.is_empty() {
-        return Err(io::Error::other("has no token: one per line"));
+        return Err(io::Error::other("contains no tokens: expected one per line"));
     }
     match tokens.iter().any(|token| token.len() < TOKEN_BYTES_MIN) {
-        true => Err(io::Error::other(format!("a token has at least {TOKEN_BYTES_MIN} characters"))),
+        true => Err(io::Error::other(format!("tokens need at least {TOKEN_BYTES_MIN} characters"))),
         false => Ok(tokens),
     }
 }
@@ -97,9 +97,9 @@ mod tests {
 
     use super::*;
 
-    /// Whoever takes a token out of the file has locked its owner out, a second later at most.
+    /// Removing a token from the file revokes it within one second.
     #[tokio::test(start_paused = true)]
-    async fn changes_are_followed() {
+    async fn file_changes_are_picked_up() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens");
         let write = |text: &str, mode| {
@@ -122,7 +122,11 @@ mod tests {
     }
 
     #[test]
-    fn only_equal_tokens_are_the_same() {
-        assert!(is_same(b"abc", b"abc") && !is_same(b"abc", b"abd") && !is_same(b"abc", b"ab"));
+    fn only_equal_tokens_match() {
+        assert!(
+            constant_time_eq(b"abc", b"abc")
+                && !constant_time_eq(b"abc", b"abd")
+                && !constant_time_eq(b"abc", b"ab")
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! How many requests of each kind there were, and how long they took.
+//! Request counts and latencies, by kind of request.
 //!
-//! Pure. A kind has names that the code knows, never what a client sent, so their number is limited.
+//! Pure. Kinds are made of static names, never of client input, so their number is bounded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::time::histogram::{Durations, Histogram};
 
-/// Requests since the start.
+/// A latency histogram per kind of request, since startup.
 #[derive(Debug)]
 pub(crate) struct Traffic<K>(Mutex<BTreeMap<K, Histogram>>);
 
@@ -20,12 +20,12 @@ impl<K> Default for Traffic<K> {
 }
 
 impl<K: Copy + Ord> Traffic<K> {
-    /// Counts a request whose answer began after this time.
+    /// Records a request whose response started after `took`.
     pub(crate) fn count(&self, kind: K, took: Duration) {
         self.0.lock().entry(kind).or_default().record(took);
     }
 
-    /// What was counted so far.
+    /// Returns the totals so far.
     pub(crate) fn totals(&self) -> BTreeMap<K, Durations> {
         self.0.lock().iter().map(|(kind, times)| (*kind, times.totals())).collect()
     }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_is_counted_by_itself() {
+    fn each_kind_is_counted_separately() {
         let traffic = Traffic::default();
         for (kind, millis) in [("GET", 1), ("PUT", 5), ("GET", 60_000)] {
             traffic.count(kind, Duration::from_millis(millis));

@@ -1,6 +1,6 @@
-//! Shell: A connection that gives up a client which takes nothing.
+//! Shell: A write timeout that disconnects a client that has stopped reading.
 //!
-//! Whoever stops reading would else keep an answer in memory, and its connection, for ever.
+//! Such a client would otherwise hold its connection, and a response in memory, forever.
 
 use std::io;
 use std::pin::Pin;
@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// A stream whose writes fail when none of them gets on for some time.
+/// A stream whose writes fail after making no progress for some time.
 #[derive(Debug)]
 pub(crate) struct WriteTimeout<S> {
     stream: S,
     limit: Duration,
-    /// Runs while the other side takes nothing.
+    /// The timer that runs while writes are blocked.
     waiting: Option<Pin<Box<Sleep>>>,
 }
 
@@ -89,22 +89,22 @@ mod tests {
 
     use super::*;
 
-    /// A slow reader gets everything, one that stops costs its connection.
+    /// A slow reader receives everything; a stalled reader is disconnected.
     #[tokio::test(start_paused = true)]
-    async fn only_who_takes_nothing_is_given_up() {
-        let (near, mut far) = tokio::io::duplex(4);
-        let mut patient = WriteTimeout::new(near, Duration::from_secs(10));
+    async fn only_a_stalled_reader_times_out() {
+        let (local, mut remote) = tokio::io::duplex(4);
+        let mut writer = WriteTimeout::new(local, Duration::from_secs(10));
         let reader = tokio::spawn(async move {
             let mut bytes = [0; 4];
             for _ in 0..3 {
                 tokio::time::advance(Duration::from_secs(9)).await;
-                far.read_exact(&mut bytes).await.unwrap();
+                remote.read_exact(&mut bytes).await.unwrap();
             }
-            far
+            remote
         });
-        patient.write_all(&[7; 12]).await.unwrap();
+        writer.write_all(&[7; 12]).await.unwrap();
         let _held = reader.await.unwrap();
-        let error = patient.write_all(&[7; 12]).await.unwrap_err();
+        let error = writer.write_all(&[7; 12]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -1,8 +1,6 @@
-//! Shell: Streams of events, as `EventSource` in browsers reads them.
+//! Shell: Server-sent event streams, as read by a browser's `EventSource`.
 //!
-//! The id of an event is where a client goes on after it: browsers send the last one back by themselves. While
-//! nothing happens, an id alone is sent now and then, which no program sees: it shows that both ends are there, and
-//! moves the place on, so that it is not forgotten meanwhile.
+//! An event's id is the position at which a client resumes after it; browsers send the last id back automatically. An idle stream periodically sends a heartbeat: an id without data, which applications do not see. It shows that both ends are alive, and advances the resume position so that it does not fall out of the retained history.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -16,26 +14,26 @@ use tokio::time::timeout;
 
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
-use crate::gateway::request::{EVENTS, Pass, Request};
+use crate::gateway::request::{Credentials, EVENTS, Request};
 use crate::gateway::response::{self, Body};
 
-/// Time between two signs of life.
-const PULSE: Duration = Duration::from_secs(10);
-/// Time between two tries.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Milliseconds after which a browser connects again.
+/// The interval between heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// The delay between retries.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Sets the browser's reconnection delay, in milliseconds.
 const RETRY: &str = "retry: 1000\n\n";
 
-/// The end into which events are put. One event waits for the client; no more is read before it is taken.
+/// The sending half of an event stream. It buffers one event, so a slow client applies backpressure.
 #[derive(Debug)]
-pub(super) struct Out {
+pub(super) struct EventSender {
     to: mpsc::Sender<Bytes>,
-    pass: Pass,
+    credentials: Credentials,
     unsent: Arc<Semaphore>,
-    _place: OwnedSemaphorePermit,
+    _slot: OwnedSemaphorePermit,
 }
 
-/// Text that counts among the unsent events of all streams until it is dropped.
+/// Event text that counts against the shared budget for unsent events until it is dropped.
 struct Counted {
     text: String,
     _permit: OwnedSemaphorePermit,
@@ -47,91 +45,91 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// Which event a client says that it saw last.
+/// Returns the id of the last event that the client received.
 pub(super) fn last_event_id(request: &Request) -> Option<&str> {
     request.text("last-event-id").filter(|id| !id.is_empty())
 }
 
-/// An event. JSON has no line breaks, which would end it.
+/// Formats an event. The JSON must not contain line breaks, which would end the event.
 pub(super) fn event(id: Option<&str>, json: impl Display) -> String {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
     format!("{id}data: {json}\n\n")
 }
 
-/// An event that is about the stream.
+/// Formats a named event, which describes the stream itself.
 pub(super) fn named(name: &str, json: &Value) -> String {
     format!("event: {name}\n{}", event(None, json))
 }
 
-/// An id alone.
-pub(super) fn pulse(id: &str) -> String {
+/// Formats a heartbeat: an id without data.
+pub(super) fn heartbeat(id: &str) -> String {
     format!("id: {id}\n\n")
 }
 
-/// Takes one of `places`, and answers with a stream that `write` fills, on a task of its own that ends with the client.
-pub(super) fn answer<F>(
+/// Acquires one of `slots` and responds with an event stream. `write` fills it from a separate task, which ends when the client disconnects.
+pub(super) fn respond<F>(
     mesh: &Mesh,
-    places: &Arc<Semaphore>,
+    slots: &Arc<Semaphore>,
     request: &Request,
-    write: impl FnOnce(Out) -> F,
+    write: impl FnOnce(EventSender) -> F,
 ) -> Result<Response<Body>, Problem>
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let place = Arc::clone(places).try_acquire_owned();
-    let place = place.map_err(|_| Problem::busy("too many streams are open"))?;
+    let slot = Arc::clone(slots).try_acquire_owned();
+    let slot = slot.map_err(|_| Problem::busy("too many streams are open"))?;
     let (to, from) = mpsc::channel(1);
-    // There is room for one.
+    // The new channel has capacity for one message.
     let _fits = to.try_send(Bytes::from_static(RETRY.as_bytes()));
-    tokio::spawn(write(Out {
+    tokio::spawn(write(EventSender {
         to,
-        pass: request.pass.clone(),
+        credentials: request.credentials.clone(),
         unsent: Arc::clone(&mesh.unsent),
-        _place: place,
+        _slot: slot,
     }));
-    Ok(response::coming(EVENTS, from))
+    Ok(response::streaming(EVENTS, from))
 }
 
-impl Out {
-    /// Sends an event, and says whether the client is still there and still welcome.
+impl EventSender {
+    /// Sends an event. Returns whether the client is still connected and authorized.
     pub(super) async fn send(&self, id: Option<&str>, data: &Value) -> bool {
         self.put(event(id, data)).await
     }
 
-    /// Says where the client would go on, and whether it is there, as above.
-    pub(super) async fn pulse(&self, id: &str) -> bool {
-        self.put(pulse(id)).await
+    /// Sends the resume position. Returns whether the client is still connected and authorized.
+    pub(super) async fn heartbeat(&self, id: &str) -> bool {
+        self.put(heartbeat(id)).await
     }
 
-    /// Says why no more events come. The client asks again, and gets the same as an error.
+    /// Sends the error that ends the stream. On reconnecting, the client gets the same error as an HTTP status.
     pub(super) async fn fail(&self, problem: &Problem) {
         self.put(named("problem", &problem.to_json())).await;
     }
 
-    /// Waits for something, but only as long as the client hears nothing, and is there.
+    /// Waits for `next`. Returns `None` if a heartbeat is due or the client has disconnected.
     pub(super) async fn wait<T>(&self, next: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             () = self.to.closed() => None,
-            next = timeout(PULSE, next) => next.ok(),
+            next = timeout(HEARTBEAT_INTERVAL, next) => next.ok(),
         }
     }
 
-    /// Waits a moment before something is tried again.
-    pub(super) async fn rest(&self) {
-        let _gone = timeout(PAUSE, self.to.closed()).await;
+    /// Waits briefly before a retry.
+    pub(super) async fn back_off(&self) {
+        let _gone = timeout(RETRY_DELAY, self.to.closed()).await;
     }
 
-    /// Sends events, as above. If too much waits for all clients together, this one has to connect again.
+    /// Sends formatted events. Returns whether the stream can continue. If the shared budget for unsent events is exhausted, this client must reconnect.
     pub(super) async fn put(&self, text: String) -> bool {
         let bytes = u32::try_from(text.len()).unwrap_or(u32::MAX);
         let Ok(_permit) = Arc::clone(&self.unsent).try_acquire_many_owned(bytes) else {
             drop(text);
-            let busy = Problem::busy("too many events wait for their clients");
+            let busy = Problem::busy("too many events are queued for clients");
             let _gone = self.to.send(named("problem", &busy.to_json()).into()).await;
             return false;
         };
-        self.pass.is_good()
+        self.credentials.is_valid()
             && self.to.send(Bytes::from_owner(Counted { text, _permit })).await.is_ok()
     }
 }

@@ -1,4 +1,4 @@
-//! Consumer groups: workers that share the records of a topic.
+//! Handlers for consumer groups, whose consumers share the records of a topic.
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
@@ -6,20 +6,23 @@ use serde_json::json;
 use super::idempotency;
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
-use crate::gateway::request::{Request, text_of};
+use crate::gateway::request::{Request, decode_text};
 use crate::gateway::response::{self, Body};
 use crate::log::groups::{Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
 use crate::log::{NAME_BYTES_MAX, is_name};
 
-/// The most records of one answer.
+/// The maximum number of records per response.
 const FETCHED_MAX: u32 = 100;
 
-/// The group that a path names.
+/// Returns the consumer group that a path refers to.
 pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Problem> {
-    Ok(mesh.log.topic(text_of(topic)?).group(checked("the group", &text_of(group)?)?))
+    Ok(mesh
+        .log
+        .topic(decode_text(topic)?)
+        .group(checked("the consumer group", &decode_text(group)?)?))
 }
 
-/// Creates a group, deletes it, or says how it is.
+/// Creates or deletes a consumer group, or returns its status.
 pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
     match request.method {
         Method::GET | Method::HEAD => {
@@ -45,16 +48,16 @@ async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
     };
     let mut options = GroupOptions::default();
     if let Some(timeout) = parameters.duration("timeout")? {
-        // A worker over HTTP is silent while it works.
+        // An HTTP consumer sends no heartbeats while it processes a record.
         (options.ack_timeout, options.session_timeout) = (timeout, timeout);
     }
     options.tries_max = parameters.parsed("tries")?.unwrap_or(options.tries_max);
-    let invalid = |_| Problem::invalid("\"timeout\" is from 1s to a day, and \"tries\" at least 1");
+    let invalid = |_| Problem::invalid("\"timeout\" must be 1s to 24h, and \"tries\" at least 1");
     options.check().map_err(invalid)?;
     Ok(group.create(start, options).await?)
 }
 
-/// Gives records to a member.
+/// Delivers records to a consumer.
 pub(super) async fn fetch(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
     if request.method != Method::POST {
         return Err(Problem::method("POST"));
@@ -76,7 +79,7 @@ pub(super) async fn fetch(request: &Request, group: Group) -> Result<Response<Bo
     Ok(response::json(StatusCode::OK, &json!({ "records": records.collect::<Vec<_>>() })))
 }
 
-/// Takes what became of a record.
+/// Settles a delivery with the consumer's verdict.
 pub(super) async fn settle(
     request: &Request,
     group: Group,
@@ -95,13 +98,12 @@ pub(super) async fn settle(
             Verdict::Again { after: after.unwrap_or_default() }
         }
         _ => {
-            let message =
-                "\"verdict\" is ack, nack, extend or bury; nack may have \"after\", up to a day";
+            let message = "\"verdict\" must be ack, nack, extend or bury; only nack accepts \"after\" (max 24h)";
             return Err(Problem::invalid(message));
         }
     };
-    let unknown = || Problem::invalid("this is not the address of a delivery");
-    group.settle(Receipt::parse(&text_of(delivery)?).ok_or_else(unknown)?, verdict).await?;
+    let unknown = || Problem::invalid("invalid delivery URL");
+    group.settle(Receipt::parse(&decode_text(delivery)?).ok_or_else(unknown)?, verdict).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 

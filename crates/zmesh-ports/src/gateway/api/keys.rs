@@ -1,4 +1,4 @@
-//! Keys of the store: one, many, and transactions.
+//! Handlers for the key-value store: single keys, listings and transactions.
 
 use std::time::Duration;
 
@@ -14,26 +14,26 @@ use crate::error::{Effect, ErrorCode};
 use crate::gateway::entries::entry;
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
-use crate::gateway::request::{Form, Request, bytes_of};
+use crate::gateway::request::{Form, Request, decode_bytes};
 use crate::gateway::response::{self, BYTES, Body};
 use crate::gateway::watchers::Keys;
 use crate::kv::script;
 use crate::kv::{Error, KeyRange, Kv, Revision, Settled, StepResult, Txn, Written};
 use crate::protocol::json::Coding;
 
-/// Keys on a page, unless the client says how many.
-const PAGE: u32 = 1_000;
+/// The default number of keys per page.
+const PAGE_SIZE: u32 = 1_000;
 
-/// What is sent to set a key, as JSON.
+/// The JSON body of a request that sets a key.
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Given {
+struct SetBody {
     value: String,
     #[serde(default)]
     encoding: Coding,
 }
 
-/// Keys with a prefix: a page of them, or their changes.
+/// Lists or watches the keys with a prefix.
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
     if !request.is_read() {
         return Err(Problem::method("GET, HEAD"));
@@ -49,7 +49,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     if let Some(from) = parameters.bytes("from") {
         range = range.starting_at(&from, false);
     }
-    let limit = parameters.parsed("limit")?.unwrap_or(PAGE);
+    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
     if limit == 0 {
         return Err(Problem::invalid("\"limit\" must not be 0"));
     }
@@ -72,13 +72,13 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     Ok(response::json(StatusCode::OK, &page))
 }
 
-/// One key.
+/// Gets, watches, sets or deletes one key.
 pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
     key: &str,
 ) -> Result<Response<Body>, Problem> {
-    let key = bytes_of(key);
+    let key = decode_bytes(key);
     match request.method {
         Method::GET | Method::HEAD if request.form() == Form::Events => {
             let after = request.parameters(&["after"])?.parsed("after")?;
@@ -99,23 +99,23 @@ async fn get(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body
         None => get.await?,
     };
     let Some(found) = found else {
-        let message = "the key has no value";
+        let message = "key not found";
         return Err(Problem::new(ErrorCode::NotFound, Effect::None, message));
     };
-    let known = request.text(IF_NONE_MATCH).map(|tags| {
+    let is_current = request.text(IF_NONE_MATCH).map(|tags| {
         tags.split(',').any(|tag| {
             tag.trim() == "*" || revision(tag).is_some_and(|tag| tag.number == found.revision)
         })
     });
-    let answer = match request.form() {
-        _ if known == Some(true) => response::empty(StatusCode::NOT_MODIFIED),
-        Form::Bytes => response::whole(StatusCode::OK, BYTES, found.value.clone()),
+    let response = match request.form() {
+        _ if is_current == Some(true) => response::empty(StatusCode::NOT_MODIFIED),
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value.clone()),
         Form::Events | Form::Json => response::json(StatusCode::OK, &entry(&found, false)),
     };
-    Ok(tagged(answer, found.revision))
+    Ok(tagged(response, found.revision))
 }
 
-/// The conditions that headers make.
+/// The write condition from the `If-Match` or `If-None-Match` header.
 enum Condition {
     Absent,
     Exists,
@@ -130,15 +130,17 @@ impl Condition {
             (Some("*"), None) => Ok(Self::Exists),
             (None, Some("*")) => Ok(Self::Absent),
             (Some(tag), None) => revision(tag).map(Self::Revision).ok_or_else(|| {
-                Problem::invalid(format!("If-Match is * or one ETag such as \"17\", not {tag}"))
+                Problem::invalid(format!(
+                    "If-Match must be * or one ETag such as \"17\", not {tag}"
+                ))
             }),
             (None, Some(_)) => Err(Problem::invalid("If-None-Match can only be * for a write")),
-            (Some(_), Some(_)) => Err(Problem::invalid("If-Match or If-None-Match, not both")),
+            (Some(_), Some(_)) => Err(Problem::invalid("send only one of If-Match, If-None-Match")),
         }
     }
 }
 
-macro_rules! under {
+macro_rules! with_condition {
     ($condition:expr, $write:expr) => {
         match $condition {
             Condition::Absent => $write.if_absent(),
@@ -155,30 +157,30 @@ async fn put(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body
     let store = given.map_or_else(|| mesh.kv.clone(), |lease| mesh.kv.of_revision(lease));
     let condition = Condition::of(request)?;
     let value = if request.is_json() {
-        let Given { value, encoding } = request.json()?;
+        let SetBody { value, encoding } = request.json()?;
         encoding.decode(&value).map_err(Problem::invalid)?.into()
     } else {
         request.body.clone()
     };
     let named = idempotency::key(request)?;
     let kv = |step| named.map_or_else(|| store.clone(), |key| store.once(key.step(step)));
-    let set = under!(condition, kv(0).set(key, value));
+    let set = with_condition!(condition, kv(0).set(key, value));
     let ttl = match (ttl, given) {
         (None, None) => return written(set.await),
         (None, Some(lease)) => return written(set.lease(lease.number).await),
         (Some(ttl), None) => ttl,
-        (Some(_), Some(_)) => return Err(Problem::invalid("a key has a ttl or a lease, not both")),
+        (Some(_), Some(_)) => return Err(Problem::invalid("specify a ttl or a lease, not both")),
     };
     let lease = lease(&kv(1), ttl).await?;
     let result = set.lease(lease).await;
     if result.as_ref().is_err_and(|error| error.effect() == Effect::None) {
-        // It would end by itself, but there are only so many.
+        // The lease would expire anyway, but the number of leases is limited.
         let _later = mesh.kv.revoke(lease).await;
     }
     written(result)
 }
 
-/// A lease that lasts as long as a key is to. Without the key it means nothing, so nothing was done if it fails.
+/// Grants the lease that implements a key's TTL. A lease without its key has no effect, so a failure is reported as not applied.
 async fn lease(kv: &Kv, ttl: Duration) -> Result<u64, Problem> {
     match kv.grant(ttl).await {
         Ok(lease) => Ok(lease.id),
@@ -189,7 +191,7 @@ async fn lease(kv: &Kv, ttl: Duration) -> Result<u64, Problem> {
 async fn delete(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body>, Problem> {
     request.parameters(&[])?;
     let kv = idempotency::store(mesh, request)?;
-    written(under!(Condition::of(request)?, kv.clear(key)).await)
+    written(with_condition!(Condition::of(request)?, kv.clear(key)).await)
 }
 
 fn written(result: Result<Written, Error>) -> Result<Response<Body>, Problem> {
@@ -204,20 +206,20 @@ fn written(result: Result<Written, Error>) -> Result<Response<Body>, Problem> {
     }
 }
 
-/// Several operations in one.
+/// Runs a transaction.
 pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
     if request.method != Method::POST {
         return Err(Problem::method("POST"));
     }
     request.parameters(&[])?;
     let transaction = script::transaction(&request.body)
-        .map_err(|error| Problem::invalid(format!("the body is no transaction: {error}")))?;
-    let has_other = !transaction.otherwise.is_empty();
+        .map_err(|error| Problem::invalid(format!("invalid transaction: {error}")))?;
+    let has_else = !transaction.otherwise.is_empty();
     let kv = idempotency::store(mesh, request)?;
     let settled = Txn::from((&kv, transaction)).await?;
-    if let (Some(unmet), false) = (settled.unmet, has_other) {
+    if let (Some(unmet), false) = (settled.unmet, has_else) {
         let message = format!(
-            "condition {} does not hold: the key is at revision {} (0: it has no value)",
+            "condition {} does not hold: the key is at revision {} (0 means absent)",
             u32::from(unmet.condition) + 1,
             unmet.current
         );
@@ -252,13 +254,13 @@ fn quoted(bytes: &[u8]) -> String {
     percent_encode(bytes, NON_ALPHANUMERIC).to_string()
 }
 
-/// The revision in an ETag; quotes may be missing.
+/// Parses the revision in an ETag. The quotes are optional.
 fn revision(tag: &str) -> Option<Revision> {
     tag.trim().trim_start_matches("W/").trim_matches('"').parse().ok()
 }
 
-fn tagged(mut answer: Response<Body>, revision: u64) -> Response<Body> {
+fn tagged(mut response: Response<Body>, revision: u64) -> Response<Body> {
     let tag = HeaderValue::from_str(&format!("\"{revision}\"")).expect("digits in quotes");
-    answer.headers_mut().insert(ETAG, tag);
-    answer
+    response.headers_mut().insert(ETAG, tag);
+    response
 }

@@ -1,4 +1,4 @@
-//! Leases, and the locks that last as long as they do.
+//! Handlers for leases and lease-based locks.
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
@@ -7,7 +7,7 @@ use super::idempotency;
 use crate::error::{Effect, ErrorCode};
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
-use crate::gateway::request::{Request, text_of};
+use crate::gateway::request::{Request, decode_text};
 use crate::gateway::response::{self, Body};
 use crate::kv::{Error, Fence, Kv, Lease, Revision};
 
@@ -17,12 +17,12 @@ pub(super) async fn grant(mesh: &Mesh, request: &Request) -> Result<Response<Bod
         return Err(Problem::method("POST"));
     }
     let ttl = request.parameters(&["ttl"])?.duration("ttl")?;
-    let ttl = ttl.ok_or_else(|| Problem::invalid("say how long it lasts, as in ?ttl=30s"))?;
+    let ttl = ttl.ok_or_else(|| Problem::invalid("a TTL is required, such as ?ttl=30s"))?;
     let kv = idempotency::store(mesh, request)?.pinned().await?;
-    Ok(described(StatusCode::CREATED, &kv, kv.grant(ttl).await?))
+    Ok(lease_response(StatusCode::CREATED, &kv, kv.grant(ttl).await?))
 }
 
-/// Renews a lease, or ends it.
+/// Renews or revokes a lease.
 pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
@@ -32,64 +32,66 @@ pub(super) async fn one(
         return Err(Problem::method("POST, DELETE"));
     }
     request.parameters(&[])?;
-    let id: Revision = text_of(id)?.parse().map_err(|_| no_lease())?;
+    let id: Revision = decode_text(id)?.parse().map_err(|_| no_lease())?;
     let kv = idempotency::store(mesh, request)?.of_revision(id);
     Ok(match request.method == Method::POST {
-        true => described(StatusCode::OK, &kv, kv.keep_alive(id.number).await?),
-        false => done(kv.revoke(id.number).await?.revision),
+        true => lease_response(StatusCode::OK, &kv, kv.keep_alive(id.number).await?),
+        false => revision_response(kv.revoke(id.number).await?.revision),
     })
 }
 
-/// Takes a lock, gives it up, or says who has it. All may be repeated, so no `Idempotency-Key` is needed.
+/// Acquires or releases a lock, or returns its holder. All three are idempotent and need no `Idempotency-Key`.
 pub(super) async fn lock(
     mesh: &Mesh,
     request: &Request,
     name: &str,
 ) -> Result<Response<Body>, Problem> {
-    let name = text_of(name)?;
+    let name = decode_text(name)?;
     match request.method {
         Method::GET | Method::HEAD => {
             request.parameters(&[])?;
-            let free = || Problem::new(ErrorCode::NotFound, Effect::None, "nobody has the lock");
+            let free = || Problem::new(ErrorCode::NotFound, Effect::None, "the lock is not held");
             let holder = mesh.kv.elected(&name).await?.ok_or_else(free)?;
-            Ok(held(&Fence { key: holder.key, token: holder.created }))
+            Ok(holder_response(&Fence { key: holder.key, token: holder.created }))
         }
         Method::PUT => {
             let parameters = request.parameters(&["lease", "wait"])?;
             let lease: Revision = parameters.parsed("lease")?.ok_or_else(no_lease)?;
             let wait = parameters.wait("wait")?.unwrap_or_default();
             match mesh.kv.of_revision(lease).lock_by(&name, lease.number, wait).await {
-                Ok(Some(fence)) => Ok(held(&fence)),
-                Ok(None) => {
-                    Err(Problem::new(ErrorCode::CasFailed, Effect::None, "another has the lock")
-                        .next("ask again, with ?wait=30s to wait for it"))
-                }
-                Err(error) => Err(not_locked(error)),
+                Ok(Some(fence)) => Ok(holder_response(&fence)),
+                Ok(None) => Err(Problem::new(
+                    ErrorCode::CasFailed,
+                    Effect::None,
+                    "the lock is already held",
+                )
+                .next("retry with ?wait=30s to wait for the lock")),
+                Err(error) => Err(lock_error(error)),
             }
         }
         Method::DELETE => {
             let lease: Revision =
                 request.parameters(&["lease"])?.parsed("lease")?.ok_or_else(no_lease)?;
-            Ok(done(mesh.kv.of_revision(lease).unlock_by(&name, lease.number).await?))
+            Ok(revision_response(mesh.kv.of_revision(lease).unlock_by(&name, lease.number).await?))
         }
         _ => Err(Problem::method("GET, HEAD, PUT, DELETE")),
     }
 }
 
-/// If the store fell silent, the lease may have a place in the queue, and get the lock later.
-fn not_locked(error: Error) -> Problem {
+/// Converts a failed acquisition. If the store stopped responding, the lease may be queued and acquire the lock later.
+fn lock_error(error: Error) -> Problem {
     match error.is_retryable() {
         true => Problem::new(error.code(), Effect::Unknown, error.to_string())
-            .next("ask again with the same lease, or end the lease"),
+            .next("retry with the same lease, or revoke the lease"),
         false => error.into(),
     }
 }
 
 fn no_lease() -> Problem {
-    Problem::invalid("the id of a lease is needed").next("get one with POST /v1/leases?ttl=30s")
+    Problem::invalid("a lease id is required").next("get one with POST /v1/leases?ttl=30s")
 }
 
-fn described(status: StatusCode, kv: &Kv, lease: Lease) -> Response<Body> {
+fn lease_response(status: StatusCode, kv: &Kv, lease: Lease) -> Response<Body> {
     let id = Revision { cluster: kv.client().cluster(), number: lease.id }.to_string();
     let ttl = lease.ttl.as_millis();
     response::json(
@@ -98,12 +100,12 @@ fn described(status: StatusCode, kv: &Kv, lease: Lease) -> Response<Body> {
     )
 }
 
-/// A holder, as the condition under which transactions are its own.
-fn held(fence: &Fence) -> Response<Body> {
+/// Describes a lock holder in the form of the transaction condition that fences its writes.
+fn holder_response(fence: &Fence) -> Response<Body> {
     let key = String::from_utf8_lossy(&fence.key);
     response::json(StatusCode::OK, &json!({ "key": key, "created": fence.token }))
 }
 
-fn done(revision: u64) -> Response<Body> {
+fn revision_response(revision: u64) -> Response<Body> {
     response::json(StatusCode::OK, &json!({ "revision": revision }))
 }

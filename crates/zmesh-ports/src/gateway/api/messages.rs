@@ -1,4 +1,4 @@
-//! Requests and ticks to nodes.
+//! Handlers that send requests and ticks to nodes.
 
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
@@ -7,22 +7,22 @@ use serde_json::{Value, json};
 use super::idempotency;
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
-use crate::gateway::request::{Form, Parameters, Request, text_of};
+use crate::gateway::request::{Form, Parameters, Request, decode_text};
 use crate::gateway::response::{self, BYTES, Body};
 use crate::node::route::{Choice, Filter};
 use crate::protocol::json::to_json;
 
-/// The header that names the node which replied.
+/// The header that names the replying node.
 const NODE: HeaderName = HeaderName::from_static("zmesh-node");
 
-/// Whom a message is for.
-enum To {
+/// The recipient of a message.
+enum Recipient {
     All(Filter),
     Any(Filter),
     Node(String),
 }
 
-impl To {
+impl Recipient {
     fn of(parameters: &Parameters) -> Result<Self, Problem> {
         let filter = |name: &str| {
             let filter = parameters.get(name)?.map(str::parse::<Filter>).transpose();
@@ -34,14 +34,14 @@ impl To {
         match (given.next(), given.next()) {
             (Some(to), None) => Ok(to),
             _ => Err(Problem::invalid(
-                "say for whom it is: to=NAME, or any=FILTER such as role=math",
+                "specify one recipient: to=NAME, or any=FILTER such as role=math",
             )
-            .next("add ?any= for any node; see /v1/status for who is there")),
+            .next("add ?any= for any node; /v1/status lists the nodes")),
         }
     }
 }
 
-/// Sends a request, and answers with the reply.
+/// Sends a request and responds with its reply.
 pub(super) async fn request(
     mesh: &Mesh,
     request: &Request,
@@ -52,18 +52,18 @@ pub(super) async fn request(
     }
     idempotency::refuse(request)?;
     let parameters = request.parameters(&["to", "any", "timeout"])?;
-    let (to, subject) = (To::of(&parameters)?, text_of(subject)?);
+    let (to, subject) = (Recipient::of(&parameters)?, decode_text(subject)?);
     let timeout = parameters.wait("timeout")?;
     let bytes = request.is_bytes().then(|| request.body.clone());
     let value = if bytes.is_some() { Value::Null } else { payload(request)? };
-    let node = mesh.node.with_headers(request.passed_headers()?);
+    let node = mesh.node.with_headers(request.forwarded_headers()?);
     let call = match (to, bytes) {
-        (To::Node(to), Some(bytes)) => node.request_raw(to, &subject, bytes).undecoded(),
-        (To::Node(to), None) => node.request::<_, Value>(to, &subject, &value).undecoded(),
-        (To::Any(filter) | To::All(filter), Some(bytes)) => {
+        (Recipient::Node(to), Some(bytes)) => node.request_raw(to, &subject, bytes).undecoded(),
+        (Recipient::Node(to), None) => node.request::<_, Value>(to, &subject, &value).undecoded(),
+        (Recipient::Any(filter) | Recipient::All(filter), Some(bytes)) => {
             node.any(filter).request_raw(&subject, bytes).undecoded()
         }
-        (To::Any(filter) | To::All(filter), None) => {
+        (Recipient::Any(filter) | Recipient::All(filter), None) => {
             node.request_any::<_, Value>(&filter, &subject, &value).undecoded()
         }
     };
@@ -71,19 +71,19 @@ pub(super) async fn request(
         Some(timeout) => call.timeout(timeout).await?,
         None => call.await?,
     };
-    let mut answer = match request.form() {
-        Form::Bytes => response::whole(StatusCode::OK, BYTES, reply.payload),
+    let mut response = match request.form() {
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, reply.payload),
         Form::Events | Form::Json => {
             response::json(StatusCode::OK, &to_json(reply.format, &reply.payload))
         }
     };
     if let Ok(node) = HeaderValue::from_str(reply.peer.as_str()) {
-        answer.headers_mut().insert(NODE, node);
+        response.headers_mut().insert(NODE, node);
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Sends a tick, and says to how many nodes.
+/// Sends a tick and responds with the number of recipients.
 pub(super) fn tick(
     mesh: &Mesh,
     request: &Request,
@@ -93,26 +93,25 @@ pub(super) fn tick(
         return Err(Problem::method("POST"));
     }
     idempotency::refuse(request)?;
-    let to = To::of(&request.parameters(&["to", "any", "all"])?)?;
-    let (subject, payload) = (text_of(subject)?, payload(request)?);
-    let node = mesh.node.with_headers(request.passed_headers()?);
+    let to = Recipient::of(&request.parameters(&["to", "any", "all"])?)?;
+    let (subject, payload) = (decode_text(subject)?, payload(request)?);
+    let node = mesh.node.with_headers(request.forwarded_headers()?);
     let sent = match to {
-        To::All(filter) => node.tick_all(&filter, &subject, &payload)?,
-        To::Any(filter) => {
+        Recipient::All(filter) => node.tick_all(&filter, &subject, &payload)?,
+        Recipient::Any(filter) => {
             node.tick_any(&filter, &Choice::default(), &subject, &payload).map(|_| 1)?
         }
-        To::Node(to) => node.tick(to, &subject, &payload).map(|()| 1)?,
+        Recipient::Node(to) => node.tick(to, &subject, &payload).map(|()| 1)?,
     };
     Ok(response::json(StatusCode::ACCEPTED, &json!({ "sent": sent })))
 }
 
-/// The JSON that is sent; none is `null`.
+/// Parses the body as JSON. An empty body is `null`.
 pub(super) fn payload(request: &Request) -> Result<Value, Problem> {
     if request.body.is_empty() {
         return Ok(Value::Null);
     }
     request.json().map_err(|problem| {
-        problem
-            .next("send JSON, or bytes as they are with `Content-Type: application/octet-stream`")
+        problem.next("send JSON, or raw bytes with `Content-Type: application/octet-stream`")
     })
 }

@@ -1,41 +1,41 @@
-//! Publish and subscribe.
+//! Handlers for publish/subscribe.
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 
-use super::events::{self, Out, event, last_event_id, named};
+use super::events::{self, EventSender, event, last_event_id, named};
 use super::idempotency;
 use super::messages::payload;
-use super::topics::beginning;
+use super::topics::start_position;
 use crate::error::Effect;
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
-use crate::gateway::request::{Request, text_of};
+use crate::gateway::request::{Request, decode_text};
 use crate::gateway::response::{self, Body};
 use crate::log::Topic;
 use crate::publish::{History, Loss, Subscribe, SubscribeError, Subscription};
 
-/// Messages, and their bytes, that may wait for one client; then the oldest are dropped.
-const WAITING_MAX: (usize, usize) = (1_000, 256 << 10);
-/// The id of events that nobody keeps. Whoever comes back with it may have missed some.
+/// The queue limit per client, in messages and in bytes. Beyond it, the oldest messages are dropped.
+const QUEUED_MAX: (usize, usize) = (1_000, 256 << 10);
+/// The id of events that are not stored. A client that reconnects with it may have missed messages.
 const LIVE: &str = "live";
 
-/// Publishes a message, or subscribes to those whose subject matches.
+/// Publishes to a subject, or subscribes to a subject pattern.
 pub(super) async fn subject(
     mesh: &Mesh,
     request: &Request,
     subject: &str,
 ) -> Result<Response<Body>, Problem> {
     match request.method {
-        Method::GET | Method::HEAD => subscribe(mesh, request, &text_of(subject)?).await,
-        Method::POST => publish(mesh, request, &text_of(subject)?).await,
+        Method::GET | Method::HEAD => subscribe(mesh, request, &decode_text(subject)?).await,
+        Method::POST => publish(mesh, request, &decode_text(subject)?).await,
         _ => Err(Problem::method("GET, HEAD, POST")),
     }
 }
 
 async fn publish(mesh: &Mesh, request: &Request, subject: &str) -> Result<Response<Body>, Problem> {
     idempotency::refuse(request)?;
-    let node = mesh.node.with_headers(request.passed_headers()?);
+    let node = mesh.node.with_headers(request.forwarded_headers()?);
     let mut message = match request.is_bytes() {
         true => node.publish_raw(subject, request.body.clone()),
         false => node.publish(subject, &payload(request)?),
@@ -52,17 +52,17 @@ async fn subscribe(
     pattern: &str,
 ) -> Result<Response<Body>, Problem> {
     let parameters = request.parameters(&["group", "topic", "from"])?;
-    // All clients of this gateway publish as this node, and are to hear each other.
+    // All clients of this gateway publish as this node, and must receive each other's messages.
     let subscribe = mesh.node.subscribe(pattern).echo();
     let resumed = last_event_id(request);
     match (parameters.get("group")?, parameters.get("topic")?, parameters.get("from")?) {
         (group, None, None) => {
-            let subscribe = subscribe.queue(WAITING_MAX.0, WAITING_MAX.1);
+            let subscribe = subscribe.queue(QUEUED_MAX.0, QUEUED_MAX.1);
             let messages =
                 group.into_iter().fold(subscribe, Subscribe::group).await.map_err(refused)?;
-            let was_cut = resumed.is_some();
-            events::answer(mesh, &mesh.streams, request, async move |out| {
-                if !was_cut || out.put(named("missed", &json!({ "count": null }))).await {
+            let is_reconnect = resumed.is_some();
+            events::respond(mesh, &mesh.streams, request, async move |out| {
+                if !is_reconnect || out.put(named("missed", &json!({ "count": null }))).await {
                     follow(messages, None, LIVE.to_owned(), out).await;
                 }
             })
@@ -71,20 +71,27 @@ async fn subscribe(
             let topic = mesh.log.topic(topic);
             let (history, id) = match resumed.or(from).unwrap_or("end") {
                 "latest" => (History::Latest, "latest".to_owned()),
-                from => match beginning(&topic, from).await? {
+                from => match start_position(&topic, from).await? {
                     Some(begin) => (History::Offset(begin.offset()), begin.to_string()),
                     None => (History::First, "0".to_owned()),
                 },
             };
             let messages = subscribe.history(&topic, history).await.map_err(refused)?;
-            events::answer(mesh, &mesh.tails, request, |out| follow(messages, Some(topic), id, out))
+            events::respond(mesh, &mesh.tails, request, |out| {
+                follow(messages, Some(topic), id, out)
+            })
         }
-        _ => Err(Problem::invalid("\"from\" needs a \"topic\", and \"group\" goes with neither")),
+        _ => Err(Problem::invalid("\"from\" requires \"topic\", and \"group\" excludes both")),
     }
 }
 
-async fn follow(mut messages: Subscription, topic: Option<Topic>, mut id: String, out: Out) {
-    while out.pulse(&id).await {
+async fn follow(
+    mut messages: Subscription,
+    topic: Option<Topic>,
+    mut id: String,
+    out: EventSender,
+) {
+    while out.heartbeat(&id).await {
         while let Some(next) = out.wait(messages.next()).await {
             let text = match next {
                 Ok(Some(message)) => {
@@ -100,9 +107,9 @@ async fn follow(mut messages: Subscription, topic: Option<Topic>, mut id: String
                 Err(Loss::Missed { count, .. } | Loss::Removed { count }) => {
                     named("missed", &json!({ "count": count }))
                 }
-                // Whoever waits does not give up.
+                // A stream outlasts transient errors.
                 Err(Loss::Log(error)) if error.is_retryable() => {
-                    out.rest().await;
+                    out.back_off().await;
                     break;
                 }
                 Err(loss) => {

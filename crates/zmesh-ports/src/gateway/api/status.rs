@@ -1,4 +1,4 @@
-//! Shell: The status of this node, or of all that tell theirs.
+//! Shell: Handler for the status of this node, or of all nodes that report one.
 
 use std::time::Duration;
 
@@ -13,28 +13,28 @@ use crate::gateway::response::{self, Body};
 use crate::node::RequestError;
 use crate::status::{AskError, overview};
 
-/// Time for the others to answer.
-const WITHIN: Duration = Duration::from_secs(1);
-/// The most that are asked.
-const ASKED_MAX: usize = 64;
+/// The timeout for a peer's response.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of peers to query.
+const PEERS_MAX: usize = 64;
 
-/// The status of this node; with `all`, also that of its peers that have an address.
+/// Returns this node's status and, with `all`, that of every peer that has an address.
 pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
     let own = mesh.overview().await;
     if !request.parameters(&["all"])?.flag("all")? {
         return Ok(response::json(StatusCode::OK, &own));
     }
-    let mut asked = JoinSet::new();
+    let mut queries = JoinSet::new();
     let peers = own.status.peers.iter().filter(|peer| peer.address.is_some());
-    for peer in peers.take(ASKED_MAX).map(|peer| peer.node.clone()) {
+    for peer in peers.take(PEERS_MAX).map(|peer| peer.node.clone()) {
         let node = mesh.node.clone();
-        asked.spawn(async move { (overview(&node, &peer, WITHIN).await, peer) });
+        queries.spawn(async move { (overview(&node, &peer, PEER_TIMEOUT).await, peer) });
     }
     let (mut nodes, mut silent) = (vec![own], Vec::new());
-    for (status, peer) in asked.join_all().await {
+    for (status, peer) in queries.join_all().await {
         match status {
             Ok(status) => nodes.push(status),
-            // Programs with a node of their own need not tell theirs.
+            // An embedded node need not serve its status.
             Err(AskError::Request(RequestError::Handler { .. })) => {}
             Err(_) => silent.push(peer),
         }

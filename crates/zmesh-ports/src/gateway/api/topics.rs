@@ -1,15 +1,15 @@
-//! Topics of the log: which there are, their records, and what is appended.
+//! Handlers for topics: listing them, and reading, tailing and appending records.
 
 use bytes::Bytes;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::events::{self, Out, last_event_id};
+use super::events::{self, EventSender, last_event_id};
 use super::idempotency;
 use crate::error::{Effect, ErrorCode};
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
-use crate::gateway::request::{Form, Request, text_of};
+use crate::gateway::request::{Form, Request, decode_text};
 use crate::gateway::response::{self, BYTES, Body};
 use crate::log::{
     Bookmark, Error, PAGE_ROWS_MAX, ReadLimits, Record, Start, Tail, Topic, TopicView, WithHeaders,
@@ -17,15 +17,15 @@ use crate::log::{
 use crate::protocol::headers::Headers;
 use crate::protocol::json::Coding;
 
-/// Records on a page, unless the client says how many.
-const PAGE: u32 = 1_000;
-/// Bytes that a stream has read ahead, twice.
-const AHEAD_BYTES: u32 = 256 << 10;
+/// The default number of records per page.
+const PAGE_SIZE: u32 = 1_000;
+/// The read-ahead size of a stream, in bytes. A stream buffers up to twice this amount.
+const READ_AHEAD_BYTES: u32 = 256 << 10;
 
-/// A record as it is sent in JSON.
+/// A record in a JSON request body.
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Given {
+struct RecordBody {
     key: Option<String>,
     #[serde(default)]
     key_encoding: Coding,
@@ -36,22 +36,22 @@ struct Given {
     headers: Headers,
 }
 
-/// One record, or several that are appended together.
+/// One record, or a batch that is appended atomically.
 #[derive(serde::Deserialize)]
 #[serde(untagged)]
 enum Batch {
-    Many(Vec<Given>),
-    One(Given),
+    Many(Vec<RecordBody>),
+    One(RecordBody),
 }
 
-/// Where to begin to read.
+/// The position to start reading from.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum ReadFrom {
     Bookmark(Bookmark),
     Start(Start),
 }
 
-/// The topics.
+/// Lists topics.
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
     if !request.is_read() {
         return Err(Problem::method("GET, HEAD"));
@@ -61,7 +61,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     let after = parameters.get("after")?.unwrap_or_default();
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
     let topics = mesh.log.topics(prefix, after, limit).await?;
-    // Names of topics have no characters with a meaning in addresses.
+    // Topic names contain no characters that are special in URLs.
     let next = topics.last().filter(|_| topics.len() == usize::from(limit));
     let next =
         next.map(|(last, _)| format!("/v1/topics?prefix={prefix}&after={last}&limit={limit}"));
@@ -69,7 +69,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     Ok(response::json(StatusCode::OK, &json!({ "topics": topics, "next": next })))
 }
 
-/// What is known about one topic.
+/// Describes one topic.
 pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
@@ -79,7 +79,7 @@ pub(super) async fn one(
         return Err(Problem::method("GET, HEAD"));
     }
     request.parameters(&[])?;
-    let topic = mesh.log.topic(text_of(name)?);
+    let topic = mesh.log.topic(decode_text(name)?);
     let mut found = view(topic.name(), &topic.view().await?);
     let cursors = topic.cursors("", PAGE_ROWS_MAX).await?;
     let cursors =
@@ -96,13 +96,13 @@ pub(super) async fn one(
     Ok(response::json(StatusCode::OK, &found))
 }
 
-/// The records of a topic: read, followed or appended.
+/// Reads, tails or appends to a topic.
 pub(super) async fn records(
     mesh: &Mesh,
     request: &Request,
     name: &str,
 ) -> Result<Response<Body>, Problem> {
-    let topic = mesh.log.topic(text_of(name)?);
+    let topic = mesh.log.topic(decode_text(name)?);
     match request.method {
         Method::GET | Method::HEAD if request.form() == Form::Events => {
             tail(mesh, request, topic).await
@@ -113,7 +113,7 @@ pub(super) async fn records(
     }
 }
 
-/// One record.
+/// Reads one record.
 pub(super) async fn record(
     mesh: &Mesh,
     request: &Request,
@@ -126,17 +126,17 @@ pub(super) async fn record(
     request.parameters(&[])?;
     let offset: u64 = offset
         .parse()
-        .map_err(|_| Problem::invalid(format!("an offset is a number, not {offset:?}")))?;
-    let topic = mesh.log.topic(text_of(name)?);
+        .map_err(|_| Problem::invalid(format!("the offset must be a number, not {offset:?}")))?;
+    let topic = mesh.log.topic(decode_text(name)?);
     let limits = ReadLimits { records: 1, ..ReadLimits::default() };
     let (page, headers) = topic.read_with_headers(offset, limits).await?;
     let found = page.records.first().zip(headers.first());
     let Some((found, headers)) = found.filter(|(found, _)| found.offset == offset) else {
-        let message = format!("there is no record at {offset}; the topic ends before {}", page.end);
+        let message = format!("no record at offset {offset}; the end offset is {}", page.end);
         return Err(Problem::new(ErrorCode::NotFound, Effect::None, message));
     };
     Ok(match request.form() {
-        Form::Bytes => response::whole(StatusCode::OK, BYTES, found.value().clone()),
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value().clone()),
         Form::Events | Form::Json => response::json(StatusCode::OK, &found.to_json_with(headers)),
     })
 }
@@ -144,15 +144,15 @@ pub(super) async fn record(
 async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
     let parameters = request.parameters(&["key", "at"])?;
     let key = parameters.bytes("key");
-    // A trace is no reason to refuse a record.
+    // Trace headers must not cause a record to be rejected.
     let headers = match topic.takes_headers().await? {
-        true => request.passed_headers()?,
-        false => request.own_headers()?,
+        true => request.forwarded_headers()?,
+        false => request.message_headers()?,
     };
     let record = |given| record_of(given, &headers);
     let records = if request.is_json() {
         if key.is_some() {
-            return Err(Problem::invalid("the key of a record in JSON stands in the record"));
+            return Err(Problem::invalid("with a JSON body, put the key in the record"));
         }
         match request.json()? {
             Batch::Many(records) => records.into_iter().map(record).collect::<Result<_, _>>()?,
@@ -171,8 +171,8 @@ async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Prob
     Ok(response::json(StatusCode::CREATED, &appended))
 }
 
-/// A record with its headers, and those of the whole request that it does not have itself.
-fn record_of(given: Given, headers: &Headers) -> Result<WithHeaders, Problem> {
+/// Builds a record. Its own headers override the request-wide `headers`.
+fn record_of(given: RecordBody, headers: &Headers) -> Result<WithHeaders, Problem> {
     let bytes = |coding: Coding, text: String| {
         coding.decode(&text).map(Bytes::from).map_err(Problem::invalid)
     };
@@ -185,14 +185,14 @@ fn record_of(given: Given, headers: &Headers) -> Result<WithHeaders, Problem> {
 
 async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
     let parameters = request.parameters(&["from", "limit"])?;
-    let limit = parameters.parsed("limit")?.unwrap_or(PAGE);
+    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
     if limit == 0 {
         return Err(Problem::invalid("\"limit\" must not be 0"));
     }
     let limits = ReadLimits { records: limit, ..ReadLimits::default() };
-    let (mut page, headers) = match place(parameters.get("from")?.unwrap_or("first"))? {
-        Place::Bookmark(bookmark) => topic.read_at_with_headers(&bookmark, limits).await?,
-        Place::Start(start) => {
+    let (mut page, headers) = match parse_position(parameters.get("from")?.unwrap_or("first"))? {
+        ReadFrom::Bookmark(bookmark) => topic.read_at_with_headers(&bookmark, limits).await?,
+        ReadFrom::Start(start) => {
             let from = match start {
                 Start::Offset(offset) => offset,
                 Start::End => topic.view().await?.next,
@@ -201,7 +201,7 @@ async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Proble
             topic.read_with_headers(from, limits).await?
         }
     };
-    // Records that were appended together come together.
+    // A read returns whole batches, so it can exceed the limit.
     page.records.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
     let next = page.records.last().map(|last| last.offset + 1);
     let next = next.and_then(|next| topic.bookmark(next));
@@ -216,24 +216,24 @@ async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Proble
 async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<Body>, Problem> {
     let parameters = request.parameters(&["from"])?;
     let from = last_event_id(request).or(parameters.get("from")?).unwrap_or("end");
-    let (tail, id) = match beginning(&topic, from).await? {
+    let (tail, id) = match start_position(&topic, from).await? {
         Some(begin) => (topic.tail_at(&begin), begin.to_string()),
         None => (topic.tail(Start::First), "0".to_owned()),
     };
-    let tail = tail.with_limits(ReadLimits { bytes: AHEAD_BYTES, ..ReadLimits::default() });
-    events::answer(mesh, &mesh.tails, request, |out| follow(tail, id, out))
+    let tail = tail.with_limits(ReadLimits { bytes: READ_AHEAD_BYTES, ..ReadLimits::default() });
+    events::respond(mesh, &mesh.tails, request, |out| follow(tail, id, out))
 }
 
-/// Where a stream begins; none if there is no such topic yet.
-pub(super) async fn beginning(topic: &Topic, from: &str) -> Result<Option<Bookmark>, Problem> {
-    // What is wrong with the place is said at once, with a status.
+/// Resolves a stream's start position. Returns `None` if the topic does not exist yet.
+pub(super) async fn start_position(topic: &Topic, from: &str) -> Result<Option<Bookmark>, Problem> {
+    // Read once, so that an invalid position fails immediately with an HTTP status.
     let limits = ReadLimits { records: 1, bytes: 1 };
-    Ok(match place(from)? {
-        Place::Bookmark(bookmark) => {
+    Ok(match parse_position(from)? {
+        ReadFrom::Bookmark(bookmark) => {
             topic.read_at(&bookmark, limits).await?;
             Some(bookmark)
         }
-        Place::Start(start) => match topic.view().await {
+        ReadFrom::Start(start) => match topic.view().await {
             Ok(view) => {
                 let from = match start {
                     Start::End => view.next,
@@ -243,17 +243,17 @@ pub(super) async fn beginning(topic: &Topic, from: &str) -> Result<Option<Bookma
                 topic.read(from, limits).await?;
                 topic.bookmark(from)
             }
-            // It may come later, and then all of it is new.
+            // The topic may be created later, and then all its records are new.
             Err(error) if error.code() == ErrorCode::TopicUnknown => None,
             Err(error) => return Err(error.into()),
         },
     })
 }
 
-async fn follow(mut tail: Tail, mut id: String, out: Out) {
-    // A client that is cut off before the first record goes on from here.
-    while out.pulse(&id).await {
-        // Records that are there follow each other without signs of life in between.
+async fn follow(mut tail: Tail, mut id: String, out: EventSender) {
+    // A client that disconnects before the first record resumes from this id.
+    while out.heartbeat(&id).await {
+        // Available records are sent without heartbeats in between.
         while let Some(next) = out.wait(tail.next()).await {
             match next {
                 Ok(record) => {
@@ -264,24 +264,24 @@ async fn follow(mut tail: Tail, mut id: String, out: Out) {
                         return;
                     }
                 }
-                // Whoever waits does not give up.
-                Err(Error::Client(error)) if error.is_retryable() => out.rest().await,
+                // A stream outlasts transient errors.
+                Err(Error::Client(error)) if error.is_retryable() => out.back_off().await,
                 Err(error) => return out.fail(&Problem::from(error).of_read()).await,
             }
         }
     }
 }
 
-fn place(text: &str) -> Result<Place, Problem> {
+fn parse_position(text: &str) -> Result<ReadFrom, Problem> {
     match text.trim() {
-        "first" => return Ok(Place::Start(Start::First)),
-        "end" => return Ok(Place::Start(Start::End)),
+        "first" => return Ok(ReadFrom::Start(Start::First)),
+        "end" => return Ok(ReadFrom::Start(Start::End)),
         _ => {}
     }
-    let offset = text.trim().parse().map(|offset| Place::Start(Start::Offset(offset)));
-    offset.or_else(|_| text.trim().parse().map(Place::Bookmark)).map_err(|_| {
+    let offset = text.trim().parse().map(|offset| ReadFrom::Start(Start::Offset(offset)));
+    offset.or_else(|_| text.trim().parse().map(ReadFrom::Bookmark)).map_err(|_| {
         Problem::invalid(format!(
-            "a place in a topic is an offset, first, end, or the id of an event, not {text:?}"
+            "the position must be an offset, first, end or an event id, not {text:?}"
         ))
     })
 }

@@ -1,13 +1,13 @@
-//! Shell: Changes of keys as a stream of events.
+//! Shell: Serves watches on keys as event streams.
 
 use std::sync::Arc;
 
 use hyper::Response;
 use tokio::sync::Semaphore;
 
-use super::events::{self, Out, event, last_event_id};
+use super::events::{self, EventSender, event, last_event_id};
 use crate::gateway::entries::change;
-use crate::gateway::feed::{Fed, page, present};
+use crate::gateway::feed::{WatcherHandle, current_revision, page};
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
 use crate::gateway::request::Request;
@@ -19,12 +19,12 @@ use crate::kv::{Error, KeyRange, Kv, Position, Query, Revision};
 struct Watch {
     kv: Kv,
     range: KeyRange,
-    /// The first change that the client has not been sent.
+    /// The position of the first change not yet sent to the client.
     next: Position,
     catching_up: Arc<Semaphore>,
 }
 
-/// Changes, one after the other.
+/// Responds with a stream of the changes to `keys`, in order.
 pub(super) async fn watch(
     mesh: &Mesh,
     request: &Request,
@@ -34,27 +34,27 @@ pub(super) async fn watch(
     let resumed = last_event_id(request).map(str::parse::<Revision>).transpose();
     let resumed = resumed.map_err(|error| Problem::invalid(format!("Last-Event-ID: {error}")))?;
     let after = match resumed.or(after) {
-        // Whether everything since then is still known, the store says for any key.
+        // Reading any key at that revision checks that its history has not been compacted.
         Some(after) => mesh.kv.get("-").at(after).await.map(|_| after)?,
-        None => present(&mesh.kv).await?,
+        None => current_revision(&mesh.kv).await?,
     };
     let (range, next) = (keys.range(), Position::after(after.number));
-    // Keys that are too long must not reach the feed of all.
+    // Reject overlong keys before they reach the shared feed.
     Query::Events(page(range.clone(), next, 0)).encode().map_err(Error::from)?;
     let kv = mesh.kv.of_revision(after).pinned().await?;
     let watch = Watch { kv, range, next, catching_up: Arc::clone(&mesh.catching_up) };
-    events::answer(mesh, &mesh.streams, request, |out| watch.follow(mesh.feed.watch(keys), out))
+    events::respond(mesh, &mesh.streams, request, |out| watch.follow(mesh.feed.watch(keys), out))
 }
 
 impl Watch {
-    async fn follow(mut self, fed: Fed, out: Out) {
-        // A client that is cut off before the first change goes on from here.
+    async fn follow(mut self, watcher: WatcherHandle, out: EventSender) {
+        // A client that disconnects before the first change resumes from this id.
         let mut text = self.text(&[]);
         while out.put(text).await {
-            out.wait(fed.news()).await;
+            out.wait(watcher.changed()).await;
             let mut changes = Vec::new();
-            if let Some((backlog, seen)) = fed.take() {
-                // If the feed is of another cluster, one question shows which of the two is gone.
+            if let Some((backlog, seen)) = watcher.take() {
+                // If the feed follows a different cluster, one query shows which of the two is gone.
                 let is_ours = seen.cluster == self.kv.client().cluster();
                 if !self
                     .catch_up(if is_ours { backlog.from } else { self.next.revision }, &out)
@@ -72,13 +72,13 @@ impl Watch {
         }
     }
 
-    /// Sends the changes up to a revision at least, in whole revisions. Returns whether the stream goes on.
-    async fn catch_up(&mut self, revision: u64, out: &Out) -> bool {
+    /// Sends changes in whole revisions, at least up to `revision`. Returns whether the stream can continue.
+    async fn catch_up(&mut self, revision: u64, out: &EventSender) -> bool {
         while self.next.revision <= revision || self.next.ordinal > 0 {
             let before = self.next;
             let text = match self.next_page().await {
                 Ok(text) => text,
-                // Whoever waits does not give up.
+                // A stream outlasts transient errors.
                 Err(error) if error.is_retryable() => self.text(&[]),
                 Err(error) => {
                     out.fail(&Problem::from(error).of_read()).await;
@@ -89,29 +89,29 @@ impl Watch {
                 return false;
             }
             if self.next == before {
-                out.rest().await;
+                out.back_off().await;
             }
         }
         true
     }
 
     async fn next_page(&mut self) -> Result<String, Error> {
-        let _turn = self.catching_up.acquire().await;
+        let _permit = self.catching_up.acquire().await;
         let found = self.kv.changes(page(self.range.clone(), self.next, BACKLOG_BYTES_MAX)).await?;
         self.next = found.next;
         let changes = found.events.iter().map(|it| (it.revision, change(it).to_string().into()));
         Ok(self.text(&changes.collect::<Vec<_>>()))
     }
 
-    /// The last changes before `next` as events, and then where the client would go on.
+    /// Formats `changes`, which directly precede `next`, as events followed by the resume position.
     fn text(&self, changes: &[Change]) -> String {
         let id = |number| Revision { cluster: self.kv.client().cluster(), number }.to_string();
         let later =
             changes.iter().skip(1).map(|(revision, _)| *revision).chain([self.next.revision]);
-        // Changes of one transaction have the same revision: the last of them ends it.
+        // The changes of one transaction share a revision, so only the last one carries the id.
         let events = changes.iter().zip(later).map(|((revision, data), later)| {
             event((*revision < later).then(|| id(*revision)).as_deref(), data)
         });
-        events.chain([events::pulse(&id(self.next.revision.saturating_sub(1)))]).collect()
+        events.chain([events::heartbeat(&id(self.next.revision.saturating_sub(1)))]).collect()
     }
 }

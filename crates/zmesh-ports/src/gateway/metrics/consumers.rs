@@ -1,6 +1,6 @@
-//! Topics, and how far their readers are behind, as the replicas of this node know them.
+//! Topic sizes and consumer lag, read from this node's replicas.
 //!
-//! A node tells about the topics that it leads, so each is there once in the whole mesh. Nobody else is asked.
+//! A node reports only the topics that it leads, so each topic appears once in the whole mesh. No other node is queried.
 
 use bytes::Bytes;
 
@@ -8,24 +8,23 @@ use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
 use crate::log::{Answer, PAGE_ROWS_MAX, Query, TopicView};
 use crate::replica::Replica;
 
-/// Topics with series of their own; and as many groups and cursors. More would cost Prometheus more than they
-/// are worth.
+/// The maximum number of topics with their own series, and likewise of consumer groups and cursors. It bounds the cardinality.
 const ROWS_MAX: usize = 1_000;
 
-/// What there is to tell.
+/// The topics, consumer groups and cursors to report.
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
     pub(super) topics: Vec<(String, TopicView)>,
-    /// Each with its topic.
+    /// Each consumer group with its topic name.
     pub(super) groups: Vec<(String, GroupStatus)>,
-    /// Topic, name, and records behind.
+    /// The topic name, cursor name and lag in records.
     pub(super) cursors: Vec<(String, String, u64)>,
-    /// Whether there were more than are told about.
+    /// Whether some were omitted because of the limit.
     pub(super) is_cut: bool,
 }
 
 impl Consumers {
-    /// Asks the replicas that lead.
+    /// Queries the given leader replicas.
     pub(super) async fn of(leaders: &[Replica]) -> Self {
         let mut all = Self::default();
         for replica in leaders {

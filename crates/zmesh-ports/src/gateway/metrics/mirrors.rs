@@ -1,9 +1,9 @@
-//! The mirrors in this cluster, as the store on this node knows them.
+//! Metrics of this cluster's mirrors, read from the local store replica.
 
 use super::text::Text;
 use crate::mirror::{Status, What};
 
-/// Writes how far each mirror is behind.
+/// Writes the lag of each mirror.
 pub(super) fn mirrors(found: &[Status], text: &mut Text) {
     if found.is_empty() {
         return;
@@ -12,13 +12,13 @@ pub(super) fn mirrors(found: &[Status], text: &mut Text) {
         What::Keys(prefix) => ("keys", prefix.clone()),
         What::Topic(name) => ("topic", name.clone()),
     };
-    let help = "Records, or revisions, that a mirror lacks.";
+    let help = "Lag of a mirror in records or revisions.";
     let mut lag = text.gauge("zmesh_mirror_lag", help);
     for mirror in found {
         let (kind, name) = labels(mirror);
         lag.with(&[("kind", kind), ("name", &name)], mirror.lag);
     }
-    let help = "Time since a mirror has told how far it is.";
+    let help = "Time since a mirror last reported its progress.";
     let mut silent = text.gauge("zmesh_mirror_silent_seconds", help);
     for mirror in found {
         let (kind, name) = labels(mirror);

@@ -1,7 +1,6 @@
-//! Numbers as text that Prometheus reads: its own format, or OpenMetrics for those who ask for that.
+//! Renders metrics in the Prometheus text format, or as OpenMetrics if the client requests it.
 //!
-//! The formats differ in the names of counters and in the end. Crates for metrics keep numbers that a program
-//! counts; these are counted elsewhere, and only written here.
+//! The formats differ in counter names and in the terminator. Metrics crates own the counters that they render; these values are counted elsewhere and only formatted here.
 //!
 //! Pure.
 
@@ -9,7 +8,7 @@ use std::fmt::Write;
 
 use crate::time::histogram::{self, Durations};
 
-/// Which of the two formats.
+/// An exposition format.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::gateway) enum Format {
     OpenMetrics,
@@ -17,7 +16,7 @@ pub(in crate::gateway) enum Format {
 }
 
 impl Format {
-    /// The format for a client that accepts this.
+    /// Selects the format from an `Accept` header.
     pub(in crate::gateway) fn accepted(accept: Option<&str>) -> Self {
         match accept {
             Some(accept) if accept.contains("application/openmetrics-text") => Self::OpenMetrics,
@@ -25,7 +24,7 @@ impl Format {
         }
     }
 
-    /// Its media type.
+    /// Returns the media type.
     pub(in crate::gateway) const fn kind(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -34,17 +33,17 @@ impl Format {
     }
 }
 
-/// Labels of a sample: names and values.
+/// The label names and values of a sample.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// Metrics, as they are written.
+/// The output being rendered.
 #[derive(Debug)]
 pub(super) struct Text {
     format: Format,
     text: String,
 }
 
-/// One metric, whose samples are written next.
+/// A writer for the samples of one metric.
 #[derive(Debug)]
 pub(super) struct Metric<'a> {
     text: &'a mut String,
@@ -56,7 +55,7 @@ impl Text {
         Self { format, text: String::new() }
     }
 
-    /// A number that only grows, and begins anew with the process. Its name ends with `_total`.
+    /// Starts a counter, which only increases and resets on restart. Its name ends with `_total`.
     pub(super) fn counter(&mut self, name: &'static str, help: &str) -> Metric<'_> {
         let family = match self.format {
             Format::OpenMetrics => name.trim_end_matches("_total"),
@@ -65,17 +64,17 @@ impl Text {
         self.begin(name, family, "counter", help)
     }
 
-    /// A number that goes up and down.
+    /// Starts a gauge.
     pub(super) fn gauge(&mut self, name: &'static str, help: &str) -> Metric<'_> {
         self.begin(name, name, "gauge", help)
     }
 
-    /// How often something took how long.
+    /// Starts a histogram.
     pub(super) fn histogram(&mut self, name: &'static str, help: &str) -> Metric<'_> {
         self.begin(name, name, "histogram", help)
     }
 
-    /// The whole text.
+    /// Returns the rendered text.
     pub(super) fn finish(mut self) -> String {
         if self.format == Format::OpenMetrics {
             self.text.push_str("# EOF\n");
@@ -90,18 +89,17 @@ impl Text {
 }
 
 impl Metric<'_> {
-    /// A sample without labels.
+    /// Writes a sample without labels.
     pub(super) fn value(&mut self, value: impl Into<Number>) {
         self.with(&[], value);
     }
 
-    /// A sample with labels.
+    /// Writes a sample with labels.
     pub(super) fn with(&mut self, labels: Labels<'_>, value: impl Into<Number>) {
         self.write("", labels, None, value.into());
     }
 
-    /// The samples of one histogram: the upper limits of its buckets in seconds, how many were in each, those
-    /// above the last limit at the end, and the sum of all.
+    /// Writes one histogram. `limits` holds the buckets' upper bounds in seconds, and `counts` the count per bucket followed by the overflow count.
     fn buckets(&mut self, labels: Labels<'_>, limits: &[f64], counts: &[u64], sum: f64) {
         let mut all = 0;
         let limits = limits.iter().map(|limit| format!("{limit:?}")).chain(["+Inf".to_owned()]);
@@ -113,7 +111,7 @@ impl Metric<'_> {
         self.write("_count", labels, None, all.into());
     }
 
-    /// The samples of one histogram, as it was counted.
+    /// Writes one histogram of recorded durations.
     pub(super) fn durations(&mut self, labels: Labels<'_>, found: &Durations) {
         self.buckets(labels, &histogram::LIMITS, &found.counts, found.sum);
     }

@@ -1,48 +1,48 @@
-// The page of the gateway: asks this node twice a second how the mesh is, and shows it.
+// The console: polls this node twice a second for the status of the mesh, and displays it.
 //
-// What comes from the mesh is only ever set as text, never as HTML.
+// Data from the mesh is only ever inserted as text, never as HTML.
 "use strict";
 
-const EVERY = 500;
+const POLL_INTERVAL_MS = 500;
 const LAG_MAX = 1000;
 const $ = (id) => document.getElementById(id);
 let before = new Map();
 let timer;
 
-/** What the causes of losses mean, and what helps. */
+/** The meaning of each cause of loss, and its remedy. */
 const CAUSES = {
   dropped_full: "A queue was full: a peer reads too slowly.",
-  dropped_malformed: "Something that is no message came: does another program use the port?",
-  dropped_not_connected: "The connection was lost before a message left.",
-  expired: "Messages came after their deadline: raise timeouts, or look at the load.",
-  handler_panics: "A handler panicked: see the log of its node.",
-  handlers_busy: "Handlers are behind: run more nodes with them, or send less.",
-  handshakes_failed: "Somebody has no allowed key: see zmesh key allow.",
-  late_replies: "Replies came after the caller had given up.",
+  dropped_malformed: "Malformed data arrived: is another program using the port?",
+  dropped_not_connected: "The connection was lost before a message was sent.",
+  expired: "Messages arrived after their deadline: raise timeouts, or check the load.",
+  handler_panics: "A handler panicked: see the node's log output.",
+  handlers_busy: "Handlers are overloaded: run them on more nodes, or send less.",
+  handshakes_failed: "A peer's key is not on the allow-list: see zmesh key allow.",
+  late_replies: "Replies arrived after the caller stopped waiting.",
   lost_on_links: "Messages were lost with a connection.",
-  misrouted_replies: "Another node replied than was asked.",
+  misrouted_replies: "A reply came from the wrong node.",
   over_rate: "A peer sends more than limits.peer_rate allows.",
   replies_dropped_full: "A caller does not read its replies.",
   requests_lost: "A peer left before it replied.",
-  requests_timed_out: "No reply came in time: see whether the handler is slow.",
+  requests_timed_out: "Requests timed out: check whether the handler is slow.",
   ticks_lost: "Ticks were lost with a connection.",
-  ticks_refused_full: "Ticks were refused because the queue was full.",
-  unhandled_ticks: "Nobody handles these ticks: check the subject.",
+  ticks_refused_full: "Ticks were rejected because the queue was full.",
+  unhandled_ticks: "These ticks have no handler: check the subject.",
 };
 
-/** An element with text and other elements in it. */
+/** Creates an element with the given attributes and children. */
 function make(name, attributes = {}, ...inner) {
   const svg = ["circle", "g", "line", "rect", "text", "title"].includes(name);
-  const made = svg ? document.createElementNS("http://www.w3.org/2000/svg", name) : document.createElement(name);
+  const element = svg ? document.createElementNS("http://www.w3.org/2000/svg", name) : document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
-    if (typeof value === "function") made.addEventListener(key, value);
-    else if (value !== undefined) made.setAttribute(key, value);
+    if (typeof value === "function") element.addEventListener(key, value);
+    else if (value !== undefined) element.setAttribute(key, value);
   }
-  made.append(...inner.map((it) => (it instanceof Node ? it : String(it))));
-  return made;
+  element.append(...inner.map((it) => (it instanceof Node ? it : String(it))));
+  return element;
 }
 
-async function ask(path) {
+async function getJson(path) {
   const token = sessionStorage.getItem("token");
   const headers = token ? { authorization: `Bearer ${token}` } : {};
   const answer = await fetch(path, { headers, signal: AbortSignal.timeout(10000) });
@@ -51,7 +51,7 @@ async function ask(path) {
   throw Object.assign(new Error([json.message, json.next].filter(Boolean).join(": ")), { status: answer.status });
 }
 
-/** The replicas of a node, with the names of their services. */
+/** Returns a node's replicas with their service names. */
 function replicas(node) {
   const log = node.log.map((replica, group) => [`log${group}`, replica]);
   return node.replica ? [["kv", node.replica], ...log] : log;
@@ -68,35 +68,35 @@ function time(seconds) {
   return `${Math.floor(seconds)} s`;
 }
 
-/** What is wrong, each with what can be done about it. */
-function troubles({ nodes, silent }, rates) {
-  const found = silent.map((name) => ["bad", `${name} does not answer`,
-    "See whether its process runs and what its log says: systemctl status zmesh, journalctl -u zmesh."]);
+/** Returns the current problems, each with its next step. */
+function problems({ nodes, silent }, rates) {
+  const found = silent.map((name) => ["bad", `${name} is not responding`,
+    "Check its process and its log output: systemctl status zmesh, journalctl -u zmesh."]);
   for (const node of nodes) {
     for (const [service, it] of replicas(node)) {
-      const say = (kind, what, next) => {
-        // What is the same for several replicas of a node is said once.
+      const report = (kind, what, next) => {
+        // A problem shared by several replicas of a node is reported once.
         const same = found.find((it) => it.node === node && it.what === what);
         if (same) same.services.push(service);
         else found.push(Object.assign([kind, "", next], { node, what, services: [service] }));
       };
-      if (it.phase === "stopped") say("bad", `has stopped: ${it.reason}`, "See its log, then: zmesh repair DATA_DIR.");
-      if (it.phase === "doubtful") say("bad", "may have lost writes, and waits for a leader", "Start the other members.");
-      if (it.phase === "forming") say("warn", `waits for ${it.missing.join(", ") || "a cluster"}`, "Start the nodes that are missing.");
+      if (it.phase === "stopped") report("bad", `has stopped: ${it.reason}`, "Check its log output, then: zmesh repair DATA_DIR.");
+      if (it.phase === "doubtful") report("bad", "may have lost writes and is waiting for a leader", "Start the other members.");
+      if (it.phase === "forming") report("warn", `is waiting for ${it.missing.join(", ") || "a cluster"}`, "Start the missing nodes.");
       if (it.phase !== "running") continue;
-      if (!it.leader) say("bad", "has no leader, so nothing can be written", "More than half of the members must be up and reach each other.");
-      if (!it.has_room) say("bad", "has no room on its disk", "Free space there, or delete topics and keys that nobody needs.");
-      if (it.damage) say("bad", `has a damaged file: ${it.damage}`, "Replace the disk, then: zmesh member replace.");
-      if (it.divergence) say("bad", "differs from the other members", "zmesh check shows who is right; replace the other one.");
+      if (!it.leader) report("bad", "has no leader, so nothing can be written", "A majority of the members must be up and connected.");
+      if (!it.has_room) report("bad", "is out of disk space", "Free up disk space, or delete unused topics and keys.");
+      if (it.damage) report("bad", `has a damaged file: ${it.damage}`, "Replace the disk, then: zmesh member replace.");
+      if (it.divergence) report("bad", "has diverged from the other members", "zmesh check shows which member is correct; replace the diverged one.");
       for (const other of it.followers) {
         if (silent.includes(other.node)) continue;
-        if (!other.active) say("bad", `hears nothing from ${other.node}`, "See whether that node runs and can be reached.");
-        else if (other.lag > LAG_MAX) say("warn", `is ${number(other.lag)} entries ahead of ${other.node}`, "It catches up by itself, unless its disk or network is too slow.");
+        if (!other.active) report("bad", `has lost contact with ${other.node}`, "Check that the node is running and reachable.");
+        else if (other.lag > LAG_MAX) report("warn", `is ${number(other.lag)} entries ahead of ${other.node}`, "It catches up automatically unless its disk or network is too slow.");
       }
     }
-    if (node.insecure) found.push(["warn", `${node.node} lets in everybody who reaches it`, "Give it keys: zmesh key new."]);
+    if (node.insecure) found.push(["warn", `${node.node} accepts unauthenticated peers`, "Set up keys: zmesh key new."]);
     const lost = rates.get(node.node)?.lost ?? 0;
-    if (lost > 0) found.push(["warn", `${node.node} loses ${number(lost)} messages a second`, "See the causes below."]);
+    if (lost > 0) found.push(["warn", `${node.node} is losing ${number(lost)} messages per second`, "See the causes below."]);
   }
   for (const it of found) {
     if (it.what) it[1] = `${it.node.node}: ${it.what} (${it.services.join(", ")})`;
@@ -104,7 +104,7 @@ function troubles({ nodes, silent }, rates) {
   return found;
 }
 
-/** What each node did since it was asked before, per second. */
+/** Returns each node's per-second rates since the previous poll. */
 function measure(nodes) {
   const rates = new Map();
   const now = new Map();
@@ -125,16 +125,16 @@ function measure(nodes) {
   return rates;
 }
 
-/** The other sites: the nodes that are reached through each node of this one. */
+/** Groups the nodes of other sites by the node through which they are reached. */
 function sites(reachable) {
   const behind = new Map();
-  for (const far of reachable) (behind.get(far.via) ?? behind.set(far.via, []).get(far.via)).push(far);
+  for (const remote of reachable) (behind.get(remote.via) ?? behind.set(remote.via, []).get(remote.via)).push(remote);
   return [...behind].sort(([a], [b]) => a.localeCompare(b));
 }
 
 const short = (name) => (name.length > 18 ? `${name.slice(0, 17)}…` : name);
 
-/** A box for the nodes behind one, in rows of three below the mesh. */
+/** Draws a box for the nodes behind `via`. Boxes are laid out in rows of three below the mesh. */
 function site([via, nodes], at, place) {
   const [x, y] = [[0, -132, 132][at % 3], 170 + 56 * Math.floor(at / 3)];
   const [x1, y1] = place.get(via);
@@ -147,18 +147,18 @@ function site([via, nodes], at, place) {
 }
 
 function map({ nodes, silent, reachable }) {
-  const far = sites(reachable);
+  const remote = sites(reachable);
   const uplinks = nodes.flatMap((node) => node.peers).filter((peer) => peer.labels["_site.uplink"]);
   const here = [...[...nodes, ...uplinks].map((it) => it.node), ...silent].sort();
-  // Those that lead to other sites come first, which is at the bottom.
-  const names = [...new Set([...far.map(([via]) => via), ...here])];
+  // Nodes with routes to other sites come first, which places them at the bottom.
+  const names = [...new Set([...remote.map(([via]) => via), ...here])];
   const place = new Map(names.map((name, at) => {
     const angle = (at / names.length) * 2 * Math.PI + Math.PI / 2;
     const spread = names.length > 1 ? 1 : 0;
     return [name, [Math.cos(angle) * 140 * spread, Math.sin(angle) * 95 * spread]];
   }));
-  const drawn = far.map((it, at) => site(it, at, place));
-  $("map").setAttribute("viewBox", `-200 -150 400 ${300 + 56 * Math.ceil(far.length / 3)}`);
+  const drawn = remote.map((it, at) => site(it, at, place));
+  $("map").setAttribute("viewBox", `-200 -150 400 ${300 + 56 * Math.ceil(remote.length / 3)}`);
   for (const node of nodes) {
     for (const peer of node.peers) {
       if (!place.has(peer.node) || peer.node < node.node && nodes.some((it) => it.node === peer.node)) continue;
@@ -171,7 +171,7 @@ function map({ nodes, silent, reachable }) {
     const led = node ? leads(node) : [];
     const others = node ? node.peers.filter((peer) => !place.has(peer.node)).length : 0;
     const below = node ? [led.length ? `leads ${led.length}` : "", others ? `${others} clients` : ""] :
-      [silent.includes(name) ? "silent" : "of another site"];
+      [silent.includes(name) ? "silent" : "remote site"];
     drawn.push(make("g", { class: silent.includes(name) ? "bad" : led.length ? "leads" : "" }, make("title", {}, name),
       make("circle", { cx: x, cy: y, r: 13 }),
       make("text", { x, y: y + 28 }, short(name)),
@@ -180,21 +180,21 @@ function map({ nodes, silent, reachable }) {
   $("map").replaceChildren(...drawn);
 }
 
-/** The members that do not answer: those that left are no peers any more. */
-function silentOnes({ nodes, silent }) {
+/** Returns the unresponsive nodes, including members that have left and so are not peers. */
+function unresponsive({ nodes, silent }) {
   const members = nodes.flatMap((node) => replicas(node).flatMap(([, it]) => [...it.voters ?? [], ...it.learners ?? []]));
-  const there = new Set(nodes.map((node) => node.node));
-  return [...new Set([...silent, ...members])].filter((name) => !there.has(name)).sort();
+  const responding = new Set(nodes.map((node) => node.node));
+  return [...new Set([...silent, ...members])].filter((name) => !responding.has(name)).sort();
 }
 
 function show(mesh) {
-  mesh.silent = silentOnes(mesh);
+  mesh.silent = unresponsive(mesh);
   const rates = measure(mesh.nodes);
   $("mesh").textContent = mesh.nodes[0].cluster;
-  const found = troubles(mesh, rates);
-  const lines = found.length ? found : [["good", "All is well", ""]];
+  const found = problems(mesh, rates);
+  const lines = found.length ? found : [["good", "Healthy", ""]];
   const health = lines.map(([kind, what, next]) => make("li", { class: kind }, make("b", {}, what), next));
-  // A list that is the same again is not read out again.
+  // Keep an unchanged list, so that screen readers do not announce it again.
   const [old, now] = [$("health"), make("ul", {}, ...health)];
   if (old.innerHTML !== now.innerHTML) old.replaceChildren(...health);
   map(mesh);
@@ -223,14 +223,14 @@ function show(mesh) {
   const lost = [...causes].filter(([, [all]]) => all > 0).sort(([, a], [, b]) => b[1] - a[1] || b[0] - a[0]);
   $("drops").replaceChildren(...(lost.length ? lost.map(([cause, [all, per]]) => make("tr", {},
     make("th", { scope: "row" }, cause), make("td", {}, number(all)), make("td", {}, number(per)),
-    make("td", {}, CAUSES[cause] ?? (cause.startsWith("rejected.") ? "Refused on arrival: see the log of the node." : "")))) :
+    make("td", {}, CAUSES[cause] ?? (cause.startsWith("rejected.") ? "Rejected on arrival: see the node's log output." : "")))) :
     [make("tr", {}, make("td", { colspan: 4 }, "Nothing was lost."))]));
 }
 
 async function refresh() {
   clearTimeout(timer);
   try {
-    const mesh = await ask("/v1/status?all");
+    const mesh = await getJson("/v1/status?all");
     $("login").hidden = true;
     $("content").hidden = false;
     show(mesh);
@@ -238,11 +238,11 @@ async function refresh() {
     $("state").className = "";
   } catch (error) {
     if (error.status === 401) return login(error);
-    $("state").textContent = `This node does not answer: is it running? (${error.message})`;
+    $("state").textContent = `This node is not responding: is it running? (${error.message})`;
     $("state").className = "bad-text";
   }
-  // A page that nobody sees costs nothing.
-  if (!document.hidden) timer = setTimeout(refresh, EVERY);
+  // Stop polling while the tab is hidden.
+  if (!document.hidden) timer = setTimeout(refresh, POLL_INTERVAL_MS);
 }
 
 function login(error) {
@@ -261,13 +261,13 @@ function reveal(title, text) {
   $("shown").focus();
 }
 
-/** A line of a list that shows something when it is chosen. */
+/** Creates a list item that calls `open` when clicked. */
 function row(name, details, open) {
   const click = () => open().catch((error) => reveal(name, error.message));
   return make("li", {}, make("button", { type: "button", click }, name, " ", make("small", {}, details)));
 }
 
-/** Bytes in an address. */
+/** Percent-encodes text or base64-encoded bytes for a URL. */
 function quoted(text, encoding) {
   if (encoding !== "base64") return encodeURIComponent(text);
   return [...atob(text)].map((it) => `%${it.charCodeAt(0).toString(16).padStart(2, "0")}`).join("");
@@ -276,13 +276,13 @@ function quoted(text, encoding) {
 async function keys(path, isMore) {
   const list = $("keys");
   try {
-    const page = await ask(path);
+    const page = await getJson(path);
     const rows = page.keys.map((key) => row(key.key, `revision ${key.revision}`, async () => {
-      const found = await ask(`/v1/keys/${quoted(key.key, key.key_encoding)}`);
+      const found = await getJson(`/v1/keys/${quoted(key.key, key.key_encoding)}`);
       reveal(found.key, found.value);
     }));
     if (!isMore) list.replaceChildren();
-    list.append(...(rows.length || isMore ? rows : [make("li", {}, "There are none.")]));
+    list.append(...(rows.length || isMore ? rows : [make("li", {}, "None found.")]));
     $("more-keys").hidden = !page.next;
     $("more-keys").onclick = () => keys(page.next, true);
   } catch (error) {
@@ -292,14 +292,14 @@ async function keys(path, isMore) {
 
 async function topics() {
   try {
-    const page = await ask("/v1/topics");
+    const page = await getJson("/v1/topics");
     const rows = page.topics.map((topic) => row(topic.topic, `${number(topic.end - topic.first)} records`, async () => {
       const from = Math.max(topic.first, topic.end - 50);
-      const { records } = await ask(`/v1/topics/${quoted(topic.topic)}/records?from=${from}&limit=1000`);
+      const { records } = await getJson(`/v1/topics/${quoted(topic.topic)}/records?from=${from}&limit=1000`);
       const line = (it) => `${it.offset}  ${new Date(it.timestamp).toISOString()}  ${it.key ?? "-"}  ${it.value}`;
-      reveal(`${topic.topic}, the newest records`, records.slice(-50).map(line).join("\n"));
+      reveal(`${topic.topic}: latest records`, records.slice(-50).map(line).join("\n"));
     }));
-    $("topics").replaceChildren(...(rows.length ? rows : [make("li", {}, "There are none.")]));
+    $("topics").replaceChildren(...(rows.length ? rows : [make("li", {}, "None found.")]));
   } catch (error) {
     $("topics").replaceChildren(make("li", { class: "bad-text" }, error.message));
   }
