@@ -1,10 +1,8 @@
-//! The open format in which everything that a cluster stores can be exported and imported.
+//! The open format for exporting and importing everything that a cluster stores.
 //!
-//! A dump is text, with one JSON object per line; [docs/reference/dump.md](../docs/reference/dump.md) describes it. The last line
-//! has counts and a checksum, so a dump that was cut or changed is noticed before any of it is used.
-//! [`Export`] writes a dump of a cluster, and [`Import`] restores one into another cluster.
+//! A dump is text with one JSON object per line; see [docs/reference/dump.md](../docs/reference/dump.md). The last line holds counts and a checksum, so a truncated or modified dump is detected before any of it is used. [`Export`] writes a dump of a cluster, and [`Import`] restores one into another cluster.
 //!
-//! Pure: it writes to and reads from what it is given. Memory: one line.
+//! Pure: it uses only the reader or writer that it is given, and holds one line in memory.
 
 use std::io::{self, BufRead, Read, Write};
 use std::time::Duration;
@@ -24,21 +22,19 @@ mod import;
 pub use export::{Export, ExportError, Progress};
 pub use import::{Import, ImportError};
 
-/// The version that is written, and the newest that is read.
+/// The format version that is written, and the newest that can be read.
 pub const VERSION: u32 = 1;
 
-/// Bytes of a line that is read: a value of 8 MiB of which each byte is escaped to six, with a key and
-/// room to spare.
+/// The maximum line length when reading: an 8 MiB value with every byte escaped to six, plus a key and a margin.
 const LINE_BYTES_MAX: u64 = 64 << 20;
-/// Bytes that a text has at most in a line that is written. More of them go as base64, which needs less:
-/// other readers of version 1 take lines of up to 16 MiB.
+/// The maximum escaped size of a string when writing. Larger ones are written as base64, which is smaller: other readers of version 1 accept lines of up to 16 MiB.
 const TEXT_BYTES_MAX: usize = 12 << 20;
-/// Bytes behind the last line that are looked at.
+/// The number of bytes inspected after the last line.
 const REST_BYTES_MAX: u64 = 1 << 10;
 
-/// What editors of some systems put before a text in UTF-8.
+/// The UTF-8 byte order mark, which some editors prepend.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-/// How a dump begins that was packed into something else: what that is, and what unpacks it.
+/// The magic bytes of compressed or re-encoded dumps, each with a description and the command that decodes it.
 const PACKED: &[(&[u8], &str, &str)] = &[
     (b"\x1f\x8b", "compressed by gzip", "zcat"),
     (b"\x28\xb5\x2f\xfd", "compressed by zstd", "zstdcat"),
@@ -48,19 +44,19 @@ const PACKED: &[(&[u8], &str, &str)] = &[
     (b"\xfe\xff", "in UTF-16", "iconv -f UTF-16 -t UTF-8"),
 ];
 
-/// The first line.
+/// The first line of a dump.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Header {
-    /// The version of the format.
+    /// The format version.
     pub version: u32,
-    /// The name of the mesh it comes from.
+    /// The name of the source mesh.
     pub cluster: String,
-    /// The revision of the key-value store that it shows.
+    /// The revision of the key-value store that the dump captures.
     pub revision: u64,
 }
 
-/// One thing that is stored.
+/// One item of a dump.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Item {
     /// A key with its value.
@@ -74,40 +70,40 @@ pub enum Item {
     Topic {
         /// Its name.
         name: String,
-        /// How it keeps its records.
+        /// Its retention options.
         options: TopicOptions,
     },
-    /// A record of the last topic.
+    /// A record of the preceding topic.
     Record {
-        /// What it is about.
+        /// The record's key.
         key: Option<Bytes>,
-        /// Its content.
+        /// The record's value.
         value: Bytes,
     },
 }
 
 impl Item {
-    /// Whether a cluster takes it.
+    /// Checks that a cluster would accept the item.
     fn check(&self) -> Result<(), String> {
         match self {
             Self::Key { key, .. } if key.is_empty() || key.len() > KEY_BYTES_MAX => {
-                Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes"))
+                Err(format!("a key must be 1 to {KEY_BYTES_MAX} bytes"))
             }
             Self::Key { value, .. } if value.len() > VALUE_BYTES_MAX => {
-                Err(format!("a value has at most {VALUE_BYTES_MAX} bytes"))
+                Err(format!("a value must be at most {VALUE_BYTES_MAX} bytes"))
             }
             Self::Record { key: Some(key), .. }
                 if key.is_empty() || key.len() > log::KEY_BYTES_MAX =>
             {
-                Err(format!("the key of a record has 1 to {} bytes", log::KEY_BYTES_MAX))
+                Err(format!("a record key must be 1 to {} bytes", log::KEY_BYTES_MAX))
             }
             Self::Record { key, value }
                 if key.as_ref().map_or(0, Bytes::len) + value.len() > RECORD_BYTES_MAX =>
             {
-                Err(format!("a record has at most {RECORD_BYTES_MAX} bytes"))
+                Err(format!("a record must be at most {RECORD_BYTES_MAX} bytes"))
             }
             Self::Topic { name, .. } if !log::is_name(name.as_bytes()) => {
-                Err("the name of the topic is none".to_owned())
+                Err("the topic name is invalid".to_owned())
             }
             Self::Topic { options, .. } => options.check().map_err(|error| error.to_string()),
             Self::Key { .. } | Self::Record { .. } => Ok(()),
@@ -115,13 +111,13 @@ impl Item {
     }
 }
 
-/// What is in a dump.
+/// The number of items in a dump.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Counts {
     /// Keys.
     pub keys: u64,
-    /// Keys that were left out, since they go with a lease.
+    /// Keys that were omitted because they are attached to a lease.
     pub leased: u64,
     /// Topics.
     pub topics: u64,
@@ -129,47 +125,47 @@ pub struct Counts {
     pub records: u64,
 }
 
-/// Why a text is no dump, or cannot be read.
+/// An error reading a dump.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DumpError {
-    /// The text ends before the last line of a dump: it was cut.
-    #[error("the dump was cut: it has no last line")]
+    /// The dump is truncated: its last line is missing.
+    #[error("the dump is truncated: its last line is missing")]
     Cut,
-    /// What is in the lines is not what was written.
-    #[error("the dump was changed: {reason}")]
+    /// The content differs from what was written.
+    #[error("the dump was modified: {reason}")]
     Damaged {
-        /// What does not fit.
+        /// The mismatch.
         reason: String,
     },
-    /// The system refused.
+    /// Reading the input failed.
     #[error("cannot read the dump: {0}")]
     Io(#[from] io::Error),
-    /// A line that no dump has there.
-    #[error("line {line} is none of a dump: {reason}")]
+    /// A line is invalid or out of place.
+    #[error("line {line} of the dump is invalid: {reason}")]
     Line {
-        /// Its number, from 1.
+        /// The line number, starting at 1.
         line: u64,
-        /// What is wrong with it.
+        /// Why the line is invalid.
         reason: String,
     },
-    /// A newer zmesh wrote it.
+    /// The dump was written by a newer zmesh.
     #[error("the dump has version {version}, and this zmesh reads up to {VERSION}")]
     Newer {
         /// Its version.
         version: u32,
     },
-    /// It is no text yet, and may well be a whole dump.
-    #[error("the dump is {form}, where plain text is read")]
+    /// The dump is compressed or re-encoded, and may well be intact.
+    #[error("the dump is {form}; expected plain text")]
     Packed {
-        /// What was done to it.
+        /// The detected compression or encoding.
         form: &'static str,
-        /// The command that makes a text of it.
+        /// The command that converts it to plain text.
         unpack: &'static str,
     },
 }
 
-/// One line.
+/// One line of a dump.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "lowercase")]
 enum Line {
@@ -246,7 +242,7 @@ struct End {
     crc32c: String,
 }
 
-/// Bytes: a text if they are one, else base64.
+/// Bytes, as a string if they are UTF-8, otherwise as base64.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(untagged)]
 enum Blob {
@@ -272,7 +268,7 @@ impl Blob {
     }
 }
 
-/// Bytes that a text has in JSON.
+/// Returns the size of `text` after JSON escaping.
 fn escaped_bytes(text: &[u8]) -> usize {
     let escaped = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
@@ -291,11 +287,11 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the first line.
+    /// Creates a writer and writes the header line.
     ///
     /// # Errors
     ///
-    /// What `out` says.
+    /// Returns any error from `out`.
     pub fn new(out: W, header: &Header) -> io::Result<Self> {
         let mut writer = Self { out, counts: Counts::default(), checksum: 0 };
         writer.line(&Line::Zmesh(header.clone()))?;
@@ -306,16 +302,16 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     ///
-    /// What `out` says.
+    /// Returns any error from the underlying writer.
     pub fn write(&mut self, item: &Item) -> io::Result<()> {
         self.write_with(item, &Headers::new())
     }
 
-    /// As [`write`](Self::write), with the headers of a record. Nothing else has any.
+    /// Like [`write`](Self::write), with a record's headers. They are ignored for other items.
     ///
     /// # Errors
     ///
-    /// As [`write`](Self::write).
+    /// Returns any error from the underlying writer.
     pub fn write_with(&mut self, item: &Item, headers: &Headers) -> io::Result<()> {
         let line = match item {
             Item::Key { key, value } => {
@@ -345,21 +341,21 @@ impl<W: Write> Writer<W> {
         self.line(&line)
     }
 
-    /// Counts a key that is left out.
+    /// Counts a leased key that is omitted.
     pub fn leave_out(&mut self) {
         self.counts.leased += 1;
     }
 
-    /// What was written so far.
+    /// Returns the counts written so far.
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// Writes the last line, without which nobody takes it for a dump.
+    /// Writes the last line, without which the dump is invalid.
     ///
     /// # Errors
     ///
-    /// What `out` says.
+    /// Returns any error from the underlying writer.
     pub fn end(mut self) -> io::Result<(W, Counts)> {
         let counts = self.counts;
         let crc32c = format!("{:08x}", checksum(self.checksum, counts)?);
@@ -376,7 +372,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Reads a dump. Only when [`next`](Self::next) has returned its end is it known to be whole.
+/// Reads a dump. The dump is only known to be intact once [`next`](Self::next) has returned `None`.
 #[derive(Debug)]
 pub struct Reader<R> {
     input: R,
@@ -390,11 +386,11 @@ pub struct Reader<R> {
 }
 
 impl<R: BufRead> Reader<R> {
-    /// Reads the first line.
+    /// Creates a reader and reads the header line.
     ///
     /// # Errors
     ///
-    /// [`DumpError`].
+    /// Returns a [`DumpError`] if the header is unreadable, invalid or of a newer version.
     pub fn new(input: R) -> Result<Self, DumpError> {
         let mut reader = Self {
             input,
@@ -416,42 +412,41 @@ impl<R: BufRead> Reader<R> {
                 Ok(reader)
             }
             Line::End(_) | Line::Key(_) | Line::Record(_) | Line::Topic(_) => {
-                Err(reader.wrong("the first line of a dump says `zmesh`"))
+                Err(reader.wrong("the first line must be the `zmesh` header"))
             }
         }
     }
 
-    /// The first line.
+    /// Returns the dump's header.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// The headers of the record that was returned last.
+    /// Returns the headers of the most recently returned record.
     pub fn headers(&self) -> &Headers {
         &self.headers
     }
 
-    /// What was read so far.
+    /// Returns the counts read so far.
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// Bytes that were read so far.
+    /// Returns the number of bytes read so far.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Lines that were read so far: an error is about the last of them, or what is missing after it.
+    /// Returns the number of lines read so far. An error refers to the last of them, or to what is missing after it.
     pub fn lines(&self) -> u64 {
         self.line
     }
 
-    /// Reads up to the end, and says what is in the dump if everything is right. `progress` is told how
-    /// many bytes were read.
+    /// Reads and validates the rest of the dump, and returns its counts. Calls `progress` with the number of bytes read.
     ///
     /// # Errors
     ///
-    /// [`DumpError`]; [`lines`](Self::lines) tells where.
+    /// Returns a [`DumpError`]; [`lines`](Self::lines) gives its position.
     pub fn check(&mut self, progress: &mut dyn FnMut(u64)) -> Result<Counts, DumpError> {
         while self.next()?.is_some() {
             progress(self.bytes);
@@ -459,12 +454,12 @@ impl<R: BufRead> Reader<R> {
         Ok(self.counts)
     }
 
-    /// The next item; none at the end, when everything was found to be right.
+    /// Returns the next item, or `None` once the end has been reached and verified.
     ///
     /// # Errors
     ///
-    /// [`DumpError`].
-    #[expect(clippy::should_implement_trait, reason = "an iterator would go on after an error")]
+    /// Returns a [`DumpError`] if the dump is unreadable, invalid, truncated or modified.
+    #[expect(clippy::should_implement_trait, reason = "an iterator would continue after an error")]
     pub fn next(&mut self) -> Result<Option<Item>, DumpError> {
         if self.has_ended {
             return Ok(None);
@@ -499,7 +494,7 @@ impl<R: BufRead> Reader<R> {
                 };
                 Item::Topic { name: topic.name, options }
             }
-            Line::Zmesh(_) => return Err(self.wrong("a second dump begins")),
+            Line::Zmesh(_) => return Err(self.wrong("a second dump starts here")),
         };
         item.check().map_err(|reason| self.wrong(&reason))?;
         Ok(Some(item))
@@ -509,7 +504,7 @@ impl<R: BufRead> Reader<R> {
         let damaged = |reason: String| Err(DumpError::Damaged { reason });
         self.counts.leased = end.counts.leased;
         if end.counts != self.counts {
-            return damaged(format!("{:?} are there, {:?} were written", self.counts, end.counts));
+            return damaged(format!("found {:?}, expected {:?}", self.counts, end.counts));
         }
         let expected = checksum(before, end.counts).map_err(io::Error::from)?;
         if end.crc32c != format!("{expected:08x}") {
@@ -517,16 +512,15 @@ impl<R: BufRead> Reader<R> {
         }
         let mut rest = Vec::new();
         (&mut self.input).take(REST_BYTES_MAX).read_to_end(&mut rest)?;
-        // An empty line is what an editor adds.
+        // Editors may append an empty line.
         if !rest.trim_ascii().is_empty() || rest.len() as u64 == REST_BYTES_MAX {
-            return damaged("something follows after its end".to_owned());
+            return damaged("data follows its last line".to_owned());
         }
         self.has_ended = true;
         Ok(())
     }
 
-    /// The next line, and the checksum of everything before it; none at the end of the text. The
-    /// checksum is that of the text as it was written, also where lines end as Windows has them.
+    /// Returns the next line and the checksum of everything before it, or `None` at the end of the input. CRLF line endings are normalized, so the checksum is that of the text as written.
     fn line(&mut self) -> Result<Option<(Line, u32)>, DumpError> {
         let mut bytes = Vec::new();
         (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;
@@ -536,7 +530,7 @@ impl<R: BufRead> Reader<R> {
         self.line += 1;
         self.bytes += bytes.len() as u64;
         if bytes.len() as u64 == LINE_BYTES_MAX {
-            return Err(self.wrong("it is too long"));
+            return Err(self.wrong("the line is too long"));
         }
         let mut text = bytes.as_slice();
         if self.line == 1 {
@@ -553,7 +547,7 @@ impl<R: BufRead> Reader<R> {
         self.checksum = crc32c::crc32c_append(crc32c::crc32c_append(before, text), b"\n");
         match serde_json::from_slice(text) {
             Ok(line @ Line::End(_)) => Ok(Some((line, before))),
-            // Only the last line may lack its end.
+            // Only the last line may lack its newline.
             Ok(_) | Err(_) if !has_ended => Err(DumpError::Cut),
             Ok(line) => Ok(Some((line, before))),
             Err(error) => Err(self.wrong(&error.to_string())),
@@ -569,7 +563,7 @@ impl<R: BufRead> Reader<R> {
     }
 }
 
-/// The checksum in the last line, `before` being that of the lines before it.
+/// Computes the last line's checksum from `before`, the checksum of the preceding lines.
 fn checksum(before: u32, counts: Counts) -> serde_json::Result<u32> {
     let sum = crc32c::crc32c_append(before, br#"{"end":{"counts":"#);
     Ok(crc32c::crc32c_append(sum, &serde_json::to_vec(&counts)?))

@@ -1,7 +1,6 @@
-//! Shell: Writes everything that a cluster stores into a dump.
+//! Shell: Exports everything that a cluster stores to a dump.
 //!
-//! All keys are of one revision, however long the export takes. Each topic is written from its oldest record
-//! to the end that it has when its export starts.
+//! All keys are read at one revision, however long the export takes. Each topic is written from its oldest record to the end offset that it has when its export starts.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -12,13 +11,13 @@ use crate::kv::{self, KeyRange, Kv};
 use crate::log::{self, Log, PAGE_ROWS_MAX, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
 use crate::node::Node;
 
-/// The longest that one operation may take.
+/// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
 
-/// Called while a dump is written or restored, with the present step, how much of it is done, and its size.
+/// A progress callback for exports and imports. It receives the current step, the amount done and the total.
 pub type Progress<'a> = &'a mut (dyn FnMut(&str, u64, u64) + Send);
 
-/// Writes what a cluster stores into a dump.
+/// Exports a cluster's data to a dump.
 ///
 /// # Examples
 ///
@@ -40,21 +39,21 @@ pub struct Export {
     revision: u64,
 }
 
-/// Why a dump was not completed. The incomplete one is not valid.
+/// An error exporting a dump. The partial output is not a valid dump.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExportError {
-    /// The store did not give its keys.
+    /// Reading keys from the store failed.
     #[error(transparent)]
     Kv(#[from] kv::Error),
-    /// The log did not give its records.
+    /// Reading records from the log failed.
     #[error(transparent)]
     Log(#[from] log::Error),
-    /// The text could not be written.
+    /// Writing the output failed.
     #[error("cannot write the dump: {0}")]
     Output(#[from] io::Error),
-    /// A topic was deleted and created again while its records were read.
-    #[error("the topic {topic} was deleted and made anew meanwhile")]
+    /// A topic was deleted and recreated while its records were being read.
+    #[error("topic {topic} was deleted and recreated during the export")]
     TopicRemade {
         /// Its name.
         topic: String,
@@ -62,38 +61,37 @@ pub enum ExportError {
 }
 
 impl Export {
-    /// Everything that the cluster called `cluster` stores, which is reached through `node`.
+    /// Creates an export of everything in the cluster called `cluster`, reached through `node`.
     pub fn new(node: &Node, cluster: impl Into<String>) -> Self {
         let (kv, log) = (Kv::new(node).with_timeout(OPERATION_MAX), Log::new(node));
         let (cluster, range) = (cluster.into(), KeyRange::all());
         Self { kv, log: Some(log.with_timeout(OPERATION_MAX)), cluster, range, revision: 0 }
     }
 
-    /// Leaves the topics of the log out.
+    /// Omits the topics.
     pub fn keys_only(self) -> Self {
         Self { log: None, ..self }
     }
 
-    /// Only these keys, and no topics.
+    /// Exports only the keys in `range`, and no topics.
     pub fn range(self, range: KeyRange) -> Self {
         Self { range, ..self.keys_only() }
     }
 
-    /// The keys as they were at this revision, and no topics: the log has no revisions.
+    /// Exports the keys as of `revision`, and no topics, because the log has no revisions.
     pub fn at(self, revision: u64) -> Self {
         Self { revision, ..self.keys_only() }
     }
 
-    /// Writes the dump, and returns what is in it.
+    /// Writes the dump and returns its counts.
     ///
     /// # Errors
     ///
-    /// [`ExportError`]; [`Failure::Compacted`](kv::Failure::Compacted) if the store has dropped the revision
-    /// before or meanwhile. The written part is not a valid dump, since it has no last line.
+    /// Returns an [`ExportError`], with [`Failure::Compacted`](kv::Failure::Compacted) if the revision was compacted before or during the export. The partial output has no last line, so it is not a valid dump.
     ///
     /// # Cancel safety
     ///
-    /// As with an error.
+    /// Dropping the future leaves the same partial output as an error.
     pub async fn write<W: Write>(
         &self,
         out: W,
@@ -108,11 +106,11 @@ impl Export {
         while let Some(entries) = page.take().map(|page| page.entries) {
             for entry in entries {
                 if entry.lease.is_some() {
-                    // It would never go again, since its lease does not come back.
+                    // Leases are not restored, so the key would never expire.
                     writer.leave_out();
                     continue;
                 }
-                // What is restored from a dump is no mirror.
+                // Restored data is not a mirror, so omit the mirror metadata.
                 if !is_note(&entry.key) {
                     writer.write(&Item::Key { key: entry.key, value: entry.value })?;
                 }
@@ -145,7 +143,7 @@ async fn topics<W: Write>(
     }
 }
 
-/// Writes the records that a topic had when it was seen.
+/// Writes the records that the topic had at the time of `seen`.
 async fn records<W: Write>(
     topic: &Topic,
     seen: &TopicView,
@@ -157,7 +155,7 @@ async fn records<W: Write>(
     while offset < seen.next {
         progress(&what, offset - seen.first, seen.next - seen.first);
         let (read, headers) = match topic.read_with_headers(offset, ReadLimits::default()).await {
-            // What retention has removed meanwhile is not part of the dump.
+            // Skip records that retention has removed in the meantime.
             Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
                 offset = first;
                 continue;
@@ -175,11 +173,11 @@ async fn records<W: Write>(
         }
     }
     match topic.view().await {
-        // The records of two topics would be in the dump as those of one.
+        // The dump could mix the records of two different topics.
         Ok(view) if view.id != seen.id => {
             Err(ExportError::TopicRemade { topic: topic.name().to_owned() })
         }
-        // It was deleted, and the dump has what it had until then.
+        // If the topic was deleted, the dump keeps the records read until then.
         Ok(_) | Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(()),
         Err(error) => Err(error.into()),
     }

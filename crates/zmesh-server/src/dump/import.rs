@@ -1,10 +1,8 @@
 //! Shell: Restores a dump into a cluster.
 //!
-//! An interrupted restore can simply be run again: keys are set once more. Of each topic, the existing
-//! records are compared, and the others appended, each at the offset that follows from its place in the dump.
+//! An interrupted restore can simply be rerun. Keys are set again. A topic's existing records are compared with the dump and the rest are appended, each at the offset given by its position in the dump.
 //!
-//! Invariant: until a topic has all records of the dump, it accepts any record and drops none. Only then does
-//! it get its own options, under which some of the records might be refused.
+//! Invariant: until a topic has all of the dump's records, it accepts any record and drops none. Only then does it get its own options, which might reject some of the records.
 
 use std::collections::VecDeque;
 use std::io::BufRead;
@@ -21,20 +19,19 @@ use crate::protocol::headers::Headers;
 use crate::replica::Client;
 use crate::replica::session::NUMBER_MAX;
 
-/// Bytes that are written in one operation, if there is more than one key or record in it.
+/// The maximum size of a batch with more than one key or record.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Records in one operation.
+/// The maximum number of records per batch.
 const BATCH_RECORDS_MAX: usize = 1_000;
-/// The longest that one operation may take.
+/// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
-/// By how much the numbers of the original cluster may have grown after the dump.
+/// An upper bound on how far the source cluster's revisions and ids may have advanced after the dump.
 const NUMBERS_AFTER_DUMP: u64 = 1 << 40;
-/// How often the members of a new cluster are asked whether all of them are of this release, which takes
-/// them a moment to find out, and the pause between.
+/// The number of retries, and below their interval, while the members of a new cluster agree on their feature level.
 const ASKS_MAX: u32 = 50;
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Writes a dump into a cluster.
+/// Imports a dump into a cluster.
 ///
 /// # Examples
 ///
@@ -42,7 +39,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// # async fn example(node: zmesh::Node, text: &[u8]) -> Result<(), Box<dyn std::error::Error>> {
 /// use zmesh::dump::{Import, Reader};
 ///
-/// // All of it is looked at first, so that half of a dump is never written.
+/// // Validate the whole dump first, so that a damaged one is never partly imported.
 /// let counts = Reader::new(text)?.check(&mut |_| {})?;
 /// let mut import = Import::new(&node);
 /// import.run(Reader::new(text)?, counts, &mut |_, _, _| {}).await?;
@@ -58,34 +55,34 @@ pub struct Import {
     written: Counts,
 }
 
-/// Why a dump was not completely restored. [`Import::written`] says how much was.
+/// An error importing a dump. [`Import::written`] returns how much was restored.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
     /// The dump cannot be read.
     #[error(transparent)]
     Dump(#[from] DumpError),
-    /// The store did not take its keys.
+    /// Writing keys to the store failed.
     #[error(transparent)]
     Kv(#[from] kv::Error),
-    /// The log did not take its records.
+    /// Writing records to the log failed.
     #[error(transparent)]
     Log(#[from] log::Error),
-    /// The store has keys, and they were not to be replaced. Nothing was written.
+    /// The store is not empty, and merging was not requested. Nothing was written.
     #[error("the store has {keys} keys")]
     StoreInUse {
-        /// How many.
+        /// The number of keys in the store.
         keys: u64,
     },
-    /// A topic has other records than the dump.
-    #[error("the topic {topic} has another record at offset {offset} than the dump")]
+    /// A topic's records differ from those in the dump.
+    #[error("topic {topic} differs from the dump at offset {offset}")]
     TopicDiffers {
         /// Its name.
         topic: String,
-        /// The first that differs.
+        /// The offset of the first record that differs.
         offset: u64,
     },
-    /// A topic already has records, and the restore was not told to continue it.
+    /// A topic is not empty, and merging was not requested.
     #[error("the topic {topic} has records")]
     TopicInUse {
         /// Its name.
@@ -94,7 +91,7 @@ pub enum ImportError {
 }
 
 impl ImportError {
-    /// Whether more may have been written than [`Import::written`] says.
+    /// Returns whether more may have been written than [`Import::written`] reports.
     pub const fn effect(&self) -> Effect {
         match self {
             Self::Kv(error) => error.effect(),
@@ -108,8 +105,7 @@ impl ImportError {
 }
 
 impl Import {
-    /// Writes into the cluster that is reached through `node`. It must be empty, unless
-    /// [`merge`](Self::merge) is called.
+    /// Creates an import into the cluster reached through `node`. The cluster must be empty unless [`merge`](Self::merge) is called.
     pub fn new(node: &Node) -> Self {
         let (kv, log) = (Kv::new(node), Log::new(node));
         Self {
@@ -121,26 +117,25 @@ impl Import {
         }
     }
 
-    /// Writes into a cluster that stores something: keys of the dump replace those that are there, and
-    /// a topic that has records must have those of the dump, and gets the rest.
+    /// Allows importing into a non-empty cluster. The dump's keys overwrite existing ones. A topic's existing records must match the dump, and the rest are appended.
     pub fn merge(self) -> Self {
         Self { is_merge: true, ..self }
     }
 
-    /// What of the dump is known to be in the cluster.
+    /// Returns how much of the dump is known to be in the cluster.
     pub fn written(&self) -> Counts {
         self.written
     }
 
-    /// Writes a dump that was [checked](Reader::check) and found to have `counts`.
+    /// Imports a dump. `counts` is the result of [checking](Reader::check) it.
     ///
     /// # Errors
     ///
-    /// [`ImportError`]; what [was written](Self::written) stays, and another run continues from there.
+    /// Returns an [`ImportError`]. What [was written](Self::written) remains, and another run resumes from there.
     ///
     /// # Cancel safety
     ///
-    /// As with an error.
+    /// Dropping the future leaves the same state as an error.
     pub async fn run<R: BufRead>(
         &mut self,
         mut reader: Reader<R>,
@@ -153,13 +148,12 @@ impl Import {
         }
         self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
         let written = self.write(&mut reader, counts, progress).await;
-        // The session would also end by itself, later.
+        // Best effort: the session would also expire.
         drop(self.kv.client().end().await);
         written
     }
 
-    /// Makes the cluster assign only numbers that the original one had not reached: a program that remembers
-    /// a revision, a session or a lock's token from there must not mistake another one for it.
+    /// Makes the cluster assign only numbers that the source cluster never reached, so that a revision, session or fencing token from there cannot be confused with a new one.
     async fn number_above(&self, number: u64) -> Result<(), ImportError> {
         let mut clients = vec![self.kv.client().clone()];
         let peers = self.node.peers();
@@ -176,8 +170,8 @@ impl Import {
                 }
                 if asks_left == 0 {
                     tracing::warn!(
-                        "a member is of an older release, so revisions and locks begin with low \
-                         numbers: restart programs that used the former cluster"
+                        "a member runs an older release, so revisions and fencing tokens start at low \
+                         numbers: restart programs that used the previous cluster"
                     );
                     return Ok(());
                 }
@@ -207,7 +201,7 @@ impl Import {
                     keys.push(Operation::set(key, value), bytes);
                 }
                 Item::Record { key, value } => {
-                    let topic = topic.as_mut().expect("a reader gives no record before a topic");
+                    let topic = topic.as_mut().expect("the reader rejects records before a topic");
                     let record = Record { key, value }.with_headers(reader.headers().clone());
                     self.written.records += topic.add(record).await?;
                 }
@@ -236,7 +230,7 @@ impl Import {
         Ok(())
     }
 
-    /// Makes a topic, or finds out what it has.
+    /// Creates a topic, or looks up its current state.
     async fn begin(&self, name: String, options: TopicOptions) -> Result<Restored, ImportError> {
         let topic = self.log.topic(name.clone());
         let view = match topic.view().await {
@@ -267,13 +261,13 @@ impl Import {
     }
 }
 
-/// Options that refuse no record and forget none.
+/// Returns topic options that accept every record and drop none.
 fn any_record() -> TopicOptions {
     let record_bytes_max = u32::try_from(log::RECORD_BYTES_MAX).unwrap_or(u32::MAX);
     TopicOptions { record_bytes_max, ..TopicOptions::default() }
 }
 
-/// What is written in one operation.
+/// The items written in one operation.
 #[derive(Debug)]
 struct Batch<T> {
     items: Vec<T>,
@@ -286,7 +280,7 @@ impl<T> Batch<T> {
         Self { items: Vec::new(), items_max, bytes: 0 }
     }
 
-    /// Whether a batch has room for so many more bytes. An empty one has room for anything.
+    /// Returns whether `bytes` more fit. An empty batch accepts any item.
     fn has_room(&self, bytes: usize) -> bool {
         let fits = self.bytes + bytes <= BATCH_BYTES_MAX && self.items.len() < self.items_max;
         fits || self.items.is_empty()
@@ -303,27 +297,25 @@ impl<T> Batch<T> {
     }
 }
 
-/// A topic that is being written.
+/// A topic that is being restored.
 #[derive(Debug)]
 struct Restored {
     topic: Topic,
-    /// The options of the dump, and those that it has.
+    /// The options from the dump, and below the topic's current options.
     options: TopicOptions,
     present: TopicOptions,
-    /// The place in the dump of the next record, which is its offset, and the offset behind the last
-    /// record that was there before.
+    /// The next record's position in the dump, which is also its offset, and below the topic's end offset before the import.
     place: u64,
     end: u64,
-    /// What was read of the records that were there, from `place` on, and up to which offset.
+    /// The existing records read ahead from `place`, and below the offset up to which they were read.
     found: VecDeque<(Stored, Headers)>,
     found_to: u64,
-    /// Records that are to be appended.
+    /// The records waiting to be appended.
     batch: Batch<WithHeaders>,
 }
 
 impl Restored {
-    /// Compares a record with the existing one, or writes it together with others. Returns how many more
-    /// records are known to be in the topic.
+    /// Compares a record with the existing one, or adds it to the batch. Returns how many more records are known to be in the topic.
     async fn add(&mut self, record: WithHeaders) -> Result<u64, ImportError> {
         if self.place < self.end {
             self.compare(&record).await?;
@@ -336,8 +328,7 @@ impl Restored {
         Ok(appended)
     }
 
-    /// Refuses a topic that has something else. What it has no more is no difference: retention or
-    /// compaction took it.
+    /// Fails if the topic has a different record at this offset. A missing record is not a mismatch: retention or compaction removed it.
     async fn compare(&mut self, record: &WithHeaders) -> Result<(), ImportError> {
         while self.found_to <= self.place {
             let limits = ReadLimits::default();
@@ -373,7 +364,7 @@ impl Restored {
         if self.present != any_record() {
             self.present = self.topic.configure(any_record()).await?.options;
         }
-        // The expected offset ensures that a retry after a lost answer does not write them twice.
+        // The expected offset ensures that a retry after a lost response does not append them twice.
         let count = self.topic.append_at(self.place, &records).await?.count;
         self.place += count;
         Ok(count)

@@ -1,4 +1,4 @@
-//! What was written comes back, and nothing else is taken for it.
+//! Dumps round-trip, and invalid input is rejected.
 
 use proptest::prelude::*;
 
@@ -35,7 +35,7 @@ fn read(bytes: &[u8]) -> Result<Vec<Item>, DumpError> {
     Ok(items)
 }
 
-/// Only records have headers, and a dump without any is that of earlier releases.
+/// Only records have headers, and a dump without any matches the format of earlier releases.
 #[test]
 fn headers_of_records_are_kept() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
@@ -54,7 +54,7 @@ fn headers_of_records_are_kept() {
     assert!(found.iter().all(Headers::is_empty));
 }
 
-/// The text is a promise to other programs, as it is to a dump of years ago.
+/// The format is a contract with other programs and with old dumps.
 #[test]
 fn dump_has_these_lines() {
     let text = String::from_utf8(written(&items())).unwrap();
@@ -78,26 +78,26 @@ fn dump_has_these_lines() {
     assert_eq!(lines[6..], [end]);
 }
 
-/// A dump that was cut anywhere, or has a changed byte anywhere, is not taken for one.
+/// Truncation at any point, or a change to any byte, is detected.
 #[test]
 fn every_cut_and_every_changed_byte_is_noticed() {
     let bytes = written(&items());
     assert_eq!(read(&bytes).unwrap(), items());
     for cut in 0..bytes.len() - 1 {
-        assert!(read(&bytes[..cut]).is_err(), "cut at {cut}");
+        assert!(read(&bytes[..cut]).is_err(), "truncated at {cut}");
     }
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();
         changed[at] ^= 1;
         assert!(read(&changed).is_err(), "changed at {at}");
     }
-    assert!(read(&[&bytes[..], b"x"].concat()).is_err(), "something follows");
+    assert!(read(&[&bytes[..], b"x"].concat()).is_err(), "trailing data");
     let lines: Vec<&[u8]> = bytes.split_inclusive(|byte| *byte == b'\n').collect();
     let without: Vec<u8> = [&lines[..2], &lines[3..]].concat().concat();
     assert!(matches!(read(&without), Err(DumpError::Damaged { .. })), "a line is missing");
 }
 
-/// Editors, mail and other systems change how lines end and begin, but not what is in them.
+/// Editors, mail and other systems change line endings and add byte order marks, but leave the content intact.
 #[test]
 fn dump_is_whole_whatever_its_lines_end_with() {
     let text = String::from_utf8(written(&items())).unwrap();
@@ -113,7 +113,7 @@ fn dump_is_whole_whatever_its_lines_end_with() {
     assert!(matches!(read(&text.as_bytes()[..80]), Err(DumpError::Cut)));
 }
 
-/// A compressed dump is no damaged one, and its owner is told what to do.
+/// A compressed dump is not reported as damaged, and the error names the command that unpacks it.
 #[test]
 fn packed_dump_is_not_called_damaged() {
     let utf16: Vec<u8> = "\u{feff}{".encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -126,8 +126,7 @@ fn packed_dump_is_not_called_damaged() {
     }
 }
 
-/// Control characters take six bytes each in JSON: such a value goes as base64 where its line would be
-/// longer than the first readers took, and is read as either.
+/// Control characters take six bytes each in JSON. Such a value is written as base64 if its line would exceed the limit of the first readers. Both forms can be read.
 #[test]
 fn line_has_room_for_any_value() {
     const FIRST_LINE_BYTES_MAX: usize = 16 << 20;
@@ -147,7 +146,7 @@ fn line_has_room_for_any_value() {
     assert!(read(&text).unwrap() == [Item::Key { key: "k".into(), value: value(b"\0") }]);
 }
 
-/// What no cluster takes is said with its line, before anything is written.
+/// An item that no cluster accepts is reported with its line number, before anything is written.
 #[test]
 fn what_no_cluster_takes_is_refused_by_line() {
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
@@ -163,8 +162,7 @@ fn what_no_cluster_takes_is_refused_by_line() {
     }
 }
 
-/// A newer dump may have what this version would lose; one that is longer than a line may be is not
-/// read into memory.
+/// A newer dump may contain data that this version would lose. An overlong line is not read into memory.
 #[test]
 fn newer_and_endless_dumps_are_refused() {
     let newer = br#"{"zmesh":{"version":2,"cluster":"zmesh","revision":7}}"#;
@@ -176,7 +174,7 @@ fn newer_and_endless_dumps_are_refused() {
 }
 
 proptest! {
-    /// Any bytes survive the way out and in.
+    /// Arbitrary bytes round-trip.
     #[test]
     fn any_items_come_back(
         pairs in prop::collection::vec((prop::collection::vec(any::<u8>(), 1..40), any::<Vec<u8>>()), 0..8),
@@ -186,7 +184,7 @@ proptest! {
         prop_assert_eq!(read(&written(&items)).unwrap(), items);
     }
 
-    /// Whatever a file is, reading it ends with a value.
+    /// Reading arbitrary input never panics.
     #[test]
     fn any_text_is_read_without_panic(bytes in any::<Vec<u8>>()) {
         let _ = read(&bytes);
