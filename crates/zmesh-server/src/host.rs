@@ -1,18 +1,16 @@
-//! Shell: The replicas that one node runs: the key-value store, and the groups of the log.
+//! Shell: The replicas that one node runs: the key-value store and the log's Raft groups.
 //!
-//! Each has a directory of its own in the data directory of the node:
+//! Each has its own subdirectory in the node's data directory:
 //!
 //! ```text
-//! DATA_DIR/log-groups   how many groups the log has, as text
+//! DATA_DIR/log-groups   the number of Raft groups of the log, as text
 //! DATA_DIR/kv/          the store
-//! DATA_DIR/log0/ ...    the groups of the log
+//! DATA_DIR/log0/ ...    the log's Raft groups
 //! ```
 //!
-//! The number of groups is written down when the directory is created, and announced to other nodes. A topic
-//! belongs to the group that a hash of its name selects, modulo this number; with another number it would be
-//! looked for in the wrong group.
+//! The number of Raft groups is recorded when the directory is created, and announced to other nodes. A topic belongs to the Raft group selected by a hash of its name modulo this number, so a different number would route it to the wrong one.
 //!
-//! Invariant: no replica starts in a directory that was made for another number of groups.
+//! Invariant: no replica starts in a directory that was created for a different number of Raft groups.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,21 +26,20 @@ use crate::node::{Node, RegisterError};
 use crate::replica::{Progress, Replica, ReplicaSettings, StopCause, Stopped};
 use crate::wal::{self, Disk, OpenMode, RealDisk};
 
-/// The file of a data directory that says how many groups the log has, as text.
+/// The file in a data directory that holds the log's number of Raft groups, as text.
 pub const GROUPS_FILE: &str = "log-groups";
-/// How many bytes of that file are read at most.
+/// The maximum number of bytes read from that file.
 const GROUPS_FILE_BYTES: usize = 16;
-/// The groups of the log get segments, and a window in memory, of a quarter of the store's size: there are
-/// several of them, and retention frees whole files.
+/// The log's Raft groups get WAL segments and an in-memory window a quarter the size of the store's: there are several of them, and retention frees whole files.
 const GROUP_SHARE: u64 = 4;
 const WINDOW_SHARE: usize = 4;
 
-/// How long a replica that is to stop may keep the leadership. An election would take no longer.
+/// How long a stopping replica waits to transfer leadership. An election would take no longer.
 const RESIGNATION_MAX: Duration = Duration::from_secs(1);
 
 /// The replicas of one node. Clones are cheap and refer to the same replicas.
 ///
-/// Dropping the last one stops them.
+/// Dropping the last clone stops the replicas.
 ///
 /// # Examples
 ///
@@ -68,31 +65,31 @@ pub struct Host {
     groups: u16,
 }
 
-/// Why a data directory cannot be used. Nothing was changed in it.
+/// An error opening a data directory. The directory was not modified.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HostError {
-    /// The directory belongs to a log with another number of groups.
+    /// The directory belongs to a log with a different number of Raft groups.
     #[error(
-        "{} was made for {found} groups of the log, not for {asked}: the number never changes",
+        "{} was created for {found} log groups, not {asked}: the number cannot change",
         dir.display()
     )]
     GroupsDiffer {
         /// The directory.
         dir: PathBuf,
-        /// What it was made for.
+        /// The number that it was created for.
         found: u16,
         /// The number that was requested.
         asked: u16,
     },
-    /// More groups were requested than there may be.
-    #[error("{asked} groups of the log are more than {GROUPS_MAX}")]
+    /// The requested number of Raft groups exceeds the maximum.
+    #[error("{asked} log groups exceed the maximum of {GROUPS_MAX}")]
     GroupsTooMany {
         /// The number that was requested.
         asked: u16,
     },
-    /// The node already runs such replicas.
-    #[error("this node has replicas already: {0}")]
+    /// The node already runs replicas of these services.
+    #[error("this node already has replicas: {0}")]
     Started(#[from] RegisterError),
     /// The operating system reported an error.
     #[error("{}: {source}", path.display())]
@@ -102,15 +99,15 @@ pub enum HostError {
         /// The error.
         source: io::Error,
     },
-    /// The file that should hold the number of groups holds something else.
-    #[error("{} does not hold a number of groups", file.display())]
+    /// The file that records the number of Raft groups is malformed.
+    #[error("{} does not contain a valid number of log groups", file.display())]
     Malformed {
         /// The file.
         file: PathBuf,
     },
-    /// The directory itself has the files of a replica, as in early versions.
+    /// The directory has the layout of early versions, with a replica's files at the top level.
     #[error(
-        "{0} holds the files of a replica itself: they belong into {0}/kv (stop the node, then: \
+        "{0} has a replica's files at the top level: move them to {0}/kv (stop the node, then: \
          mkdir {0}/kv && find {0} -maxdepth 1 -type f -exec mv {{}} {0}/kv ';')",
         dir.display()
     )]
@@ -121,7 +118,7 @@ pub enum HostError {
 }
 
 impl HostError {
-    /// What has to be done about it.
+    /// Returns the category of the error, which determines the remedy.
     pub const fn cause(&self) -> StopCause {
         match self {
             Self::GroupsDiffer { .. }
@@ -134,17 +131,17 @@ impl HostError {
     }
 }
 
-/// Another node has a different number of groups.
+/// Another node has a different number of Raft groups for the log.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "{node} runs {theirs} groups of the log and this node {ours}: all members must have as many"
+    "{node} runs {theirs} log groups and this node {ours}: all members must use the same number"
 )]
 pub struct GroupsDisagree {
     /// The other node.
     pub node: NodeId,
     /// The number that it announces.
     pub theirs: String,
-    /// The number of this node.
+    /// The number on this node.
     pub ours: u16,
 }
 
@@ -152,16 +149,15 @@ impl Host {
     /// Starts a replica of the store and `log_groups` replicas of the log on `node`, in subdirectories of
     /// [`ReplicaSettings::data_dir`].
     ///
-    /// Segments and windows of the log's groups have a quarter of the size of the store's; only the store
-    /// reserves disk space.
+    /// The log's Raft groups get WAL segments and windows a quarter the size of the store's. Only the store reserves disk space.
     ///
     /// # Errors
     ///
-    /// [`HostError`]: the directory cannot be used, and nothing was started.
+    /// Returns a [`HostError`] if the directory is unusable. Nothing was started.
     ///
     /// # Panics
     ///
-    /// As [`Replica::start`].
+    /// Panics in the same cases as [`Replica::start`].
     pub fn start(
         node: &Node,
         settings: &ReplicaSettings,
@@ -170,7 +166,7 @@ impl Host {
         Self::start_on(Arc::new(RealDisk), node, settings, log_groups)
     }
 
-    /// The store and the log as a program on `node` uses them: through these replicas, if there are any.
+    /// Returns store and log handles for `node` that use the local replicas, if there are any.
     #[doc(hidden)]
     pub fn clients(host: Option<&Self>, node: &Node) -> (Kv, Log) {
         match host {
@@ -184,15 +180,15 @@ impl Host {
         }
     }
 
-    /// As [`start`](Self::start), on a disk of the caller's choice.
+    /// Like [`start`](Self::start), on the given disk.
     ///
     /// # Errors
     ///
-    /// As [`start`](Self::start).
+    /// Fails in the same cases as [`start`](Self::start).
     ///
     /// # Panics
     ///
-    /// As [`start`](Self::start).
+    /// Panics in the same cases as [`start`](Self::start).
     pub fn start_on(
         disk: Arc<dyn Disk>,
         node: &Node,
@@ -204,7 +200,7 @@ impl Host {
         let of_store = ReplicaSettings { data_dir: at(kv::SERVICE), ..settings.clone() };
         let on = || Arc::clone(&disk);
         let store = Replica::try_start_on(on(), node, kv::SERVICE, of_store, KvMachine::new())?;
-        // Before any replica of the log announces itself.
+        // Set the label before any replica of the log announces itself.
         node.set_system_label(GROUPS_LABEL, Some(log_groups.to_string()));
         let of_group = |group| {
             let name = log::service(group);
@@ -216,23 +212,23 @@ impl Host {
         Ok(Self { store, log, groups: log_groups })
     }
 
-    /// The replica of the key-value store.
+    /// Returns the replica of the key-value store.
     pub fn store(&self) -> &Replica {
         &self.store
     }
 
-    /// The replicas of the log, by group.
+    /// Returns the replicas of the log, indexed by Raft group.
     pub fn log(&self) -> &[Replica] {
         &self.log
     }
 
-    /// All replicas with the names of their services.
+    /// Returns all replicas with their service names.
     pub fn replicas(&self) -> impl Iterator<Item = (&'static str, &Replica)> {
         let groups = (0..self.groups).map(log::service);
         std::iter::once((kv::SERVICE, &self.store)).chain(groups.zip(&self.log))
     }
 
-    /// Waits until one of the replicas has stopped, and says which and why.
+    /// Waits until a replica stops, and returns its service name and the reason.
     ///
     /// # Cancel safety
     ///
@@ -252,8 +248,7 @@ impl Host {
         .await
     }
 
-    /// Waits until another node announces a different number of groups while a replica of this node has not
-    /// begun; after that, the other node is the one that is wrong. Never returns if that does not happen.
+    /// Waits until another node announces a different number of Raft groups while a replica of this node is still forming. Once all have formed, the other node is the misconfigured one, and this never returns.
     ///
     /// # Cancel safety
     ///
@@ -268,7 +263,7 @@ impl Host {
                     return GroupsDisagree { node, theirs, ours: self.groups };
                 }
             }
-            // It does not matter if an event was missed: all peers are looked at in any case.
+            // A missed event is harmless, because every iteration checks all peers.
             if let Ok(None) = events.next().await {
                 break;
             }
@@ -285,12 +280,11 @@ impl Host {
         false
     }
 
-    /// Hands over the leaderships of the replicas if another replica takes them within a second; then stops
-    /// all replicas, and returns when the last has closed its directory.
+    /// Transfers each replica's leadership, waiting up to a second, then stops all replicas. Returns once all have closed their directories.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, leaderships may have been handed over while the replicas run on.
+    /// If the future is dropped, leadership may have been transferred while the replicas keep running.
     pub async fn close(&self) {
         let resign = |(_, replica): (_, &Replica)| replica.resign(RESIGNATION_MAX);
         let resignations: Vec<_> = self.replicas().map(resign).collect();
@@ -303,13 +297,13 @@ impl Host {
         }
     }
 
-    /// Stops all replicas. What they acknowledged is on disk.
+    /// Stops all replicas. Everything that they acknowledged is on disk.
     pub fn stop(&self) {
         self.replicas().for_each(|(_, replica)| replica.stop());
     }
 }
 
-/// Makes the directory, or looks whether it is as it was made.
+/// Creates the directory, or checks that it matches `groups`.
 fn prepare(disk: &dyn Disk, dir: &Path, groups: u16) -> Result<(), HostError> {
     if groups > GROUPS_MAX {
         return Err(HostError::GroupsTooMany { asked: groups });
@@ -332,7 +326,7 @@ fn prepare(disk: &dyn Disk, dir: &Path, groups: u16) -> Result<(), HostError> {
     Ok(())
 }
 
-/// Whether a file is one of those in a replica's directory.
+/// Returns whether a file belongs in a replica's directory.
 fn is_of_replica(path: &Path) -> bool {
     let named = |name: &str| path.file_name().is_some_and(|file| file == name);
     let ends = path.extension().is_some_and(|ending| ending == "wal" || ending == "snapshot");
@@ -382,7 +376,7 @@ mod tests {
         file.write_at(text, 0).unwrap();
     }
 
-    /// With another number, topics would be looked for in the wrong group.
+    /// A different number would route topics to the wrong Raft group.
     #[test]
     fn number_of_groups_is_fixed_when_the_directory_is_made() {
         let disk = MemoryDisk::new();
@@ -396,7 +390,7 @@ mod tests {
         for other in [0, 3, GROUPS_MAX] {
             let error = groups(other).unwrap_err();
             let expected = format!(
-                "/data was made for 4 groups of the log, not for {other}: the number never changes"
+                "/data was created for 4 log groups, not {other}: the number cannot change"
             );
             assert_eq!(error.to_string(), expected);
         }
@@ -407,8 +401,7 @@ mod tests {
         }
     }
 
-    /// A user with a directory of an early version is told what to do with it, and nothing is created beside
-    /// its files.
+    /// For a directory of an early version, the error explains the migration, and no files are created.
     #[test]
     fn directory_that_is_a_replica_itself_is_refused() {
         for name in ["meta", "raft-id", "0000000001-00000000000000000002.wal", "1-1.snapshot"] {
