@@ -1,7 +1,6 @@
-//! `zmesh mirror`: has a topic, or some keys, of one cluster in another as well.
+//! `zmesh mirror`: continuously copies a topic or a key prefix from one cluster to another.
 //!
-//! The command is in two clusters at once: with `--from` in the one that has the originals, and with `--connect` in the
-//! one that gets the copies. It runs until it is interrupted; a second one waits until the first is gone.
+//! The command connects to two clusters: the source with `--from`, and the target with `--connect`. It runs until interrupted. A second instance stands by until the first exits.
 
 use serde_json::json;
 use zmesh::mirror::{self, Mirror, MirrorError, Status, What};
@@ -17,27 +16,27 @@ use super::{Connect, Context, interrupted};
 pub(super) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Address of a node of the cluster to copy from; may be repeated.
+    /// Address of a node in the source cluster; may be repeated.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', required = true)]
     from: Vec<Address>,
-    /// Name of the mesh to copy from [default: that of --cluster].
+    /// Name of the source mesh [default: the value of --cluster].
     #[arg(long, value_name = "NAME")]
     from_cluster: Option<String>,
     #[command(flatten)]
     what: Named,
-    /// Replace what the target has under this name, if it was not copied from there.
+    /// Replace the target's data under this name if it was not copied from this source.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// What to do with mirrors.
+/// Subcommands of `zmesh mirror`.
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the mirrors of a cluster, and how far they are behind.
+    /// List a cluster's mirrors and their lag.
     Status(StatusArgs),
-    /// Make an ordinary topic, or ordinary keys, of a mirror, so that others can write there.
+    /// Turn a mirror into an ordinary, writable topic or ordinary keys.
     End(EndArgs),
 }
 
@@ -55,14 +54,14 @@ struct EndArgs {
     connect: Connect,
 }
 
-/// A topic or some keys.
+/// The topic or key prefix to mirror.
 #[derive(Clone, Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct Named {
     /// The topic; it has the same name in both clusters.
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
-    /// All keys that begin with this; an empty one is all keys.
+    /// All keys with this prefix; an empty prefix selects all keys.
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
 }
@@ -151,11 +150,11 @@ impl From<MirrorError> for Failure {
         }
         let failure = Self::from_error(Exit::Refused, &error);
         if let MirrorError::Ended(_) = error {
-            failure.next("what was written there since would be lost with --replace")
+            failure.next("--replace would discard everything written to the target since then")
         } else if let MirrorError::InUse(_) = error {
-            failure.next("clear it first, or give --replace: then it becomes what the source has")
+            failure.next("clear it first, or pass --replace to overwrite it with the source's data")
         } else if let MirrorError::OtherSource { .. } = error {
-            failure.next("if this source is the right one, give --replace: all is copied anew")
+            failure.next("if this source is correct, pass --replace to copy everything again")
         } else if let MirrorError::SameCluster(_) = error {
             failure.next("name the source with --from and the target with --connect")
         } else if let MirrorError::SourceEmpty(_) = error {

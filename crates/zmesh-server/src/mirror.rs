@@ -1,11 +1,8 @@
-//! Shell: Mirrors: a topic, or the keys with a prefix, that another cluster has as well.
+//! Shell: Mirrors: continuous copies of a topic or a key prefix in another cluster.
 //!
-//! A [`Mirror`] copies from one cluster into another, as fast as both can, and goes on where it was after any
-//! interruption. Records keep their offsets and timestamps. In the other cluster nobody else can write there, until
-//! [`end`] makes an ordinary topic, or ordinary keys, of it. docs/operating/mirrors.md says what is kept, and what is not.
+//! A [`Mirror`] copies from a source cluster to a target cluster as fast as both allow, and resumes after any interruption. Records keep their offsets and timestamps. The copy is read-only for other clients until [`end`] turns it into an ordinary topic or ordinary keys. docs/operating/mirrors.md describes what is preserved.
 //!
-//! Invariant: how far it has come is written in the same step as what it has copied, so nothing is lost or repeated,
-//! whoever stops when.
+//! Invariant: the position is written atomically with the copied data, so a crash at any point neither loses nor duplicates anything.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,29 +15,29 @@ use crate::node::Node;
 use crate::replica::Replica;
 use crate::replica::{Client, ClientError};
 
+mod checkpoint;
 mod keys;
-mod note;
 mod revisions;
 mod steps;
 mod target;
 mod topic;
 
-use note::Note;
+use checkpoint::Checkpoint;
 pub use revisions::get;
 
-/// After this time without a sign of life, another process may go on in place of this one.
+/// The TTL of the mirror's lock. After this long without a renewal, another process may take over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
-/// Pause after an error, before the mirror goes on.
-const PAUSE: Duration = Duration::from_secs(1);
-/// How often a mirror tells how far it is behind.
-const TELL_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest that one operation may take.
-const OPERATION_MAX: Duration = Duration::from_secs(30);
+/// The delay before retrying after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often a mirror reports its lag.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout for one operation.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is mirrored. It has the same name in both clusters.
+/// The data to mirror. It has the same name in both clusters.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum What {
-    /// All keys that begin with this.
+    /// All keys with this prefix.
     Keys(String),
     /// A topic.
     Topic(String),
@@ -55,7 +52,7 @@ impl fmt::Display for What {
     }
 }
 
-/// Copies from one cluster into another.
+/// Copies a topic or keys from one cluster to another.
 ///
 /// # Examples
 ///
@@ -65,7 +62,7 @@ impl fmt::Display for What {
 ///
 /// let orders = Mirror::new(&here, &there, What::Topic("orders".to_owned()));
 /// let error = orders.run().await;
-/// eprintln!("it cannot go on: {error}");
+/// eprintln!("the mirror stopped: {error}");
 /// # }
 /// ```
 #[derive(Clone, Debug)]
@@ -76,47 +73,47 @@ pub struct Mirror {
     replaces: bool,
 }
 
-/// Why a mirror cannot go on by itself. What it has copied stays.
+/// The error that stopped a mirror. The data already copied remains.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MirrorError {
-    /// Somebody has [ended](end) the mirror, and may have written there since.
-    #[error("{0} is no mirror any more")]
+    /// The mirror was [ended](end), and the target may have been written to since.
+    #[error("{0} is no longer a mirror")]
     Ended(What),
-    /// The other cluster has something of this name that was not copied.
-    #[error("the target has a {0} of its own")]
+    /// The target has data under this name that did not come from the mirror.
+    #[error("the target already has its own {0}")]
     InUse(What),
-    /// The store did something else than asked for.
+    /// A store operation failed.
     #[error(transparent)]
     Kv(#[from] kv::Error),
-    /// The log did something else than asked for.
+    /// A log operation failed.
     #[error(transparent)]
     Log(#[from] log::Error),
-    /// The source is another cluster than before, or its topic was deleted and made anew.
-    #[error("{what} was copied from another source than there is now: {reason}")]
+    /// The source is a different cluster than before, or its topic was deleted and recreated.
+    #[error("{what} was copied from a different source: {reason}")]
     OtherSource {
-        /// What is mirrored.
+        /// The mirrored data.
         what: What,
-        /// What differs.
+        /// How the source differs.
         reason: String,
     },
-    /// A member of the target runs an older build, which knows no mirrors.
-    #[error("not all members of the target understand mirrors yet")]
+    /// A member of the target runs an older build that does not support mirrors.
+    #[error("not all members of the target support mirrors yet")]
     Outdated,
-    /// Another process has copied something meanwhile.
-    #[error("another process copies the same")]
+    /// Another process has advanced the same mirror.
+    #[error("another process is running the same mirror")]
     Overtaken,
     /// The source and the target are the same cluster. Nothing was changed.
     #[error("cannot mirror {0}: the source and the target are the same cluster")]
     SameCluster(What),
     /// Replacing would only delete, because the source has no such keys. Nothing was changed.
-    #[error("the source has no {0}, so those of the target were not replaced")]
+    #[error("the source has no {0}, so the target's keys were not replaced")]
     SourceEmpty(What),
 }
 
 impl MirrorError {
-    /// Whether the mirror goes on after it.
-    fn is_passing(&self) -> bool {
+    /// Returns whether the mirror retries after this error.
+    fn is_transient(&self) -> bool {
         match self {
             Self::Ended(_)
             | Self::InUse(_)
@@ -124,85 +121,81 @@ impl MirrorError {
             | Self::SameCluster(_)
             | Self::SourceEmpty(_) => false,
             Self::Kv(error) => error.is_retryable() || error.effect() == Effect::Unknown,
-            // Whether another source is one to be copied is decided when it begins anew.
+            // Whether a changed source may be copied is decided when the copy restarts.
             Self::Log(error) => {
                 error.is_retryable()
                     || error.effect() == Effect::Unknown
-                    || is_elsewhere(error.code())
+                    || is_source_replaced(error.code())
             }
-            // Members take a moment to find out that all of them are new.
+            // Members take a moment to agree on their feature level.
             Self::Outdated | Self::Overtaken => true,
         }
     }
 }
 
-/// How far a mirror is.
+/// The progress of a mirror.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Status {
-    /// What is mirrored.
+    /// The mirrored data.
     pub what: What,
-    /// Up to where the source was copied: a [revision](kv::Revision) or a [bookmark](log::Bookmark) of the source;
-    /// none as long as the first copy of all keys is not complete.
+    /// The source [revision](kv::Revision) or [bookmark](log::Bookmark) up to which data was copied. `None` until the initial copy of the keys is complete.
     pub position: Option<String>,
-    /// Revisions or records that the source had more, when it was last asked.
+    /// How many revisions or records the source was ahead at the last report.
     pub lag: u64,
-    /// How long ago that was, by the clocks of the mirror and of this node. More than some seconds: it does not run,
-    /// or does not reach the source.
+    /// The time since that report, by the clocks of the mirror and of this node. More than a few seconds means that the mirror is not running or cannot reach the source.
     pub silent: Duration,
 }
 
 impl Mirror {
-    /// A mirror of what the cluster behind the node `source` has, in the cluster behind `target`.
+    /// Creates a mirror from the cluster reached through `source` to the one reached through `target`.
     pub fn new(source: &Node, target: &Node, what: What) -> Self {
         Self { source: source.clone(), target: target.clone(), what, replaces: false }
     }
 
-    /// Replaces what the target has under this name, if it was not copied from the present source.
+    /// Replaces the target's data under this name if it was not copied from the current source.
     ///
-    /// Nothing is deleted until the source has answered, is another cluster, and has the topic or at
-    /// least one of the keys.
+    /// Nothing is deleted until the source has responded, is a different cluster, and has the topic or at least one of the keys.
     pub fn replace(self) -> Self {
         Self { replaces: true, ..self }
     }
 
-    /// Copies until it cannot go on by itself, and returns why. Lost connections and changes of leaders are waited
-    /// for, however long they take. If it runs several times, one copies and the others wait.
+    /// Copies until a permanent error occurs, and returns it. Lost connections and leader changes are retried indefinitely. If several instances run, one copies and the others stand by.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the mirror. Another run goes on where it was, at the latest after ten seconds.
+    /// Dropping the future stops the mirror. Another run resumes from its position within ten seconds.
     pub async fn run(&self) -> MirrorError {
-        let store = Kv::new(&self.target).with_timeout(OPERATION_MAX);
-        let mut trouble = None;
+        let store = Kv::new(&self.target).with_timeout(OPERATION_TIMEOUT);
+        let mut last_error = None;
         loop {
-            let error = match store.lock(&note::lock_name(&self.what), LOCK_TTL).await {
+            let error = match store.lock(&checkpoint::lock_name(&self.what), LOCK_TTL).await {
                 Ok(guard) => {
-                    if trouble.take().is_some() {
-                        tracing::info!(what = %self.what, "the mirror goes on");
+                    if last_error.take().is_some() {
+                        tracing::info!(what = %self.what, "mirror resumed");
                     }
                     let error = tokio::select! {
                         error = self.copy(&store) => error,
                         () = guard.lost() => MirrorError::Overtaken,
                     };
-                    // It is free anyway when its lease ends.
-                    let _late = tokio::time::timeout(PAUSE, guard.release()).await;
+                    // Best effort: the lock is also released when its lease expires.
+                    let _late = tokio::time::timeout(RETRY_DELAY, guard.release()).await;
                     error
                 }
                 Err(error) => error.into(),
             };
-            if !error.is_passing() {
+            if !error.is_transient() {
                 return error;
             }
             let message = error.to_string();
-            if trouble.as_ref() != Some(&message) {
-                tracing::warn!(what = %self.what, error = message, "the mirror waits until it can go on");
-                trouble = Some(message);
+            if last_error.as_ref() != Some(&message) {
+                tracing::warn!(what = %self.what, error = message, "mirror paused; retrying");
+                last_error = Some(message);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Copies until there is an error.
+    /// Copies until an error occurs.
     async fn copy(&self, store: &Kv) -> MirrorError {
         let copied = match &self.what {
             What::Keys(prefix) => keys::copy(self, store, prefix).await,
@@ -214,7 +207,7 @@ impl Mirror {
         }
     }
 
-    /// Fails unless both services answer and belong to different clusters.
+    /// Fails unless both services respond and belong to different clusters.
     async fn check_distinct<E>(&self, source: &Client, target: &Client) -> Result<(), MirrorError>
     where
         E: From<ClientError> + Into<MirrorError>,
@@ -234,46 +227,48 @@ impl Mirror {
     }
 }
 
-/// All mirrors in the cluster behind a node.
+/// Returns the status of all mirrors in the cluster reached through `target`.
 ///
 /// # Errors
 ///
-/// [`kv::Error`]; it changes nothing.
+/// Returns a [`kv::Error`] if the store cannot be read. The call has no effect.
 ///
 /// # Cancel safety
 ///
-/// Dropping the future changes nothing.
+/// Dropping the future has no effect.
 pub async fn status(target: &Node) -> Result<Vec<Status>, kv::Error> {
     let now = target.wall().unix_ms();
-    let mut pages = Kv::new(target).list(KeyRange::prefix(note::PREFIX)).pages();
+    let mut pages = Kv::new(target).list(KeyRange::prefix(checkpoint::PREFIX)).pages();
     let mut all = Vec::new();
     while let Some(page) = pages.next().await? {
-        let status = |entry: &Entry| Note::status(&entry.key, &entry.value, now);
+        let status = |entry: &Entry| Checkpoint::status(&entry.key, &entry.value, now);
         all.extend(page.entries.iter().filter_map(status));
     }
     Ok(all)
 }
 
-/// As [`status`], as far as one replica of the store knows. It asks nobody else.
+/// Like [`status`], but reads only the local replica, which may be stale.
 #[doc(hidden)]
 pub async fn known(store: &Replica, now: u64) -> Vec<Status> {
-    let query = Query::List(Selection::of(KeyRange::prefix(note::PREFIX))).encode();
+    let query = Query::List(Selection::of(KeyRange::prefix(checkpoint::PREFIX))).encode();
     let Ok(query) = query else { return Vec::new() };
     let Ok(answer) = store.read_stale(query).await else { return Vec::new() };
     let Ok(Response::Page(page)) = Response::decode(&answer.response) else { return Vec::new() };
-    page.entries.iter().filter_map(|entry| Note::status(&entry.key, &entry.value, now)).collect()
+    page.entries
+        .iter()
+        .filter_map(|entry| Checkpoint::status(&entry.key, &entry.value, now))
+        .collect()
 }
 
-/// Makes an ordinary topic, or ordinary keys, of a mirror: others can write there from now on, and its process ends.
-/// Returns whether there was such a mirror.
+/// Turns a mirror into an ordinary topic or ordinary keys: other clients can then write to it, and the mirror process stops. Returns whether the mirror existed.
 ///
 /// # Errors
 ///
-/// [`MirrorError`]; with an unknown [effect](crate::error::Effect) it may have been done.
+/// Returns a [`MirrorError`]. If its [effect](crate::error::Effect) is unknown, the mirror may have been ended.
 ///
 /// # Cancel safety
 ///
-/// Dropping the future does not cancel it: it may have been done, or may still be done.
+/// Dropping the future does not cancel the operation: it may have taken effect, or may still do so.
 pub async fn end(target: &Node, what: &What) -> Result<bool, MirrorError> {
     if let What::Topic(name) = what {
         match target::mark(&Log::new(target).topic(name)).clear().await {
@@ -281,19 +276,19 @@ pub async fn end(target: &Node, what: &What) -> Result<bool, MirrorError> {
             Err(error) => return Err(error.into()),
         }
     }
-    let cleared = Kv::new(target).clear(note::key(what)).with_previous().await?;
+    let cleared = Kv::new(target).clear(checkpoint::key(what)).with_previous().await?;
     if let (What::Keys(prefix), Some(_)) = (what, &cleared.previous) {
         revisions::forget(&Kv::new(target), prefix).await?;
     }
     Ok(cleared.previous.is_some())
 }
 
-/// Whether a source has forgotten what comes next.
-fn is_forgotten(error: &kv::Error) -> bool {
+/// Returns whether the source has compacted the changes that are needed next.
+fn is_compacted(error: &kv::Error) -> bool {
     matches!(error, kv::Error::Failed(Failure::Compacted { .. }))
 }
 
-/// Whether something belongs to another cluster than there is now.
-fn is_elsewhere(code: ErrorCode) -> bool {
+/// Returns whether the error means that the cluster or the topic was replaced.
+fn is_source_replaced(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::OtherCluster | ErrorCode::TopicRemade)
 }

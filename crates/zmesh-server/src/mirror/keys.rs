@@ -1,7 +1,6 @@
-//! Shell: Copies keys: first all of them, then every change.
+//! Shell: Mirrors keys: an initial full copy, then every change.
 //!
-//! If the source has forgotten the changes that come next, since the mirror was away for longer than its history, all
-//! keys are compared again, and those that differ are copied.
+//! If the mirror was down for so long that the source has compacted the next changes, comparing all keys again and those that differ are copied.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -9,48 +8,50 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::note::{self, Note};
+use super::checkpoint::{self, Checkpoint};
 use super::steps::{Step, steps};
-use super::{Mirror, MirrorError, OPERATION_MAX, TELL_INTERVAL, is_elsewhere, is_forgotten};
+use super::{
+    Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, is_compacted, is_source_replaced,
+};
 use crate::kv::mirror::is_of_system;
 use crate::kv::{self, Condition, Entry, KeyRange, Kv, Operation, Pages, Revision, Txn};
 use crate::log::copy::LEVEL;
 
-/// Keys on their way.
+/// The state of a running key mirror.
 struct Keys<'a> {
     mirror: &'a Mirror,
     source: Kv,
-    /// The cluster that the changes come from.
+    /// The id of the source cluster.
     cluster: Option<Uuid>,
     target: &'a Kv,
     range: KeyRange,
-    /// The key of the note, and its revision: it changes with every step.
-    note_key: Bytes,
-    note_revision: u64,
-    note: Note,
+    /// The key of the checkpoint, and below its revision, which changes with every step.
+    checkpoint_key: Bytes,
+    checkpoint_revision: u64,
+    checkpoint: Checkpoint,
 }
 
-/// Copies until there is an error.
+/// Copies until an error occurs.
 pub(super) async fn copy(
     mirror: &Mirror,
     target: &Kv,
     prefix: &str,
 ) -> Result<Infallible, MirrorError> {
-    let source = Kv::new(&mirror.source).with_timeout(OPERATION_MAX);
+    let source = Kv::new(&mirror.source).with_timeout(OPERATION_TIMEOUT);
     mirror.check_distinct::<kv::Error>(source.client(), target.client()).await?;
-    let note_key = note::key(&mirror.what);
-    let found = target.get(note_key.clone()).await?;
+    let checkpoint_key = checkpoint::key(&mirror.what);
+    let found = target.get(checkpoint_key.clone()).await?;
     let mut keys = Keys {
         mirror,
         source,
         cluster: None,
         target,
         range: KeyRange::prefix(prefix.to_owned()),
-        note_key,
-        note_revision: found.as_ref().map_or(0, |entry| entry.revision),
-        note: found.map(|entry| Note::of(&entry.value)).unwrap_or_default(),
+        checkpoint_key,
+        checkpoint_revision: found.as_ref().map_or(0, |entry| entry.revision),
+        checkpoint: found.map(|entry| Checkpoint::of(&entry.value)).unwrap_or_default(),
     };
-    if keys.note_revision == 0 {
+    if keys.checkpoint_revision == 0 {
         keys.begin().await?;
     }
     let mut from = match keys.position() {
@@ -60,43 +61,43 @@ pub(super) async fn copy(
     loop {
         let Err(error) = keys.follow(from).await;
         let MirrorError::Kv(missing) = &error else { return Err(error) };
-        let is_elsewhere = is_elsewhere(missing.code());
-        if is_elsewhere && !mirror.replaces {
+        let is_replaced = is_source_replaced(missing.code());
+        if is_replaced && !mirror.replaces {
             let (what, reason) = (mirror.what.clone(), missing.to_string());
             return Err(MirrorError::OtherSource { what, reason });
         }
-        if !is_elsewhere && !is_forgotten(missing) {
+        if !is_replaced && !is_compacted(missing) {
             return Err(error);
         }
-        if is_elsewhere {
+        if is_replaced {
             keys.check_source_has_keys().await?;
         }
-        // The mirror was away for longer than the history of the source, or that is another one.
+        // The source has compacted the changes that the mirror needs, or is a different cluster.
         let reason = missing.to_string();
-        tracing::warn!(what = %mirror.what, after = %from, reason, "all keys are compared again");
+        tracing::warn!(what = %mirror.what, after = %from, reason, "comparing all keys again");
         from = keys.copy_all().await?;
     }
 }
 
 impl Keys<'_> {
-    /// Up to where the source was copied.
+    /// Returns the source revision up to which changes were copied.
     fn position(&self) -> Option<Revision> {
-        self.note.position.as_ref()?.parse().ok()
+        self.checkpoint.position.as_ref()?.parse().ok()
     }
 
-    /// Marks the keys as a mirror, if nobody uses them for something else.
+    /// Marks the prefix as a mirror, unless the target already uses it.
     async fn begin(&mut self) -> Result<(), MirrorError> {
         if self.target.client().agreed_level() < LEVEL {
             return Err(MirrorError::Outdated);
         }
-        let mut there = Rows::new(self.target, &self.range);
-        if there.next().await?.is_some() {
+        let mut existing = Rows::new(self.target, &self.range);
+        if existing.next().await?.is_some() {
             if !self.mirror.replaces {
                 return Err(MirrorError::InUse(self.mirror.what.clone()));
             }
             self.check_source_has_keys().await?;
         }
-        self.note.told = self.mirror.now();
+        self.checkpoint.told = self.mirror.now();
         self.write(Step::default()).await
     }
 
@@ -108,7 +109,7 @@ impl Keys<'_> {
         }
     }
 
-    /// Makes the keys of the target those of the source, and returns the revision that they have then.
+    /// Makes the target's keys equal to the source's, and returns the source revision that was copied.
     async fn copy_all(&mut self) -> Result<Revision, MirrorError> {
         let source = self.source.pinned().await?;
         self.cluster = source.client().cluster();
@@ -130,7 +131,8 @@ impl Keys<'_> {
             if order.is_le()
                 && let Some(entry) = wanted.take()
             {
-                let is_same = |there: &Entry| there.value == entry.value && there.lease.is_none();
+                let is_same =
+                    |existing: &Entry| existing.value == entry.value && existing.lease.is_none();
                 if order.is_lt() || entry.revision > known || !present.as_ref().is_some_and(is_same)
                 {
                     change = Some((entry.key.clone(), Some(entry)));
@@ -152,54 +154,57 @@ impl Keys<'_> {
         }
         let revision = Revision { cluster: self.cluster, number: source_rows.revision };
         let position = Some(revision.to_string());
-        self.note = Note { position, end: revision.number, told: self.mirror.now() };
+        self.checkpoint = Checkpoint { position, end: revision.number, told: self.mirror.now() };
         self.write(step).await?;
-        tracing::info!(what = %self.mirror.what, changed = copied, %revision, "all keys are copied");
+        tracing::info!(what = %self.mirror.what, changed = copied, %revision, "copied all keys");
         Ok(revision)
     }
 
-    /// Copies every change after a revision.
+    /// Copies every change after `from`.
     async fn follow(&mut self, mut from: Revision) -> Result<Infallible, MirrorError> {
         self.cluster = from.cluster;
         let mut watch = self.source.watch(self.range.clone()).after(from).await?;
         let mut events = Vec::new();
         loop {
-            let is_late = tokio::select! {
+            let is_idle = tokio::select! {
                 more = watch.next_batch() => {
                     events.extend(more?);
                     false
                 }
-                () = tokio::time::sleep(TELL_INTERVAL) => true,
+                () = tokio::time::sleep(REPORT_INTERVAL) => true,
             };
             let position = watch.revision();
-            // Of the last revision some changes may not have come yet.
+            // Some changes of the last revision may not have arrived yet.
             let whole = events.partition_point(|event| event.revision <= position.number);
             let rest = events.split_off(whole);
             events.retain(|event| !is_of_system(&event.key));
             for step in steps(from.number, &events) {
                 let up_to = Revision { number: step.up_to, ..position };
-                self.note.position = Some(up_to.to_string());
+                self.checkpoint.position = Some(up_to.to_string());
                 self.write(step).await?;
             }
             (events, from) = (rest, position);
             let now = self.mirror.now();
-            if is_late || now.saturating_sub(self.note.told) > TELL_INTERVAL.as_secs() * 1_000 {
+            if is_idle
+                || now.saturating_sub(self.checkpoint.told) > REPORT_INTERVAL.as_secs() * 1_000
+            {
                 let end = self.source.state().await?.revision;
-                self.note = Note { position: Some(position.to_string()), end, told: now };
+                self.checkpoint =
+                    Checkpoint { position: Some(position.to_string()), end, told: now };
                 self.write(Step::default()).await?;
             }
         }
     }
 
-    /// Changes some keys, and notes in the same step how far the mirror is.
+    /// Applies a step and updates the checkpoint in one transaction.
     async fn write(&mut self, step: Step) -> Result<(), MirrorError> {
-        let is_next = Condition::revision(self.note_key.clone(), self.note_revision);
-        let note = Operation::set(self.note_key.clone(), self.note.to_bytes());
-        let txn = self.target.txn().when(is_next).then(note);
+        let is_next = Condition::revision(self.checkpoint_key.clone(), self.checkpoint_revision);
+        let checkpoint = Operation::set(self.checkpoint_key.clone(), self.checkpoint.to_bytes());
+        let txn = self.target.txn().when(is_next).then(checkpoint);
         let settled = step.operations(self.cluster).fold(txn, Txn::then).await?;
         match settled.unmet {
             None => {
-                self.note_revision = settled.revision;
+                self.checkpoint_revision = settled.revision;
                 Ok(())
             }
             Some(unmet) if unmet.current == 0 => Err(MirrorError::Ended(self.mirror.what.clone())),
@@ -208,7 +213,7 @@ impl Keys<'_> {
     }
 }
 
-/// The keys of a cluster, one after the other, all of one revision. Those of the system are left out.
+/// Iterates over a cluster's keys at one revision, skipping system keys.
 struct Rows {
     pages: Pages,
     revision: u64,

@@ -1,27 +1,26 @@
-//! Shell: The revisions that mirrored keys have in their source. Each is kept in a key of its own, which changes
-//! in the same transaction as the copy.
+//! Shell: The source revisions of mirrored keys. Each is stored in a separate key that is written in the same transaction as the copy.
 
 use bytes::Bytes;
 
 use crate::kv::mirror::REVISIONS;
 use crate::kv::{Entry, Error, KEY_BYTES_MAX, KeyRange, Kv, Operation, Revision};
 
-/// The key that has the revision of another; none if that is too long.
+/// Returns the key that stores the source revision of `key`, or `None` if it would be too long.
 pub(super) fn key_of(key: &[u8]) -> Option<Bytes> {
     Some(Bytes::from([REVISIONS, key].concat())).filter(|key| key.len() <= KEY_BYTES_MAX)
 }
 
-/// Reads a key in the target of a mirror, with the revision that this value has in the source, if it is a copy.
+/// Reads a key from a mirror's target, with the value's revision in the source if it is a copy.
 ///
-/// So a program can read nearby, and write to the source [if nothing has changed](crate::kv::Set::if_revision).
+/// A program can thus read from a nearby cluster and write to the source [if the key is unchanged](crate::kv::Set::if_revision).
 ///
 /// # Errors
 ///
-/// [`Error`]; it changes nothing.
+/// Returns an [`Error`] if the store cannot be read. The call has no effect.
 ///
 /// # Cancel safety
 ///
-/// Dropping the future changes nothing.
+/// Dropping the future has no effect.
 pub async fn get(
     target: &Kv,
     key: impl Into<Bytes>,
@@ -33,7 +32,7 @@ pub async fn get(
     Ok(Some((entry, kept.and_then(|kept| str::from_utf8(&kept.value).ok()?.parse().ok()))))
 }
 
-/// Forgets the revisions of the keys with a prefix.
+/// Deletes the stored source revisions of the keys with a prefix.
 pub(super) async fn forget(target: &Kv, prefix: &str) -> Result<(), Error> {
     let Some(range) = key_of(prefix.as_bytes()).map(KeyRange::prefix) else { return Ok(()) };
     while !target.list(range.clone()).limit(1).await?.entries.is_empty() {

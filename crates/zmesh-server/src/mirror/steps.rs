@@ -1,7 +1,6 @@
-//! Which changes of the source are made together in the target.
+//! Batches the source's changes into transactions on the target.
 //!
-//! Changes of one revision stay together if they fit into one transaction, and so do those of several revisions while
-//! the mirror is behind: of each key only the last value is written then.
+//! The changes of one revision stay together if they fit in one transaction. While the mirror lags, several revisions are merged, and only the last value of each key is written.
 //!
 //! Pure.
 
@@ -13,15 +12,15 @@ use uuid::Uuid;
 use super::revisions::key_of;
 use crate::kv::{Entry, Event, OPERATIONS_MAX, Operation, Revision};
 
-/// Keys that one step changes: a transaction also has their revisions, the note of the mirror, and a condition.
+/// The maximum number of keys per step. The transaction also holds their revisions, the checkpoint and a condition.
 const KEYS_MAX: usize = (OPERATIONS_MAX - 8) / 2;
-/// Bytes that one step has, unless one value has more.
+/// The maximum size of a step, unless a single value is larger.
 const BYTES_MAX: usize = 512 << 10;
 
 /// Changes that are written in one transaction.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Step {
-    /// All changes up to this revision are in this step or in those before.
+    /// All changes up to this revision are in this step or an earlier one.
     pub(super) up_to: u64,
     changes: BTreeMap<Bytes, Option<Entry>>,
     bytes: usize,
@@ -32,15 +31,15 @@ impl Step {
         self.changes.is_empty()
     }
 
-    /// Whether a step has room for so many more keys and bytes. An empty one has room for any one change.
-    fn has_room(&self, keys: usize, bytes: usize) -> bool {
+    /// Returns whether this many more keys and bytes fit. Callers let an empty step accept any single change.
+    fn fits(&self, keys: usize, bytes: usize) -> bool {
         self.changes.len() + keys <= KEYS_MAX && self.bytes + bytes <= BYTES_MAX
     }
 
-    /// Adds a change, and returns the step before it if that was full.
+    /// Adds a change. If the step was full, starts a new one and returns the full one.
     pub(super) fn add(&mut self, key: Bytes, entry: Option<Entry>) -> Option<Self> {
         let bytes = size(&key, entry.as_ref());
-        let is_full = !self.is_empty() && !self.has_room(1, bytes);
+        let is_full = !self.is_empty() && !self.fits(1, bytes);
         let before = is_full.then(|| {
             let next = Self { up_to: self.up_to, ..Self::default() };
             std::mem::replace(self, next)
@@ -50,7 +49,7 @@ impl Step {
         before
     }
 
-    /// What the target does, for changes that come from the cluster `source`.
+    /// Returns the target's operations for changes from the cluster `source`.
     pub(super) fn operations(self, source: Option<Uuid>) -> impl Iterator<Item = Operation> {
         let write = |(key, value): (Bytes, Option<Bytes>)| match value {
             Some(value) => Operation::set(key, value),
@@ -59,19 +58,20 @@ impl Step {
         self.changes.into_iter().flat_map(move |(key, entry)| {
             let revision =
                 entry.as_ref().map(|it| Revision { cluster: source, number: it.revision });
-            let beside = key_of(&key).map(|key| (key, revision.map(|it| it.to_string().into())));
-            beside.into_iter().chain([(key, entry.map(|entry| entry.value))]).map(write)
+            let revision_entry =
+                key_of(&key).map(|key| (key, revision.map(|it| it.to_string().into())));
+            revision_entry.into_iter().chain([(key, entry.map(|entry| entry.value))]).map(write)
         })
     }
 }
 
-/// The steps for some changes, which come after the revision `from` and are complete up to their last one.
+/// Splits `events` into steps. The events must follow the revision `from` and contain only whole revisions.
 pub(super) fn steps(from: u64, events: &[Event]) -> Vec<Step> {
     let mut step = Step { up_to: from, ..Step::default() };
     let mut steps = Vec::new();
     for together in events.chunk_by(|one, next| one.revision == next.revision) {
         let bytes = together.iter().map(|event| size(&event.key, event.entry.as_ref())).sum();
-        if !step.is_empty() && !step.has_room(together.len(), bytes) {
+        if !step.is_empty() && !step.fits(together.len(), bytes) {
             let next = Step { up_to: step.up_to, ..Step::default() };
             steps.push(std::mem::replace(&mut step, next));
         }
@@ -107,7 +107,7 @@ mod tests {
     }
 
     proptest! {
-        /// After every step the target has a state that the source had, unless one revision was too large.
+        /// After every step the target has a state that the source once had, unless a revision was too large for one step.
         #[test]
         fn steps_lead_from_revision_to_revision(
             changes in prop::collection::vec((0..3_u64, any::<u8>(), prop::option::of(0..40_000_usize)), 1..400),
@@ -133,7 +133,7 @@ mod tests {
                     prop_assert_eq!(&state, &source);
                 }
             }
-            prop_assert_eq!(last, revision, "something is missing");
+            prop_assert_eq!(last, revision, "changes are missing");
         }
     }
 
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(
             parts.iter().map(|step| step.up_to).collect::<Vec<_>>(),
             [3, 3, 7],
-            "done too early"
+            "the position advanced too early"
         );
     }
 }

@@ -1,39 +1,39 @@
-//! Shell: Copies the records of a topic, with their offsets.
+//! Shell: Mirrors the records of a topic, preserving their offsets.
 //!
-//! Where the target ends is how far the mirror is. The note only remembers which topic of the source it is.
+//! The target's end offset is the mirror's position. The checkpoint only identifies the source topic.
 
 use std::convert::Infallible;
 
-use super::note::{self, Note};
-use super::{Mirror, MirrorError, OPERATION_MAX, TELL_INTERVAL, is_elsewhere, target};
+use super::checkpoint::{self, Checkpoint};
+use super::{Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, is_source_replaced, target};
 use crate::kv::{self, Kv};
 use crate::log::{Bookmark, Error, Log, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
 use crate::protocol::headers::Headers;
 
-/// Records, and bytes, that are copied in one step, unless one record has more.
+/// The maximum number of records, and below of bytes, per step. A single record may be larger.
 const RECORDS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 256 << 10;
 
-/// A topic on its way.
+/// The state of a running topic mirror.
 struct Records<'a> {
     mirror: &'a Mirror,
     store: &'a Kv,
     source: Topic,
     target: Topic,
-    /// The topic of the source, and an offset up to which nothing is missing here.
+    /// The identity of the source topic, and an offset before which nothing remains to be copied.
     origin: Bookmark,
-    /// That of the target, and where it ends.
+    /// The target topic, and below its end offset.
     view: TopicView,
     next: u64,
 }
 
-/// Copies until there is an error.
+/// Copies until an error occurs.
 pub(super) async fn copy(
     mirror: &Mirror,
     store: &Kv,
     name: &str,
 ) -> Result<Infallible, MirrorError> {
-    let topic = |node| Log::new(node).with_timeout(OPERATION_MAX).topic(name);
+    let topic = |node| Log::new(node).with_timeout(OPERATION_TIMEOUT).topic(name);
     let (source, target) = (topic(&mirror.source), topic(&mirror.target));
     mirror.check_distinct::<Error>(&*source.client().await?, &*target.client().await?).await?;
     if !target::may_mirror(&target).await? {
@@ -47,7 +47,7 @@ pub(super) async fn copy(
     Records { mirror, store, source, target, origin, view, next }.follow().await
 }
 
-/// The topics of source and target, if something was copied already.
+/// Returns the source bookmark and the target topic, if there is an earlier copy to resume.
 async fn resume(
     mirror: &Mirror,
     store: &Kv,
@@ -59,27 +59,28 @@ async fn resume(
         Ok(_) | Err(Error::Refused(Refusal::TopicUnknown)) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    let note = store.get(note::key(&mirror.what)).await?.map(|entry| Note::of(&entry.value));
-    let origin = note.and_then(|note| note.position?.parse::<Bookmark>().ok());
+    let checkpoint =
+        store.get(checkpoint::key(&mirror.what)).await?.map(|entry| Checkpoint::of(&entry.value));
+    let origin = checkpoint.and_then(|checkpoint| checkpoint.position?.parse::<Bookmark>().ok());
     let is_marked = target::mark(target).load().await?.is_some();
-    let trouble = match origin.filter(|_| is_marked) {
+    let mismatch = match origin.filter(|_| is_marked) {
         Some(origin) => match other_source(mirror, source, origin.at(view.next)).await? {
             None => return Ok(Some((origin, view))),
-            Some(trouble) => trouble,
+            Some(mismatch) => mismatch,
         },
         None => MirrorError::InUse(mirror.what.clone()),
     };
     if !mirror.replaces {
-        return Err(trouble);
+        return Err(mismatch);
     }
     // The target may hold the only copy: keep it unless the source has the topic.
     source.view().await?;
-    tracing::warn!(what = %mirror.what, reason = %trouble, "the topic is copied anew");
+    tracing::warn!(what = %mirror.what, reason = %mismatch, "copying the topic from scratch");
     target.delete().await?;
     Ok(None)
 }
 
-/// Makes the topic a mirror, before anything is copied.
+/// Marks the target topic as a mirror, before anything is copied.
 async fn begin(
     mirror: &Mirror,
     store: &Kv,
@@ -88,29 +89,30 @@ async fn begin(
 ) -> Result<(Bookmark, TopicView), MirrorError> {
     let first = source.view().await?;
     let origin = source.bookmark(first.first).ok_or(MirrorError::Overtaken)?;
-    let note = Note { position: Some(origin.to_string()), end: first.next, told: mirror.now() };
-    store.set(note::key(&mirror.what), note.to_bytes()).await?;
+    let checkpoint =
+        Checkpoint { position: Some(origin.to_string()), end: first.next, told: mirror.now() };
+    store.set(checkpoint::key(&mirror.what), checkpoint.to_bytes()).await?;
     match target.create(first.options).await {
-        // An empty one may be there with options that somebody wanted.
+        // Keep an existing empty topic: its options may be deliberate.
         Ok(_) | Err(Error::Refused(Refusal::TopicExists)) => {}
         Err(error) => return Err(error.into()),
     }
     target::mark(target).store(0).await?;
     let view = target.view().await?;
-    // Nobody else can append any more, but somebody may have just before.
+    // The mark blocks further appends, but one may have happened just before it.
     if view.next == 0 { Ok((origin, view)) } else { Err(MirrorError::InUse(mirror.what.clone())) }
 }
 
-/// What is wrong if the source has another topic than the one that was copied.
+/// Returns the error to report if the source topic is not the one that was copied.
 async fn other_source(
     mirror: &Mirror,
     source: &Topic,
-    place: Bookmark,
+    position: Bookmark,
 ) -> Result<Option<MirrorError>, MirrorError> {
     let limits = ReadLimits { records: 1, bytes: 1 };
-    match source.read_at(&place, limits).await {
+    match source.read_at(&position, limits).await {
         Ok(_) | Err(Error::Refused(Refusal::OffsetTooOld { .. })) => Ok(None),
-        Err(error) if is_elsewhere(error.code()) => {
+        Err(error) if is_source_replaced(error.code()) => {
             let (what, reason) = (mirror.what.clone(), error.to_string());
             Ok(Some(MirrorError::OtherSource { what, reason }))
         }
@@ -121,29 +123,29 @@ async fn other_source(
 impl Records<'_> {
     async fn follow(mut self) -> Result<Infallible, MirrorError> {
         let mut tail = self.tail();
-        let mut told = 0;
+        let mut reported_at = 0;
         loop {
             let now = self.mirror.now();
-            if now.saturating_sub(told) > TELL_INTERVAL.as_secs() * 1_000 {
-                self.tell(now).await?;
-                told = now;
+            if now.saturating_sub(reported_at) > REPORT_INTERVAL.as_secs() * 1_000 {
+                self.report(now).await?;
+                reported_at = now;
             }
             let first = tokio::select! {
                 first = tail.next() => first,
-                () = tokio::time::sleep(TELL_INTERVAL) => continue,
+                () = tokio::time::sleep(REPORT_INTERVAL) => continue,
             };
             match first {
                 Ok(first) => {
                     let records = gather(&mut tail, first).await;
                     let copied = target::copy(&self.target, &self.view, self.next, &records).await;
-                    self.next = copied.map_err(|error| self.not_copied(error))?;
+                    self.next = copied.map_err(|error| self.copy_error(error))?;
                 }
                 Err(Error::Refused(Refusal::OffsetTooOld { first })) => {
                     tracing::warn!(
                         what = %self.mirror.what, copied = self.next, first,
-                        "the source has dropped records that were not copied: the mirror begins anew at its first"
+                        "the source dropped records before they were copied; resuming at its first offset"
                     );
-                    // Readers of the mirror have to notice that something is missing, as they would at the source.
+                    // Trim, so that the mirror's readers notice the gap as they would at the source.
                     self.target.trim(self.next).await?;
                     self.origin = self.origin.at(first);
                     tail = self.tail();
@@ -157,7 +159,7 @@ impl Records<'_> {
         self.source.tail_at(&self.origin.at(self.next.max(self.origin.offset())))
     }
 
-    fn not_copied(&self, error: Error) -> MirrorError {
+    fn copy_error(&self, error: Error) -> MirrorError {
         let Error::Refused(refusal) = error else { return error.into() };
         if matches!(refusal, Refusal::CursorMissing | Refusal::TopicUnknown) {
             return MirrorError::Ended(self.mirror.what.clone());
@@ -166,12 +168,17 @@ impl Records<'_> {
         if is_overtaken { MirrorError::Overtaken } else { error.into() }
     }
 
-    /// Notes how far the mirror is, for people.
-    async fn tell(&self, now: u64) -> Result<(), MirrorError> {
+    /// Reports the mirror's progress, for monitoring only.
+    async fn report(&self, now: u64) -> Result<(), MirrorError> {
         let end = self.source.view().await?.next;
         let position = Some(self.origin.at(self.next).to_string());
-        let note = Note { position, end, told: now };
-        match self.store.set(note::key(&self.mirror.what), note.to_bytes()).if_exists().await {
+        let checkpoint = Checkpoint { position, end, told: now };
+        match self
+            .store
+            .set(checkpoint::key(&self.mirror.what), checkpoint.to_bytes())
+            .if_exists()
+            .await
+        {
             Ok(_) => Ok(()),
             Err(kv::Error::Conflict { .. }) => Err(MirrorError::Ended(self.mirror.what.clone())),
             Err(error) => Err(error.into()),
@@ -179,7 +186,7 @@ impl Records<'_> {
     }
 }
 
-/// The records that are already there, as many as are copied in one step.
+/// Collects the records that are already available, up to the limits of one step.
 async fn gather(tail: &mut Tail, first: Stored) -> Vec<(Stored, Headers)> {
     let size =
         |record: &Stored, headers: &Headers| record.record.bytes() + headers.as_bytes().len();
@@ -191,7 +198,7 @@ async fn gather(tail: &mut Tail, first: Stored) -> Vec<(Stored, Headers)> {
             next = tail.next() => next,
             () = std::future::ready(()) => break,
         };
-        // An error comes again with the next call.
+        // The next call returns the error again.
         let Ok(next) = next else { break };
         bytes += size(&next, tail.headers());
         records.push((next, tail.headers().clone()));

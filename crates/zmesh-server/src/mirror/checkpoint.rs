@@ -1,11 +1,11 @@
-//! What a mirror writes down in the cluster that it copies to.
+//! The checkpoint that a mirror stores in the target cluster.
 //!
 //! ```text
 //! _mirror/keys/PREFIX     {"position": "812@CLUSTER", "end": 815, "told": 1767225600000}
 //! _mirror/topics/NAME     {"position": "42@TOPIC.CLUSTER", "end": 42, "told": 1767225600000}
 //! ```
 //!
-//! The first is also how the store knows which keys only the mirror may change.
+//! The first key also marks the prefix as writable only by the mirror.
 //!
 //! Pure.
 
@@ -17,22 +17,22 @@ use serde::{Deserialize, Serialize};
 use super::{Status, What};
 use crate::kv::mirror::MARKS;
 
-/// How all of these keys begin.
+/// The prefix of all checkpoint keys.
 pub(super) const PREFIX: &str = "_mirror/";
 const TOPICS: &str = "_mirror/topics/";
 
-/// How far a mirror is.
+/// The stored progress of a mirror.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Note {
-    /// Up to where the source was copied, as text; none if the first copy is not complete.
+pub(super) struct Checkpoint {
+    /// The source position up to which data was copied, as text. `None` until the initial copy is complete.
     pub(super) position: Option<String>,
-    /// The last revision, or the next offset, of the source.
+    /// The source's last revision or next offset.
     pub(super) end: u64,
-    /// When the source said so, in milliseconds since 1970.
+    /// When `end` was read, in milliseconds since the Unix epoch.
     pub(super) told: u64,
 }
 
-/// The key that has the note.
+/// Returns the key of a mirror's checkpoint.
 pub(super) fn key(what: &What) -> Bytes {
     match what {
         What::Keys(prefix) => [MARKS, prefix.as_bytes()].concat().into(),
@@ -40,7 +40,7 @@ pub(super) fn key(what: &What) -> Bytes {
     }
 }
 
-/// The lock that the process has which copies.
+/// Returns the name of the lock that the active mirror process holds.
 pub(super) fn lock_name(what: &What) -> String {
     match what {
         What::Keys(prefix) => format!("mirror/keys/{prefix}"),
@@ -48,17 +48,17 @@ pub(super) fn lock_name(what: &What) -> String {
     }
 }
 
-impl Note {
+impl Checkpoint {
     pub(super) fn to_bytes(&self) -> Bytes {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
-    /// The note in a value; one without a position if somebody has written something else there.
+    /// Parses a checkpoint. An invalid value yields one without a position.
     pub(super) fn of(value: &[u8]) -> Self {
         serde_json::from_slice(value).unwrap_or_default()
     }
 
-    /// What a key of the store tells, if it is a note.
+    /// Returns the status in a key-value pair, or `None` if it is not a checkpoint.
     pub(super) fn status(key: &[u8], value: &[u8], now: u64) -> Option<Status> {
         let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
         let what = match (key.strip_prefix(MARKS), key.strip_prefix(TOPICS.as_bytes())) {
@@ -79,16 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_is_what_was_noted() {
+    fn status_reflects_the_checkpoint() {
         let topic = What::Topic("orders".to_owned());
         let position = Some("42@7.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c".to_owned());
-        let note = Note { position: position.clone(), end: 45, told: 9 };
+        let checkpoint = Checkpoint { position: position.clone(), end: 45, told: 9 };
         let silent = Duration::from_millis(3);
         let status = Status { what: topic.clone(), position, lag: 3, silent };
-        assert_eq!(Note::status(&key(&topic), &note.to_bytes(), 12), Some(status));
+        assert_eq!(Checkpoint::status(&key(&topic), &checkpoint.to_bytes(), 12), Some(status));
         let keys = What::Keys(String::new());
         let status = Status { what: keys.clone(), position: None, lag: 0, silent: Duration::ZERO };
-        assert_eq!(Note::status(&key(&keys), b"written by hand", 0), Some(status));
-        assert_eq!(Note::status(b"_mirror/other", b"", 0), None);
+        assert_eq!(Checkpoint::status(&key(&keys), b"written by hand", 0), Some(status));
+        assert_eq!(Checkpoint::status(b"_mirror/other", b"", 0), None);
     }
 }
