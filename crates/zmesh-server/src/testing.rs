@@ -1,10 +1,8 @@
-//! Shell: A cluster of real nodes inside a test, for programs that use this crate.
+//! Shell: An in-process cluster of real nodes, for testing programs that use this crate.
 //!
-//! Every node has a runtime on a thread of its own, as it would have in its own process: so it can
-//! be killed at any point, in the middle of whatever it does, and nothing it had not yet done is
-//! done afterwards. Sockets, disks and timers are the real ones.
+//! Every node has its own runtime on a dedicated thread, as it would in its own process. It can therefore be killed in the middle of any operation, and none of its pending work runs afterwards. Sockets, disks and timers are real.
 //!
-//! Touches only what every user of this crate can touch.
+//! Uses only the public API.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -35,18 +33,16 @@ mod services;
 
 use services::Service;
 
-/// How long a cluster may take to begin and to elect a leader, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Pause between two checks of a condition that causes no event.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// How long a cluster may take to form and elect a leader, even on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The polling interval for conditions that raise no event.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The first port of nodes in a [`Network`], where addresses are just names.
 const MEMORY_PORT: u16 = 7001;
 
-/// Nodes with replicas of the key-value store, and a client, in one process.
+/// Nodes with replicas of the key-value store, plus a client, in one process.
 ///
-/// The nodes are called `n1`, `n2` and so on, and are numbered from 0 in calls. They listen on
-/// ports that the system chooses and keep their logs in a temporary directory, which goes with the
-/// cluster. The [client](Self::client) runs on the caller's runtime, which may be of any flavor.
+/// The nodes are named `n1`, `n2` and so on; methods identify them by an index starting at 0. They listen on ephemeral ports and keep their data in a temporary directory that is deleted with the cluster. The [client](Self::client) runs on the caller's runtime, which may be of any flavor.
 ///
 /// Dropping the cluster kills every node and waits for its thread.
 ///
@@ -75,23 +71,23 @@ const MEMORY_PORT: u16 = 7001;
 pub struct TestCluster {
     members: Vec<Member>,
     client: Node,
-    /// Clients created so far, since every node of a mesh needs its own name.
+    /// The number of clients created so far, used to give each a unique name.
     clients: AtomicUsize,
-    plan: Arc<Plan>,
+    config: Arc<Config>,
     dir: TempDir,
 }
 
-/// Describes a cluster before it starts. See [`TestCluster::builder`].
+/// Configures a cluster before it starts. See [`TestCluster::builder`].
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is started"]
 pub struct TestClusterBuilder {
     nodes: usize,
-    plan: Plan,
+    config: Config,
 }
 
-/// What all nodes have in common.
+/// The configuration shared by all nodes.
 #[derive(Clone, Debug)]
-struct Plan {
+struct Config {
     heartbeat: Heartbeat,
     options: replica::Options,
     wal: wal::Options,
@@ -103,48 +99,48 @@ struct Plan {
     log_groups: u16,
 }
 
-/// One node and what stays of it when it does not run.
+/// One node, with the state that survives its restarts.
 #[derive(Debug)]
 struct Member {
     id: NodeId,
-    /// With those of its replicas, and that of the store.
+    /// The directory of all its replicas, and below that of the store.
     data_dir: PathBuf,
     store_dir: PathBuf,
-    /// Whether it joins the cluster after its beginning.
+    /// Whether it joins after the cluster has formed.
     join: bool,
-    /// Where it listens, or listened last: it comes back there if it can.
+    /// Its current or last listen address, which it reuses on restart if possible.
     address: Option<Address>,
-    /// In memory, if not in `data_dir`.
+    /// Its in-memory disk, or `None` if it uses the real `data_dir`.
     disk: Option<wal::MemoryDisk>,
     running: Option<Running>,
 }
 
-/// A node at work.
+/// A running node.
 struct Running {
     node: Node,
     host: Host,
     services: Vec<Replica>,
-    /// Dropped to end the thread.
+    /// Dropped to stop the thread.
     end: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Why a cluster is not as it should be.
+/// An error from a test cluster.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TestError {
     /// A node may not be dialed.
     #[error(transparent)]
     Dial(#[from] crate::link::trust::NotDialed),
-    /// A name is no node id.
+    /// A name is not a valid node id.
     #[error(transparent)]
     Name(#[from] InvalidNodeId),
-    /// The cluster did not reach the wanted state in time. The nodes keep running.
-    #[error("not within {within:?}: {missing}")]
+    /// The cluster did not reach the expected state in time. The nodes keep running.
+    #[error("cluster not ready within {within:?}: {missing}")]
     NotYet {
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
-        /// What was still missing, node by node.
+        /// The condition that was still unmet.
         missing: String,
     },
     /// The replicas of a node did not start.
@@ -153,60 +149,57 @@ pub enum TestError {
     /// A node did not start.
     #[error("{node} did not start: {source}")]
     Start {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// Why.
+        /// The cause.
         source: crate::node::StartError,
     },
     /// A directory, a thread or a runtime could not be created.
     #[error(transparent)]
     System(#[from] std::io::Error),
     /// The client did not find its peers.
-    #[error("the client is alone: {0}")]
+    #[error("the client did not find its peers: {0}")]
     Wait(#[from] WaitError),
 }
 
 impl TestClusterBuilder {
-    /// How presence is decided [default: a ping every 100 ms, lost after 2 s].
+    /// Sets the failure detection timing [default: a ping every 100 ms, lost after 2 s].
     pub fn heartbeat(mut self, heartbeat: Heartbeat) -> Self {
-        self.plan.heartbeat = heartbeat;
+        self.config.heartbeat = heartbeat;
         self
     }
 
-    /// Times and limits of the replicas [default: [`replica::Options::default`], but a look at the
-    /// followers every 100 ms].
+    /// Sets the replicas' timeouts and limits [default: [`replica::Options::default`], with followers checked every 100 ms].
     pub fn options(mut self, options: replica::Options) -> Self {
-        self.plan.options = options;
+        self.config.options = options;
         self
     }
 
-    /// Sizes of the logs [default: segments of 4 MiB and no reserve].
+    /// Sets the WAL options [default: segments of 4 MiB and no reserve].
     pub fn wal(mut self, options: wal::Options) -> Self {
-        self.plan.wal = options;
+        self.config.wal = options;
         self
     }
 
-    /// Uses a network in memory instead of sockets, so that a test can disturb it.
+    /// Uses an in-memory network instead of sockets, so that a test can inject faults.
     pub fn network(mut self, network: Network) -> Self {
-        self.plan.network = Some(network);
+        self.config.network = Some(network);
         self
     }
 
-    /// How many groups the log has [default: 0, no log; at most 16].
-    /// [`TestCluster::wait_healthy`] waits for them as for the store.
+    /// Sets the log's number of Raft groups [default: 0, no log; at most 16]. [`TestCluster::wait_healthy`] waits for them as it does for the store.
     pub fn log_groups(mut self, groups: u16) -> Self {
-        self.plan.log_groups = groups;
+        self.config.log_groups = groups;
         self
     }
 
-    /// Has every node run a replica of a machine of your own as well, as the service `name`. Its
-    /// client is [`replica::Client`]; [`TestCluster::wait_healthy`] does not look at it.
+    /// Also runs a replica of a custom state machine on every node, as the service `name`. Its client is [`replica::Client`]. [`TestCluster::wait_healthy`] does not check it.
     pub fn service<M: replica::Machine + Send + 'static>(
         mut self,
         name: &'static str,
         machine: impl Fn() -> M + Send + Sync + 'static,
     ) -> Self {
-        self.plan.services.push(Service::new(name, machine));
+        self.config.services.push(Service::new(name, machine));
         self
     }
 
@@ -214,25 +207,26 @@ impl TestClusterBuilder {
     ///
     /// # Errors
     ///
-    /// [`TestError`]; whatever was started is stopped.
+    /// Returns a [`TestError`] after stopping everything that was started.
     pub async fn start(self) -> Result<TestCluster, TestError> {
         let dir = tempfile::tempdir()?;
-        let mut plan = self.plan;
+        let mut config = self.config;
         let name = |number: usize| NodeId::new(&format!("n{}", number + 1));
-        plan.members = (0..self.nodes).map(name).collect::<Result<_, _>>()?;
-        let plan = Arc::new(plan);
+        config.members = (0..self.nodes).map(name).collect::<Result<_, _>>()?;
+        let config = Arc::new(config);
         let member = |(number, id): (usize, &NodeId)| {
-            let address = plan.network.as_ref().map(|_| memory_address(number));
-            let disk = plan.memory_disks.then(wal::MemoryDisk::new);
+            let address = config.network.as_ref().map(|_| memory_address(number));
+            let disk = config.memory_disks.then(wal::MemoryDisk::new);
             Member::new(id.clone(), dir.path(), false, address, disk)
         };
-        let members = plan.members.iter().enumerate().map(member).collect();
-        let client = plan.client("client", &[])?;
-        let mut cluster = TestCluster { members, client, clients: AtomicUsize::new(0), plan, dir };
+        let members = config.members.iter().enumerate().map(member).collect();
+        let client = config.client("client", &[])?;
+        let mut cluster =
+            TestCluster { members, client, clients: AtomicUsize::new(0), config, dir };
         for number in 0..self.nodes {
             cluster.restart(number).await?;
         }
-        cluster.wait_healthy(PATIENCE).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         Ok(cluster)
     }
 }
@@ -242,15 +236,15 @@ impl TestCluster {
     ///
     /// # Errors
     ///
-    /// [`TestError`]; whatever was started is stopped.
+    /// Returns a [`TestError`] after stopping everything that was started.
     pub async fn start(nodes: usize) -> Result<Self, TestError> {
         Self::builder(nodes).start().await
     }
 
-    /// Begins to describe a cluster.
+    /// Returns a builder for a cluster of `nodes` nodes.
     pub fn builder(nodes: usize) -> TestClusterBuilder {
         let ms = Duration::from_millis;
-        let plan = Plan {
+        let config = Config {
             heartbeat: Heartbeat {
                 ping_interval: ms(100),
                 health_check_interval: ms(100),
@@ -266,144 +260,144 @@ impl TestCluster {
             services: Vec::new(),
             log_groups: 0,
         };
-        TestClusterBuilder { nodes, plan }
+        TestClusterBuilder { nodes, config }
     }
 
-    /// How many nodes the cluster has, running or not.
+    /// Returns the number of nodes, running or not.
     pub fn nodes(&self) -> usize {
         self.members.len()
     }
 
-    /// The name of a node.
+    /// Returns the name of a node.
     ///
     /// # Panics
     ///
-    /// If there is no node of this number. So do all other calls with a number.
+    /// Panics if there is no node with this index, as do all methods that take one.
     pub fn id(&self, number: usize) -> &NodeId {
         &self.members[number].id
     }
 
-    /// Whether a node runs.
+    /// Returns whether a node is running.
     pub fn is_running(&self, number: usize) -> bool {
         self.members[number].running.is_some()
     }
 
-    /// A running node. What it runs, its handlers for instance, runs on the node's own thread.
+    /// Returns a running node. Its handlers and other tasks run on the node's own thread.
     ///
     /// # Panics
     ///
-    /// If the node does not run.
+    /// Panics if the node is not running.
     pub fn node(&self, number: usize) -> &Node {
         &self.running(number).node
     }
 
-    /// The replicas of a running node: the store, and the groups of the log.
+    /// Returns the replicas of a running node: the store and the log's Raft groups.
     ///
     /// # Panics
     ///
-    /// If the node does not run.
+    /// Panics if the node is not running.
     pub fn host(&self, number: usize) -> &Host {
         &self.running(number).host
     }
 
-    /// The replica of the store on a running node.
+    /// Returns the store replica of a running node.
     ///
     /// # Panics
     ///
-    /// If the node does not run.
+    /// Panics if the node is not running.
     pub fn replica(&self, number: usize) -> &Replica {
         self.running(number).host.store()
     }
 
-    /// The replicas of the log on a running node, by group.
+    /// Returns the log replicas of a running node, indexed by Raft group.
     ///
     /// # Panics
     ///
-    /// If the node does not run.
+    /// Panics if the node is not running.
     pub fn log_replicas(&self, number: usize) -> &[Replica] {
         self.running(number).host.log()
     }
 
-    /// The replica of a service of your own on a running node.
+    /// Returns a running node's replica of a custom service.
     ///
     /// # Panics
     ///
-    /// If the node does not run, or the cluster has no such service.
+    /// Panics if the node is not running, or the cluster has no such service.
     pub fn service(&self, number: usize, name: &str) -> &Replica {
-        let services = self.plan.services.iter().zip(&self.running(number).services);
+        let services = self.config.services.iter().zip(&self.running(number).services);
         let mut named = services.filter(|(service, _)| service.name == name);
         named.next().map(|(_, replica)| replica).expect("a service of the cluster")
     }
 
-    /// Where the store of a node has its files. Change them only while the node does not run.
+    /// Returns the directory of a node's store. Modify its files only while the node is not running.
     pub fn data_dir(&self, number: usize) -> &Path {
         &self.members[number].store_dir
     }
 
-    /// A directory that is deleted with the cluster, for other files of a test.
+    /// Returns a directory for a test's other files. It is deleted with the cluster.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// A node without a replica that is linked to all others.
+    /// Returns the client: a node without replicas that is linked to all others.
     pub fn client(&self) -> &Node {
         &self.client
     }
 
-    /// The store, as the client sees it.
+    /// Returns a store handle on the client.
     pub fn kv(&self) -> Kv {
         Kv::new(&self.client)
     }
 
-    /// The log, as the client sees it.
+    /// Returns a log handle on the client.
     pub fn log(&self) -> Log {
         Log::new(&self.client)
     }
 
-    /// The store, as a new client sees it that is linked to one node only.
+    /// Returns a store handle on a new client that is linked to only one node.
     ///
     /// # Errors
     ///
-    /// [`TestError`]: the client did not reach the node.
+    /// Returns a [`TestError`] if the client cannot reach the node.
     ///
     /// # Panics
     ///
-    /// If the node has never run.
+    /// Panics if the node has never run.
     pub async fn kv_through(&self, number: usize) -> Result<Kv, TestError> {
         let address = self.members[number].address.clone().expect("the node has run");
         let name = format!("client-{}", self.clients.fetch_add(1, Ordering::Relaxed));
-        let client = self.plan.client(&name, &[address])?;
-        client.wait_for_peers(&Filter::any(), 1, PATIENCE).await?;
+        let client = self.config.client(&name, &[address])?;
+        client.wait_for_peers(&Filter::any(), 1, TIMEOUT).await?;
         Ok(Kv::new(&client))
     }
 
-    /// The number of the node that leads the store; waits for one if there is none.
+    /// Returns the index of the store's leader, waiting for one if necessary.
     ///
     /// # Errors
     ///
-    /// [`TestError::NotYet`] if there is no leader for 30 s.
+    /// Returns [`TestError::NotYet`] if there is no leader within 30 s.
     pub async fn leader(&self) -> Result<usize, TestError> {
         self.leader_at(0).await
     }
 
-    /// The number of the node that leads a group of the log; waits for one if there is none.
+    /// Returns the index of the leader of one of the log's Raft groups, waiting for one if necessary.
     ///
     /// # Errors
     ///
-    /// As [`leader`](Self::leader).
+    /// Returns [`TestError::NotYet`] if there is no leader within 30 s.
     ///
     /// # Panics
     ///
-    /// If the log has no such group.
+    /// Panics if the log has no such Raft group.
     pub async fn log_leader(&self, group: u16) -> Result<usize, TestError> {
-        assert!(group < self.plan.log_groups, "the log has no group {group}");
+        assert!(group < self.config.log_groups, "the log has no group {group}");
         self.leader_at(1 + usize::from(group)).await
     }
 
-    /// The leader of the replicas that have this place among those of their nodes.
-    async fn leader_at(&self, place: usize) -> Result<usize, TestError> {
-        self.wait(PATIENCE, async || {
-            let statuses = self.statuses(place).await;
+    /// Returns the leader of the service at `service_index` in [`Host::replicas`].
+    async fn leader_at(&self, service_index: usize) -> Result<usize, TestError> {
+        self.wait(TIMEOUT, async || {
+            let statuses = self.statuses(service_index).await;
             let leaders = statuses.iter().filter_map(|(number, progress)| match progress {
                 Progress::Running(status) if status.role == Role::Leader => {
                     Some((status.term, *number))
@@ -413,70 +407,63 @@ impl TestCluster {
                 | Progress::Running(_)
                 | Progress::Stopped(_) => None,
             });
-            // A deposed leader that does not know it yet has a lower term.
-            leaders.max().map(|(_, number)| number).ok_or_else(|| "a leader".to_owned())
+            // A deposed leader that has not noticed yet has a lower term.
+            leaders.max().map(|(_, number)| number).ok_or_else(|| "no leader".to_owned())
         })
         .await
     }
 
-    /// Waits until all nodes that run are linked to each other and to the client, follow the same
-    /// leader and have applied everything that was committed.
+    /// Waits until all running nodes are linked to each other and to the client, follow the same leader, and have applied every committed entry.
     ///
     /// # Errors
     ///
-    /// [`TestError::NotYet`] after `deadline` says what is missing.
+    /// Returns [`TestError::NotYet`] with the unmet condition once `deadline` has elapsed.
     pub async fn wait_healthy(&self, deadline: Duration) -> Result<(), TestError> {
         self.wait(deadline, async || self.health().await).await
     }
 
-    /// Kills a node as a crash would: it stops in the middle of what it does, says no goodbye and
-    /// writes nothing more. Its sockets are closed, as a system closes those of a process that was
-    /// killed. What it wrote and did not sync stays, unlike after a power cut. Does nothing if the
-    /// node does not run.
+    /// Kills a node as a crash would: it stops mid-operation, sends no goodbye and writes nothing more. Its sockets are closed, as the operating system would close those of a killed process. Unsynced writes survive, unlike after a power cut. Does nothing if the node is not running.
     pub fn kill(&mut self, number: usize) {
         self.members[number].running = None;
     }
 
-    /// Stops a node in an orderly way: it hands over its leaderships, closes its log and says goodbye. Does
-    /// nothing if the node is not running.
+    /// Stops a node gracefully: it transfers its leaderships, closes its WAL and sends a goodbye. Does nothing if the node is not running.
     pub async fn stop(&mut self, number: usize) {
         let Some(running) = &self.members[number].running else { return };
-        if tokio::time::timeout(PATIENCE, running.host.close()).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, running.host.close()).await.is_err() {
             tracing::warn!(node = %running.node.id(), "a replica did not stop in time");
         }
         running.node.stop().await;
         self.kill(number);
     }
 
-    /// Starts a node with an empty directory that joins the cluster, and returns its number. It takes
-    /// part when it was made a member, see [`Replica::add_learner`].
+    /// Starts a node with an empty directory to join the cluster, and returns its index. It participates once it is added as a member; see [`Replica::add_learner`].
     ///
     /// # Errors
     ///
-    /// [`TestError`]: the node did not start.
+    /// Returns a [`TestError`] if the node does not start.
     pub async fn join(&mut self) -> Result<usize, TestError> {
         let number = self.members.len();
         let id = NodeId::new(&format!("n{}", number + 1))?;
-        let address = self.plan.network.as_ref().map(|_| memory_address(number));
-        let disk = self.plan.memory_disks.then(wal::MemoryDisk::new);
+        let address = self.config.network.as_ref().map(|_| memory_address(number));
+        let disk = self.config.memory_disks.then(wal::MemoryDisk::new);
         self.members.push(Member::new(id, self.dir.path(), true, address, disk));
         self.restart(number).await?;
         Ok(number)
     }
 
-    /// Starts a node that does not run, on the log that it has; kills it before if it runs. Does
-    /// not wait for it to take part.
+    /// Starts a node on its existing data, killing it first if it is running. Does not wait for it to rejoin.
     ///
     /// # Errors
     ///
-    /// [`TestError`]: the node did not start.
+    /// Returns a [`TestError`] if the node does not start.
     pub async fn restart(&mut self, number: usize) -> Result<(), TestError> {
         self.kill(number);
         let running = self.members.iter().filter(|member| member.running.is_some());
         let others: Vec<Address> = running.filter_map(|member| member.address.clone()).collect();
         let member = &self.members[number];
         let launch = Launch {
-            plan: Arc::clone(&self.plan),
+            config: Arc::clone(&self.config),
             id: member.id.clone(),
             data_dir: member.data_dir.clone(),
             join: member.join,
@@ -496,29 +483,30 @@ impl TestCluster {
 
     fn running(&self, number: usize) -> &Running {
         let member = &self.members[number];
-        member.running.as_ref().unwrap_or_else(|| panic!("{} does not run", member.id))
+        member.running.as_ref().unwrap_or_else(|| panic!("{} is not running", member.id))
     }
 
-    /// Of the store, at the first place, or of a group of the log.
-    async fn statuses(&self, place: usize) -> Vec<(usize, Progress)> {
+    /// Returns each running node's status for one service: 0 is the store, followed by the log's Raft groups.
+    async fn statuses(&self, service_index: usize) -> Vec<(usize, Progress)> {
         let mut statuses = Vec::new();
         for (number, member) in self.members.iter().enumerate() {
             if let Some(running) = &member.running {
                 let mut replicas = running.host.replicas();
-                let (_, replica) = replicas.nth(place).expect("every node runs as many replicas");
+                let (_, replica) =
+                    replicas.nth(service_index).expect("all nodes run the same services");
                 statuses.push((number, replica.status().await));
             }
         }
         statuses
     }
 
-    /// What is missing for the cluster to be healthy.
+    /// Checks the cluster's health. The error describes the unmet condition.
     async fn health(&self) -> Result<(), String> {
-        for place in 0..=usize::from(self.plan.log_groups) {
-            let health = self.service_health(place).await;
-            health.map_err(|missing| match place {
+        for service_index in 0..=usize::from(self.config.log_groups) {
+            let health = self.service_health(service_index).await;
+            health.map_err(|missing| match service_index {
                 0 => missing,
-                place => format!("group {} of the log: {missing}", place - 1),
+                service_index => format!("log group {}: {missing}", service_index - 1),
             })?;
         }
         let running = self.members.iter().filter(|member| member.running.is_some()).count();
@@ -529,11 +517,10 @@ impl TestCluster {
         }
     }
 
-    /// What is missing for the replicas to be healthy that have this place among those of their
-    /// nodes.
-    async fn service_health(&self, place: usize) -> Result<(), String> {
+    /// Checks the health of the service at `service_index` in [`Host::replicas`].
+    async fn service_health(&self, service_index: usize) -> Result<(), String> {
         let mut statuses = Vec::new();
-        for (number, progress) in self.statuses(place).await {
+        for (number, progress) in self.statuses(service_index).await {
             match progress {
                 Progress::Running(status) => statuses.push((number, *status)),
                 other @ (Progress::Doubtful | Progress::Forming { .. } | Progress::Stopped(_)) => {
@@ -559,7 +546,10 @@ impl TestCluster {
     ) -> Result<(), String> {
         let id = self.id(number);
         if status.leader.is_none() || status.leader.as_ref() != leader {
-            return Err(format!("{id} follows {:?}, another {leader:?}", status.leader));
+            return Err(format!(
+                "{id} follows {:?}, but another node follows {leader:?}",
+                status.leader
+            ));
         }
         if status.applied < commit {
             return Err(format!("{id} has applied {} of {commit}", status.applied));
@@ -573,20 +563,20 @@ impl TestCluster {
         }
     }
 
-    /// Looks again and again until `look` finds something.
+    /// Polls `check` until it succeeds or `within` has elapsed.
     async fn wait<R>(
         &self,
         within: Duration,
-        mut look: impl AsyncFnMut() -> Result<R, String>,
+        mut check: impl AsyncFnMut() -> Result<R, String>,
     ) -> Result<R, TestError> {
         let end = Instant::now() + within;
         loop {
-            match look().await {
+            match check().await {
                 Ok(found) => return Ok(found),
                 Err(missing) if Instant::now() >= end => {
                     return Err(TestError::NotYet { within, missing });
                 }
-                Err(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -606,8 +596,8 @@ impl Member {
     }
 }
 
-impl Plan {
-    /// A node without a replica, on the caller's runtime.
+impl Config {
+    /// Starts a node without replicas on the caller's runtime.
     fn client(&self, name: &str, seeds: &[Address]) -> Result<Node, TestError> {
         let id = NodeId::new(name)?;
         let mut builder = Node::builder(name).heartbeat(self.heartbeat).gossip(false);
@@ -630,9 +620,9 @@ fn memory_address(number: usize) -> Address {
     Address::tcp("memory", MEMORY_PORT + number)
 }
 
-/// What one life of a node needs.
+/// The parameters of one incarnation of a node.
 struct Launch {
-    plan: Arc<Plan>,
+    config: Arc<Config>,
     id: NodeId,
     data_dir: PathBuf,
     join: bool,
@@ -642,7 +632,7 @@ struct Launch {
 }
 
 impl Launch {
-    /// Starts node and replica on the present runtime.
+    /// Starts the node and its replicas on the current runtime.
     fn start(&self) -> Result<(Node, Host, Vec<Replica>), TestError> {
         let any_port = || Address::tcp("127.0.0.1", 0);
         let node = match &self.bind {
@@ -657,24 +647,25 @@ impl Launch {
         let node = node.map_err(start)?;
         let settings = ReplicaSettings {
             join: self.join,
-            sync: self.plan.sync,
-            wal: self.plan.wal,
-            options: self.plan.options.clone(),
-            ..ReplicaSettings::new(&self.data_dir, self.plan.members.clone())
+            sync: self.config.sync,
+            wal: self.config.wal,
+            options: self.config.options.clone(),
+            ..ReplicaSettings::new(&self.data_dir, self.config.members.clone())
         };
         let disk = || Arc::clone(&self.disk);
         let start = |service: &Service| service.start(disk(), &node, settings.clone());
-        let services = self.plan.services.iter().map(start).collect();
-        let host = Host::start_on(disk(), &node, &settings, self.plan.log_groups)?;
+        let services = self.config.services.iter().map(start).collect();
+        let host = Host::start_on(disk(), &node, &settings, self.config.log_groups)?;
         Ok((node, host, services))
     }
 
     fn node(&self, bind: Address) -> Result<Node, crate::node::StartError> {
-        let mut builder = Node::builder(self.id.as_str()).heartbeat(self.plan.heartbeat).bind(bind);
+        let mut builder =
+            Node::builder(self.id.as_str()).heartbeat(self.config.heartbeat).bind(bind);
         for other in &self.others {
             builder = builder.connect(other);
         }
-        self.plan.on_network(builder).start()
+        self.config.on_network(builder).start()
     }
 }
 
@@ -688,17 +679,17 @@ impl Running {
             runtime.block_on(async move {
                 let result = launch.start();
                 if started.send(result).await.is_ok() {
-                    // Nothing is ever sent: it ends when the other half is dropped.
+                    // Nothing is ever sent: this completes when the sender is dropped.
                     drop(ended.await);
                 }
             });
-            // The runtime goes with its tasks, wherever each of them is.
+            // Dropping the runtime cancels its tasks at whatever await point they have reached.
         })?;
         let (end, thread) = (Some(end), Some(thread));
         match start.recv().await {
             Some(Ok((node, host, services))) => Ok(Self { node, host, services, end, thread }),
             Some(Err(error)) => Err(error),
-            None => Err(TestError::System(std::io::Error::other("the node's thread has ended"))),
+            None => Err(TestError::System(std::io::Error::other("the node's thread has exited"))),
         }
     }
 }
@@ -706,7 +697,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         drop(self.end.take());
-        // A thread that panicked has ended too.
+        // Ignore a panic: the thread has exited either way.
         drop(self.thread.take().map(JoinHandle::join));
     }
 }

@@ -1,4 +1,4 @@
-//! Shell: Replicas of a test's own machines, beside those of the key-value store.
+//! Shell: Replicas of a test's custom state machines, run alongside the key-value store.
 
 use std::fmt;
 use std::path::Path;
@@ -8,14 +8,14 @@ use crate::node::Node;
 use crate::replica::{Machine, Replica, ReplicaSettings};
 use crate::wal::Disk;
 
-/// A service that every node of a cluster runs a replica of.
+/// A service that is replicated on every node of the cluster.
 #[derive(Clone)]
 pub(super) struct Service {
     pub(super) name: &'static str,
     start: Arc<Start>,
 }
 
-/// Starts a replica with a machine of its own.
+/// Starts a replica with a new state machine.
 type Start = dyn Fn(Arc<dyn Disk>, &Node, ReplicaSettings) -> Replica + Send + Sync;
 
 impl Service {
@@ -29,7 +29,7 @@ impl Service {
         Self { name, start: Arc::new(start) }
     }
 
-    /// Starts a replica on the present runtime, with its log beside that of the store.
+    /// Starts a replica on the current runtime, in a sibling of the node's data directory.
     pub(super) fn start(
         &self,
         disk: Arc<dyn Disk>,
