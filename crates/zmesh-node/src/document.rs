@@ -1,14 +1,10 @@
-//! Shared documents: several programs hold the same JSON, change it, and see each other's changes.
+//! Shared documents: several programs hold the same JSON value, edit it, and see each other's changes.
 //!
-//! [`Documents`] opens a [`Document`], which is a copy that follows all others. A change is a JSON Patch
-//! (RFC 6902). The store decides the order: a change is written together with the number of the version on
-//! which it was made, and only if that is still the last one. So the host of a document is the leader of the
-//! store; when it dies, another one takes its place, and every acknowledged change is there.
+//! [`Documents`] opens a [`Document`], a local copy that stays in sync with all others. A change is a JSON Patch (RFC 6902). The store orders the changes: each is written with the version that it is based on, and only if that version is still the latest. The store's leader therefore hosts the document. If it fails, another takes over and no acknowledged change is lost.
 //!
-//! Who was second sees what came in between. If that concerns other parts of the document, the change is made
-//! on top of it. Otherwise it is refused, and [`Conflict`] says what it lost to.
+//! A writer that loses a race sees the intervening changes. If they touch other parts of the document, its change is applied on top of them. Otherwise it is rejected, and [`Conflict`] describes the change that won.
 //!
-//! docs/guide/documents.md has the rules, the limits, and what lies in the store, for clients in other languages.
+//! docs/guide/documents.md describes the rules, the limits, and the storage layout for clients in other languages.
 //!
 //! # Examples
 //!

@@ -1,4 +1,4 @@
-//! Shell: The changes of a document, one after the other.
+//! Shell: The ordered stream of a document's changes.
 
 use std::future::poll_fn;
 #[cfg(feature = "stream")]
@@ -13,15 +13,14 @@ use super::follower::Follower;
 use super::holder::{Change, Holder};
 use crate::pending::Pending;
 
-/// The changes that others make to a document, made by [`Document::changes`](super::Document::changes).
+/// The changes that others make to a document. Created by [`Document::changes`](super::Document::changes).
 ///
-/// With the feature `stream` it is a `Stream` of the same items as those of [`next`](Self::next); it ends when
-/// the node has stopped.
+/// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns. The stream ends when the node stops.
 #[derive(Clone, Debug)]
 pub struct Changes {
     follower: Arc<Follower>,
-    news: watch::Receiver<u64>,
-    /// The number of the last change that was returned.
+    updates: watch::Receiver<u64>,
+    /// The sequence number of the last change returned.
     number: u64,
     with_own: bool,
     waiting: Pending<()>,
@@ -29,32 +28,29 @@ pub struct Changes {
 
 impl Changes {
     pub(super) fn new(follower: &Arc<Follower>) -> Self {
-        let (news, number) = (follower.news(), follower.see(Holder::last));
+        let (updates, number) = (follower.updates(), follower.with_holder(Holder::last));
         let waiting = Pending::default();
-        Self { follower: Arc::clone(follower), news, number, with_own: false, waiting }
+        Self { follower: Arc::clone(follower), updates, number, with_own: false, waiting }
     }
 
-    /// Begins with the whole document, if there is one.
+    /// Starts with the whole document, if it exists.
     pub fn from_start(self) -> Self {
         Self { number: 0, ..self }
     }
 
-    /// Also returns the changes that were made through this [`Document`](super::Document) and its clones, for
-    /// who keeps a copy of his own and nothing else.
+    /// Also returns the changes made through this [`Document`](super::Document) and its clones, for a reader that maintains its own copy from the changes alone.
     pub fn with_own(self) -> Self {
         Self { with_own: true, ..self }
     }
 
-    /// The next change. Waits until there is one, however long the store cannot be reached.
+    /// Returns the next change. Waits until there is one, even while the store is unreachable.
     ///
-    /// Changes come in their order, each once. Whoever applies all patches
-    /// [with his own](Self::with_own) has the document. A reader that is slower than
-    /// [`CHANGES_KEPT`](super::CHANGES_KEPT) changes gets the whole document in place of those that it missed.
+    /// Changes arrive in order, each once. Applying all patches, [including one's own](Self::with_own), reproduces the document. A reader that lags by more than [`CHANGES_KEPT`](super::CHANGES_KEPT) changes gets the whole document instead of those that it missed.
     ///
     /// # Errors
     ///
-    /// [`Error::Damaged`]: what lies in the store is no document; the next call waits until that has changed.
-    /// [`Error::Stopped`]: the node has stopped.
+    /// - [`Error::Damaged`]: the stored data is not a valid document. The next call waits until that changes.
+    /// - [`Error::Stopped`]: the node has stopped.
     ///
     /// # Cancel safety
     ///
@@ -65,17 +61,19 @@ impl Changes {
 
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<Change, Error>> {
         loop {
-            // What comes from here on wakes us, so nothing is overlooked.
-            self.news.mark_unchanged();
+            // Any later update wakes this task, so none is missed.
+            self.updates.mark_unchanged();
             let (number, with_own) = (&mut self.number, self.with_own);
-            if let Some(change) = self.follower.see(|holder| holder.next_after(number, with_own)) {
+            if let Some(change) =
+                self.follower.with_holder(|holder| holder.next_after(number, with_own))
+            {
                 return Poll::Ready(change);
             }
             if self.follower.has_stopped() {
                 return Poll::Ready(Err(Error::Stopped));
             }
-            let mut news = self.news.clone();
-            ready!(self.waiting.poll(cx, || async move { drop(news.changed().await) }));
+            let mut updates = self.updates.clone();
+            ready!(self.waiting.poll(cx, || async move { drop(updates.changed().await) }));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Shell: What a program holds: all documents of the mesh, and one of them.
+//! Shell: The client handles: one for all documents of the mesh, and one per open document.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,51 +22,44 @@ use crate::kv::{KeyRange, Kv, StepResult, Txn};
 use crate::log::is_name;
 use crate::node::Node;
 
-/// Documents that one [`Documents`] and its clones may have open.
+/// The maximum number of documents that one [`Documents`] and its clones may have open.
 pub const DOCUMENTS_MAX: usize = 256;
 
 /// A handle to the documents of the mesh. Clones are cheap.
 ///
-/// The node has to be linked to a replica of the store, or to run one. Operations take at most 5 s unless
-/// [`with_timeout`](Self::with_timeout) is called.
+/// The node must run a replica of the store or be linked to one. Operations time out after 5 s unless [`with_timeout`](Self::with_timeout) is called.
 #[derive(Clone, Debug)]
 pub struct Documents {
     kv: Kv,
-    room: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
 }
 
-/// A document that this program holds: a copy that follows all others. Clones are the same copy.
+/// An open document: a local copy that stays in sync with all others. Clones share the copy.
 ///
-/// What is read is the copy as it is now, without asking anybody. It has every change that was made through
-/// it, and those of others as soon as they arrive; [`refresh`](Self::refresh) waits for all that were
-/// acknowledged before. A document that does not exist is `null`, and the first change makes it.
+/// Reads are served from the local copy. It includes every change made through it, and the changes of others as soon as they arrive; [`refresh`](Self::refresh) waits for all that were acknowledged before the call. A document that does not exist is `null`, and the first change creates it.
 ///
-/// A change returns once a quorum has it on disk. Dropping the future of a change does not cancel it. When all
-/// clones are dropped, the copy goes, and the document stays in the mesh.
+/// A change returns once a quorum has it on disk. Dropping the future of a change does not cancel it. Dropping the last clone discards the local copy; the document remains in the mesh.
 #[derive(Clone, Debug)]
 pub struct Document {
     follower: Arc<Follower>,
 }
 
-/// A document in a list.
+/// An entry in a list of documents.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub struct Listed {
     /// Its name.
     pub document: String,
-    /// The version that its last change has made.
+    /// Its latest version.
     pub version: u64,
 }
 
-/// A change that is made when it is awaited. Returns the version that has it.
+/// A change that is applied when awaited. Resolves to the version that contains it.
 ///
 /// # Errors
 ///
-/// - [`Error::Conflict`]: somebody else has changed the same part since the version [on](Self::on) which the
-///   change was made. The change was not made, and the copy has theirs.
-/// - [`Error::Misfit`], [`Error::Invalid`], [`Error::Unfit`], [`Error::VersionUnknown`], [`Error::Busy`]: the
-///   change was not made.
-/// - [`Error::Store`]: with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have been made, or may be made
-///   yet. [`Document::refresh`] shows whether it was.
+/// - [`Error::Conflict`]: another writer has changed the same part since the [base version](Self::on). The change was not applied, and the local copy includes the other writer's.
+/// - [`Error::Misfit`], [`Error::Invalid`], [`Error::Unfit`], [`Error::VersionUnknown`], [`Error::Busy`]: the change was not applied.
+/// - [`Error::Store`]: with [`Effect::Unknown`](crate::error::Effect::Unknown), the change may have been applied, or may still be. [`Document::refresh`] shows whether it was.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is changed unless it is awaited"]
 pub struct Edit {
@@ -76,49 +69,50 @@ pub struct Edit {
 }
 
 impl Documents {
-    /// The documents that can be reached through `node`.
+    /// Creates a handle to the documents reachable through `node`.
     pub fn new(node: &Node) -> Self {
         Self::over(Kv::new(node))
     }
 
-    /// The documents in this store. Its session and its timeout are shared.
+    /// Creates a handle to the documents in `kv`, sharing its session and timeout.
     pub fn over(kv: Kv) -> Self {
-        Self { kv, room: Arc::new(Semaphore::new(DOCUMENTS_MAX)) }
+        Self { kv, slots: Arc::new(Semaphore::new(DOCUMENTS_MAX)) }
     }
 
-    /// The longest that an operation may take, retries included [default: 5 s].
+    /// Sets the timeout for an operation, retries included [default: 5 s].
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { kv: self.kv.with_timeout(timeout), ..self }
     }
 
-    /// Opens a document, whether it exists or not. A name has 1 to 255 letters, digits, `.`, `_` and `-`.
+    /// Opens a document, whether or not it exists. A name consists of 1 to 255 letters, digits, `.`, `_` and `-`.
     ///
     /// # Errors
     ///
-    /// - [`Error::Invalid`]: this is no name.
-    /// - [`Error::TooMany`]: [`DOCUMENTS_MAX`] are open.
+    /// - [`Error::Invalid`]: the name is invalid.
+    /// - [`Error::TooMany`]: [`DOCUMENTS_MAX`] documents are already open.
     /// - [`Error::Store`]: the document could not be read.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn open(&self, name: &str) -> Result<Document, Error> {
         check(name)?;
-        let room = Arc::clone(&self.room).try_acquire_owned();
-        let room = room.map_err(|_| Error::TooMany { documents_max: DOCUMENTS_MAX })?;
-        let follower = Follower::start(&self.kv, name, room).await?;
+        let permit = Arc::clone(&self.slots).try_acquire_owned();
+        let permit = permit.map_err(|_| Error::TooMany { documents_max: DOCUMENTS_MAX })?;
+        let follower = Follower::start(&self.kv, name, permit).await?;
         Ok(Document { follower: Arc::new(follower) })
     }
 
-    /// Removes a document for everybody, and says whether there was one. Those who hold it have `null` then.
+    /// Deletes a document from the mesh, and returns whether it existed. Open copies become `null`.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`]: this is no name. [`Error::Store`]: as for any [write](crate::kv::Set).
+    /// - [`Error::Invalid`]: the name is invalid.
+    /// - [`Error::Store`]: the same errors as any [write](crate::kv::Set).
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel it: it may have been done, or may still be done.
+    /// Dropping the future does not cancel the deletion: it may have taken effect, or may still do so.
     pub async fn delete(&self, name: &str) -> Result<bool, Error> {
         check(name)?;
         let settled = Txn::from((&self.kv, record::delete(name))).await?;
@@ -132,15 +126,15 @@ impl Documents {
         }))
     }
 
-    /// The documents whose names begin with `prefix`, by name.
+    /// Lists the documents whose names start with `prefix`, sorted by name.
     ///
     /// # Errors
     ///
-    /// [`Error::Store`]; a read changes nothing.
+    /// Returns [`Error::Store`] if the store cannot be read. The call has no effect.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
         let heads = KeyRange::prefix(format!("{}{prefix}", record::HEADS));
         let (mut pages, mut found) = (self.kv.list(heads).pages(), Vec::new());
@@ -158,78 +152,75 @@ fn check(name: &str) -> Result<(), Error> {
     if is_name(name.as_bytes()) {
         return Ok(());
     }
-    let reason = "the name of a document has 1 to 255 letters, digits, `.`, `_` and `-`".to_owned();
+    let reason = "a document name must be 1 to 255 letters, digits, `.`, `_` and `-`".to_owned();
     Err(Error::Invalid { reason })
 }
 
 impl Document {
-    /// The document as the copy has it.
+    /// Returns the current state of the local copy.
     ///
     /// # Errors
     ///
-    /// [`Error::Damaged`]: what lies in the store is no document.
+    /// Returns [`Error::Damaged`] if the stored data is not a valid document.
     pub fn view(&self) -> Result<View, Error> {
-        self.follower.see(Holder::view)
+        self.follower.with_holder(Holder::view)
     }
 
-    /// The document as a `T`. Without a document that is what `T` makes of `null`, such as `None`.
+    /// Deserializes the document as a `T`. A missing document deserializes from `null`, for example to `None`.
     ///
     /// # Errors
     ///
-    /// [`Error::Type`]: the document has another form. [`Error::Damaged`]: as for [`view`](Self::view).
+    /// - [`Error::Type`]: the document does not match `T`.
+    /// - [`Error::Damaged`]: the stored data is not a valid document.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, Error> {
         self.view()?.decode()
     }
 
-    /// The document with every change that anybody got acknowledged before the call.
+    /// Returns the document with every change that was acknowledged to any writer before the call.
     ///
     /// # Errors
     ///
-    /// [`Error::Store`]: the store could not be asked. [`Error::Damaged`]: as for [`view`](Self::view).
+    /// - [`Error::Store`]: the store could not be read.
+    /// - [`Error::Damaged`]: the stored data is not a valid document.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn refresh(&self) -> Result<View, Error> {
         self.follower.catch_up().await?;
         self.view()
     }
 
-    /// The changes that others make from now on. What is made through this document and its clones does not
-    /// come back.
+    /// Returns the changes that others make from now on. Changes made through this document and its clones are not included.
     pub fn changes(&self) -> Changes {
         Changes::new(&self.follower)
     }
 
-    /// Changes the document by a JSON Patch (RFC 6902): an array of operations.
+    /// Applies a JSON Patch (RFC 6902), which is an array of operations.
     ///
-    /// It counts as made on the version that the copy has now, or [on](Edit::on) the one that the program has
-    /// looked at. If others have changed the document since, but no part that the patch concerns, it is made on
-    /// top of theirs; otherwise it fails with [`Error::Conflict`]. `test` operations add conditions.
+    /// The base version is the local copy's current version, or the one passed to [`on`](Edit::on). If others have since changed only parts that the patch does not touch, it is applied on top of their changes; otherwise it fails with [`Error::Conflict`]. `test` operations add conditions.
     pub fn patch(&self, patch: Value) -> Edit {
-        let on = Some(self.follower.see(Holder::version));
+        let on = Some(self.follower.with_holder(Holder::version));
         Edit { follower: Arc::clone(&self.follower), patch: read(&patch), on }
     }
 
-    /// Replaces the whole document, whatever it was, or only if it is still [on](Edit::on) some version.
+    /// Replaces the whole document: unconditionally, or with [`on`](Edit::on) only if it is still at that version.
     pub fn set(&self, document: &impl Serialize) -> Edit {
         let patch = json::value_of(document).map(replacing).map_err(Error::from);
         Edit { follower: Arc::clone(&self.follower), patch, on: None }
     }
 
-    /// Changes the document by a closure, which gets it as a `T`. Only what the closure changes is written:
-    /// members of objects that `T` does not know stay. Returns the version that has the change.
+    /// Edits the document with a closure that receives it as a `T`. Returns the version that contains the change.
     ///
-    /// If others are faster, the closure is called again with what they have made of the document, so there is no
-    /// conflict. It should do nothing but change its argument.
+    /// Only what the closure changes is written, so object fields that `T` does not define are preserved. If another writer wins the race, the closure is called again on the updated document, so there is never a conflict. It should have no effect other than modifying its argument.
     ///
     /// # Errors
     ///
-    /// [`Error::Type`]: the document has another form. Otherwise as [`Edit`].
+    /// Returns [`Error::Type`] if the document does not match `T`, and otherwise the errors of [`Edit`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel the change: it may have been made, or may still be made.
+    /// Dropping the future does not cancel the change: it may have been applied, or may still be.
     ///
     /// # Examples
     ///
@@ -255,20 +246,19 @@ impl Document {
             let patch = edited(&holder.view()?.value, &mut edit)?;
             holder.draft(&patch, None)
         };
-        self.follower.make(change).await
+        self.follower.commit(change).await
     }
 }
 
 impl Edit {
-    /// Says on which version the change was made: that of the [`View`] from which the program has made it.
-    /// 0 means that there was no document.
+    /// Sets the base version of the change: that of the [`View`] from which it was derived. 0 means that the document did not exist.
     pub fn on(self, version: u64) -> Self {
         Self { on: Some(version), ..self }
     }
 
     async fn run(self) -> Result<u64, Error> {
         let (patch, on) = (self.patch?, self.on);
-        self.follower.make(|holder| holder.draft(&patch, on)).await
+        self.follower.commit(|holder| holder.draft(&patch, on)).await
     }
 }
 

@@ -1,7 +1,6 @@
-//! What a program has changed in a document, as a patch.
+//! Computes the patch for a program's edit of a document.
 //!
-//! The crate `json-patch` can compare two values too, but takes an element that was inserted into an array for
-//! a change of all that follow, which would then conflict with everybody else's.
+//! The `json-patch` crate can also diff two values, but it treats an insertion into an array as a change to all later elements, which would conflict with other writers' changes.
 //!
 //! Pure.
 
@@ -16,8 +15,7 @@ use super::json::{self, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX};
 use super::patch::{OPERATIONS_MAX, apply, replacing};
 use super::places::Places;
 
-/// Has `edit` change a document as a `T`, and returns what it changed. Members of objects that `T` does not
-/// know stay as they are.
+/// Runs `edit` on the document as a `T`, and returns the resulting patch. Object fields that `T` does not define are preserved.
 pub(super) fn edited<T: DeserializeOwned + Serialize>(
     document: &Value,
     edit: &mut impl FnMut(&mut T),
@@ -27,25 +25,25 @@ pub(super) fn edited<T: DeserializeOwned + Serialize>(
     edit(&mut typed);
     let after = json::value_of(&typed)?;
     let patch = difference(document, &before, &after);
-    let made = apply(document, &patch, DOCUMENT_BYTES_MAX, &mut Places::default());
-    let made = made.ok().map(|(made, _)| made);
-    let read = |made: &Value| json::value_of(&decode::<T>(made).ok()?).ok();
-    // A type may read an array in another order than it was written. Then only the whole is certain.
-    let (patch, made) = match made.filter(|made| read(made).as_ref() == Some(&after)) {
-        Some(made) => (patch, made),
+    let patched = apply(document, &patch, DOCUMENT_BYTES_MAX, &mut Places::default());
+    let patched = patched.ok().map(|(patched, _)| patched);
+    let read = |patched: &Value| json::value_of(&decode::<T>(patched).ok()?).ok();
+    // A type may reorder an array when it deserializes. Then only a diff against the document itself is reliable.
+    let (patch, patched) = match patched.filter(|patched| read(patched).as_ref() == Some(&after)) {
+        Some(patched) => (patch, patched),
         None => (difference(document, document, &after), after),
     };
     let is_long = patch.len() > OPERATIONS_MAX
         || json::write(&patch, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX).is_err();
-    Ok(if is_long { replacing(made) } else { patch })
+    Ok(if is_long { replacing(patched) } else { patch })
 }
 
-/// A document as a `T`.
+/// Deserializes a document as a `T`.
 pub(super) fn decode<T: DeserializeOwned>(document: &Value) -> Result<T, Error> {
     T::deserialize(document).map_err(|error| Error::Type { reason: error.to_string() })
 }
 
-/// What leads from one value to another, for a document that has the first, and perhaps more.
+/// Returns the patch from `before` to `after`, for a `document` that contains `before` and possibly more.
 fn difference(document: &Value, before: &Value, after: &Value) -> Patch {
     let mut comparison = Comparison { document, path: PointerBuf::root(), found: Vec::new() };
     comparison.values(before, after, false);
@@ -64,7 +62,7 @@ impl Comparison<'_> {
             (Value::Object(before), Value::Object(after)) => self.objects(before, after),
             (Value::Array(before), Value::Array(after)) => self.arrays(before, after),
             _ if before == after => {}
-            // What a type adds by default need not be in the document.
+            // A field that the type filled in by default may be absent from the document.
             _ if is_element || self.document.pointer(self.path.as_str()).is_some() => {
                 self.replace(after)
             }
@@ -88,7 +86,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// What is equal at both ends stays; what lies between is compared one by one.
+    /// Skips the common prefix and suffix, and compares the elements in between pairwise.
     fn arrays(&mut self, before: &[Value], after: &[Value]) {
         let equal = |(one, other): &(&Value, &Value)| one == other;
         let start = before.iter().zip(after).take_while(equal).count();
@@ -174,9 +172,9 @@ mod tests {
         tags: HashSet<String>,
     }
 
-    /// A program of yesterday must not delete what one of today has added.
+    /// An older program must not delete fields that a newer one has added.
     #[test]
-    fn members_that_a_type_does_not_know_stay() {
+    fn unknown_fields_are_preserved() {
         let document = json!([{ "name": "x", "colour": "red" }]);
         let mut finish = |tasks: &mut Vec<Task>| tasks[0].done = true;
         let patch = to_json(&edited(&document, &mut finish).unwrap());
@@ -184,17 +182,17 @@ mod tests {
         assert!(matches!(edited(&json!(1), &mut finish), Err(Error::Type { .. })));
     }
 
-    /// A set has no order, and the document has one.
+    /// A set is unordered, but the array in the document is ordered.
     #[test]
-    fn what_a_type_reads_in_another_order_is_changed_as_it_says() {
+    fn edit_of_a_reordered_array_is_applied_correctly() {
         let names: Vec<String> = (0..9).map(|number| format!("t{number}")).collect();
         let document = json!([{ "name": "x", "tags": names }]);
         let mut untag = |tasks: &mut Vec<Task>| assert!(tasks[0].tags.remove("t4"));
         let patch = edited(&document, &mut untag).unwrap();
-        let (made, _) = apply(&document, &patch, 10_000, &mut Places::default()).unwrap();
+        let (patched, _) = apply(&document, &patch, 10_000, &mut Places::default()).unwrap();
         let mut left: HashSet<String> = names.into_iter().collect();
         left.remove("t4");
-        assert_eq!(decode::<Vec<Task>>(&made).unwrap()[0].tags, left);
+        assert_eq!(decode::<Vec<Task>>(&patched).unwrap()[0].tags, left);
     }
 
     fn any_json() -> impl Strategy<Value = Value> {
@@ -215,15 +213,15 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(3_000))]
 
-        /// Whatever was changed, the patch makes the same of the document.
+        /// Applying the diff of any two values to the first yields the second.
         #[test]
-        fn difference_leads_from_one_to_the_other(before in any_json(), after in any_json()) {
+        fn diff_transforms_one_value_into_the_other(before in any_json(), after in any_json()) {
             let patch = difference(&before, &before, &after);
-            let made = apply(&before, &patch, 100_000, &mut Places::default());
-            prop_assert_eq!(made.map(|(made, _)| made), Ok(after));
+            let patched = apply(&before, &patch, 100_000, &mut Places::default());
+            prop_assert_eq!(patched.map(|(patched, _)| patched), Ok(after));
         }
 
-        /// Two changes that concern different parts can be made in either order.
+        /// Two changes that touch different parts commute.
         #[test]
         fn order_does_not_matter_without_a_conflict(base in any_json(), one in any_json(), other in any_json()) {
             let patches = [one, other].map(|after| difference(&base, &base, &after));
@@ -239,7 +237,7 @@ mod tests {
         }
     }
 
-    /// Who appends first is first.
+    /// Sorts all arrays, because the order of concurrent appends depends on which is applied first.
     fn unordered(value: Value) -> Value {
         match value {
             Value::Array(items) => {

@@ -1,4 +1,4 @@
-//! Why a document was not read or changed.
+//! Errors from reading or changing a document.
 //!
 //! Pure.
 
@@ -11,93 +11,90 @@ use crate::error::{Effect, ErrorCode};
 use crate::kv;
 use crate::node::HandlerError;
 
-/// Why an operation on a document failed. [`effect`](Self::effect) tells whether the change may have been
-/// made: that is unknown only for some errors of the store, and certain for all others.
+/// An error from a document operation. [`effect`](Self::effect) reports whether the change may have been applied, which is unknown only for some store errors.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Others changed the document so often that this change never came through. It was not made.
-    #[error("others have changed the document all the time, for {within:?}")]
+    /// The change kept losing to other writers until the timeout. It was not applied.
+    #[error("other writers kept changing the document for {within:?}")]
     Busy {
-        /// How long it was tried.
+        /// How long the change was retried.
         within: Duration,
     },
-    /// Somebody else has changed the same part of the document since. The change was not made.
+    /// Another writer has changed the same part of the document. The change was not applied.
     #[error(transparent)]
     Conflict(Box<Conflict>),
-    /// What lies in the store is no document. [`Documents::delete`](super::Documents::delete) removes it.
+    /// The stored data is not a valid document. [`Documents::delete`](super::Documents::delete) removes it.
     #[error("the document in the store is damaged: {reason}")]
     Damaged {
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// The patch is not one, or the name cannot be that of a document. Nothing was changed.
+    /// The patch or the document name is invalid. Nothing was changed.
     #[error("{reason}")]
     Invalid {
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// The patch does not fit the present document: a `test` fails, or a path leads nowhere. Nothing was
-    /// changed.
-    #[error("operation {operation} does not fit version {version}: {reason}")]
+    /// The patch does not apply to the current document: a `test` fails, or a path does not exist. Nothing was changed.
+    #[error("operation {operation} does not apply to version {version}: {reason}")]
     Misfit {
-        /// The number of the operation, from 0.
+        /// The index of the operation, starting at 0.
         operation: usize,
         /// The version of the document.
         version: u64,
-        /// Why.
+        /// The cause.
         reason: String,
     },
     /// This node has stopped. Nothing was changed.
     #[error("this node has stopped")]
     Stopped,
-    /// The store could not be asked, refused, or did not answer in time.
+    /// The store was unreachable, rejected the operation, or timed out.
     #[error(transparent)]
     Store(#[from] kv::Error),
-    /// This handle holds as many documents as it may.
+    /// This handle has reached its limit of open documents.
     #[error(
-        "{documents_max} documents are open, and no more can be: drop those that are not needed"
+        "the limit of {documents_max} open documents is reached: drop those that are not needed"
     )]
     TooMany {
         /// The limit.
         documents_max: usize,
     },
-    /// The document is not what the program expects.
-    #[error("the document has another form: {reason}")]
+    /// The document does not match the requested type.
+    #[error("the document does not match the expected type: {reason}")]
     Type {
-        /// What does not fit.
+        /// The mismatch.
         reason: String,
     },
-    /// The document would be too large or nested too deep, or is no JSON. Nothing was changed.
+    /// The document would be too large, too deeply nested, or not valid JSON. Nothing was changed.
     #[error("the document would be {0}")]
     Unfit(#[from] Unfit),
-    /// What has changed since this version is not known: it is too old, or the document has never had it.
-    /// Nothing was changed.
-    #[error("version {asked} cannot be compared with the present one, {present}")]
+    /// The changes since the base version are unknown: it is too old, or the document never had it. Nothing was changed.
+    #[error("version {asked} cannot be compared with the current version, {present}")]
     VersionUnknown {
-        /// The version on which the change was made.
+        /// The base version of the change.
         asked: u64,
-        /// The present version; 0 if there is no document.
+        /// The current version, or 0 if the document does not exist.
         present: u64,
     },
 }
 
-/// What a change lost to.
+/// The earlier change that a rejected change conflicts with.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{from} has changed {} first, in version {version}", if path.is_empty() { "the document" } else { path })]
 pub struct Conflict {
-    /// The part of the document that both changes concern, as a JSON Pointer; empty for all of it.
+    /// The part that both changes touch, as a JSON Pointer. Empty for the whole document.
     pub path: String,
-    /// The node that was first.
+    /// The node that made the earlier change.
     pub from: String,
-    /// The version that it made; 0 if it deleted the document.
+    /// The version that it produced, or 0 if it deleted the document.
     pub version: u64,
-    /// Its change, as JSON Patch.
+    /// The earlier change, as a JSON Patch.
     pub patch: Value,
 }
 
 impl Error {
-    /// The stable code of this error.
+    /// Returns the stable code of this error.
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::Busy { .. } => ErrorCode::Busy,
@@ -115,12 +112,12 @@ impl Error {
         }
     }
 
-    /// Whether the change may have been made, or may yet be made.
+    /// Returns whether the change may have been applied, or may still be.
     pub const fn effect(&self) -> Effect {
         if let Self::Store(error) = self { error.effect() } else { Effect::None }
     }
 
-    /// Whether the same operation may succeed later. Look at [`effect`](Self::effect) first.
+    /// Returns whether the same operation may succeed later. Check [`effect`](Self::effect) before retrying.
     pub const fn is_retryable(&self) -> bool {
         if let Self::Store(error) = self {
             error.is_retryable()
@@ -130,7 +127,7 @@ impl Error {
     }
 }
 
-/// Handlers may use `?` on it.
+/// Lets handlers propagate the error with `?`.
 impl From<Error> for HandlerError {
     fn from(error: Error) -> Self {
         Self::caused(&error)

@@ -1,7 +1,6 @@
-//! Shell: A copy of a document that follows the store, in a task that ends with the last handle to it.
+//! Shell: Keeps a local copy of a document in sync with the store, in a task that ends with the last handle.
 //!
-//! [`Holder`] decides; this asks the store. What the copy knows belongs to one cluster, so every question goes
-//! to that one, and everything is read again when there is another.
+//! [`Holder`] makes the decisions, and this module does the I/O. The copy's state belongs to one cluster, so every request is pinned to that cluster, and the document is reloaded if the cluster changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,36 +16,36 @@ use super::record;
 use crate::kv::{self, Kv, StepResult, Txn};
 use crate::replica::ClientError;
 
-/// Pause before the store is asked again that could not be reached.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Pause before what is damaged is read again.
-const PAUSE_DAMAGED: Duration = Duration::from_secs(10);
-/// What all changes of a document in the store may have: much more than they should.
+/// The delay before retrying an unreachable store.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The delay before reloading a damaged document.
+const DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The maximum total size of a document's stored changes, far above what a valid document has.
 const LOADED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A document that is held. Dropping it ends the task.
+/// An open document. Dropping it aborts the task.
 #[derive(Debug)]
 pub(super) struct Follower {
-    copy: Arc<Copy>,
+    shared: Arc<Shared>,
     task: AbortHandle,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 #[derive(Debug)]
-struct Copy {
-    /// For whatever cluster there is.
+struct Shared {
+    /// A store handle that is not pinned to a cluster.
     kv: Kv,
     state: Mutex<State>,
-    /// The number of the last change; also says that the node has stopped.
-    news: watch::Sender<u64>,
-    /// Held while a change is written, so that those of one program do not stand in each other's way.
-    turn: tokio::sync::Mutex<()>,
+    /// The sequence number of the last change. It is also signaled when the node stops.
+    updates: watch::Sender<u64>,
+    /// Held while a change is written, so that one program's changes do not race each other.
+    write_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
 struct State {
     holder: Holder,
-    /// The store in the cluster that the holder knows.
+    /// A store handle pinned to the cluster that the holder was loaded from.
     kv: Kv,
     has_stopped: bool,
 }
@@ -58,66 +57,66 @@ impl Drop for Follower {
 }
 
 impl Follower {
-    /// Reads the document, and follows it from there.
+    /// Loads the document and starts watching it.
     pub(super) async fn start(
         kv: &Kv,
         name: &str,
-        room: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) -> Result<Self, Error> {
         let node = kv.client().node();
         let holder = Holder::new(name, node.id().as_str(), node.random_nonzero());
-        let copy = Arc::new(Copy {
+        let shared = Arc::new(Shared {
             kv: kv.clone(),
             state: Mutex::new(State { holder, kv: kv.clone(), has_stopped: false }),
-            news: watch::Sender::new(0),
-            turn: tokio::sync::Mutex::default(),
+            updates: watch::Sender::new(0),
+            write_lock: tokio::sync::Mutex::default(),
         });
-        copy.load().await?;
-        let task = tokio::spawn(Arc::clone(&copy).follow()).abort_handle();
-        Ok(Self { copy, task, _room: room })
+        shared.load().await?;
+        let task = tokio::spawn(Arc::clone(&shared).follow()).abort_handle();
+        Ok(Self { shared, task, _permit: permit })
     }
 
-    /// Looks at the copy as it is now.
-    pub(super) fn see<T>(&self, look: impl FnOnce(&Holder) -> T) -> T {
-        look(&self.copy.state.lock().holder)
+    /// Calls `read` with the current copy.
+    pub(super) fn with_holder<T>(&self, read: impl FnOnce(&Holder) -> T) -> T {
+        read(&self.shared.state.lock().holder)
     }
 
     pub(super) fn has_stopped(&self) -> bool {
-        self.copy.state.lock().has_stopped
+        self.shared.state.lock().has_stopped
     }
 
-    /// Tells of every change from now on.
-    pub(super) fn news(&self) -> watch::Receiver<u64> {
-        self.copy.news.subscribe()
+    /// Returns a receiver that is notified of every later change.
+    pub(super) fn updates(&self) -> watch::Receiver<u64> {
+        self.shared.updates.subscribe()
     }
 
-    /// Waits until the copy has everything that was acknowledged before.
+    /// Waits until the copy includes every change acknowledged before the call.
     pub(super) async fn catch_up(&self) -> Result<(), Error> {
-        self.copy.catch_up().await
+        self.shared.catch_up().await
     }
 
-    /// Makes a change: drafts it on the present version, again whenever others were faster. Returns the version
-    /// that has it.
-    pub(super) async fn make(
+    /// Drafts a change on the current version and writes it, redrafting whenever another writer wins. Returns the version that contains the change.
+    pub(super) async fn commit(
         &self,
         mut draft: impl FnMut(&Holder) -> Result<Option<Draft>, Error>,
     ) -> Result<u64, Error> {
-        let copy = &self.copy;
-        let within = copy.kv.operation_timeout();
+        let shared = &self.shared;
+        let within = shared.kv.operation_timeout();
         let busy = || Error::Busy { within };
         let deadline = Instant::now() + within;
-        let _turn =
-            tokio::time::timeout_at(deadline, copy.turn.lock()).await.map_err(|_| busy())?;
+        let _guard = tokio::time::timeout_at(deadline, shared.write_lock.lock())
+            .await
+            .map_err(|_| busy())?;
         loop {
-            let (drafted, version) = self.see(|holder| (draft(holder), holder.version()));
+            let (drafted, version) = self.with_holder(|holder| (draft(holder), holder.version()));
             if let Ok(Some(draft)) = drafted {
-                if let Some(made) = copy.write(draft).await? {
-                    return Ok(made);
+                if let Some(version) = shared.write(draft).await? {
+                    return Ok(version);
                 }
             } else {
-                // What changes nothing, or does not fit, may only do so because the copy is behind.
-                copy.catch_up().await?;
-                if self.see(Holder::version) == version {
+                // The change may be a no-op, or fail to apply, only because the copy is stale.
+                shared.catch_up().await?;
+                if self.with_holder(Holder::version) == version {
                     return drafted.map(|_| version);
                 }
             }
@@ -128,19 +127,23 @@ impl Follower {
     }
 }
 
-impl Copy {
-    /// Changes the copy by what the store has said, unless that was the store of another cluster.
-    fn take(&self, kv: &Kv, take: impl FnOnce(&mut Holder) -> Result<(), Gap>) -> Result<(), Gap> {
+impl Shared {
+    /// Updates the copy with a response from `kv`, unless `kv` is pinned to a different cluster.
+    fn update(
+        &self,
+        kv: &Kv,
+        update: impl FnOnce(&mut Holder) -> Result<(), Gap>,
+    ) -> Result<(), Gap> {
         let mut state = self.state.lock();
         if state.kv.client().cluster() != kv.client().cluster() {
             return Err(Gap);
         }
-        let taken = take(&mut state.holder);
-        self.news.send_replace(state.holder.last());
-        taken
+        let result = update(&mut state.holder);
+        self.updates.send_replace(state.holder.last());
+        result
     }
 
-    /// Reads everything that the store has of the document.
+    /// Loads all of the document's stored changes.
     async fn load(&self) -> Result<(), Error> {
         let kv = self.kv.pinned().await?;
         let mut pages = kv.list(record::changes(self.state.lock().holder.name())).pages();
@@ -148,7 +151,7 @@ impl Copy {
         while let Some(page) = pages.next().await? {
             bytes += page.entries.iter().map(|entry| entry.value.len()).sum::<usize>();
             if bytes > LOADED_BYTES_MAX {
-                let reason = format!("its changes have more than {LOADED_BYTES_MAX} bytes");
+                let reason = format!("its changes exceed {LOADED_BYTES_MAX} bytes");
                 return Err(Error::Damaged { reason });
             }
             revision = page.revision;
@@ -156,11 +159,11 @@ impl Copy {
         }
         let mut state = self.state.lock();
         if state.kv.client().cluster() != kv.client().cluster() {
-            state.holder.forget();
+            state.holder.reset();
         }
         state.kv = kv;
         state.holder.load(revision, &entries);
-        self.news.send_replace(state.holder.last());
+        self.updates.send_replace(state.holder.last());
         Ok(())
     }
 
@@ -170,13 +173,13 @@ impl Copy {
             (kv.clone(), record::head_key(holder.name()))
         };
         match kv.get(head).await {
-            Ok(head) if self.state.lock().holder.has(head.as_ref()) => Ok(()),
+            Ok(head) if self.state.lock().holder.is_current(head.as_ref()) => Ok(()),
             Err(error) if !is_another_cluster(&error) => Err(error.into()),
             Ok(_) | Err(_) => self.load().await,
         }
     }
 
-    /// Writes a change, if nobody was faster. Returns the version that it made.
+    /// Writes a change. Returns the new version, or `None` if another writer won.
     async fn write(&self, draft: Draft) -> Result<Option<u64>, Error> {
         let (kv, version, on) = (self.state.lock().kv.clone(), draft.version, draft.on);
         let settled = match Txn::from((&kv, draft.transaction.clone())).await {
@@ -187,15 +190,17 @@ impl Copy {
             settled => settled?,
         };
         if settled.unmet.is_none() {
-            if self.take(&kv, |holder| holder.settle(draft, settled.revision)) == Err(Gap) {
-                // The change is made; the task reads it if this fails.
+            if self.update(&kv, |holder| holder.apply_committed(draft, settled.revision))
+                == Err(Gap)
+            {
+                // The change is committed. If this load fails, the task picks it up.
                 let _later = self.load().await;
             }
             return Ok(Some(version));
         }
         let later = settled.results.into_iter().next();
-        let lost = self.take(&kv, |holder| match &later {
-            Some(StepResult::Listed(later)) => holder.lose(on, settled.revision, later),
+        let lost = self.update(&kv, |holder| match &later {
+            Some(StepResult::Listed(later)) => holder.apply_rejection(on, settled.revision, later),
             _ => Err(Gap),
         });
         if lost == Err(Gap) {
@@ -208,46 +213,47 @@ impl Copy {
         Ok(None)
     }
 
-    /// Follows the document until the node stops.
+    /// Keeps the copy in sync until the node stops.
     async fn follow(self: Arc<Self>) {
         loop {
             let mut result = self.watch().await;
             while let Err(error) = result {
                 if self.kv.client().node().is_stopped() {
                     self.state.lock().has_stopped = true;
-                    self.news.send_modify(|_| {});
+                    self.updates.send_modify(|_| {});
                     return;
                 }
-                tracing::debug!(%error, "a document is read again");
+                tracing::debug!(%error, "reloading a document");
                 let is_damaged = matches!(error, Error::Damaged { .. });
-                tokio::time::sleep(if is_damaged { PAUSE_DAMAGED } else { PAUSE }).await;
+                tokio::time::sleep(if is_damaged { DAMAGED_RETRY_DELAY } else { RETRY_DELAY })
+                    .await;
                 result = self.load().await;
             }
         }
     }
 
-    /// Takes every change, until some are missing.
+    /// Applies watched changes until a gap forces a reload.
     async fn watch(&self) -> Result<(), Error> {
         let (kv, changes, seen) = {
             let State { kv, holder, .. } = &*self.state.lock();
             (kv.clone(), record::changes(holder.name()), holder.seen())
         };
-        // However long an operation may take: a replica that is cut off has to be left soon.
+        // Whatever the operation timeout is, a partitioned replica must be abandoned quickly.
         let kv = kv.with_timeout(Duration::ZERO);
         let mut watch = kv.watch(changes).after(seen).await?;
         loop {
             match watch.next_batch().await {
                 Ok(events) => {
                     let mut events = events.iter();
-                    let taken =
-                        self.take(&kv, |holder| events.try_for_each(|event| holder.follow(event)));
-                    if taken == Err(Gap) {
+                    let result = self
+                        .update(&kv, |holder| events.try_for_each(|event| holder.follow(event)));
+                    if result == Err(Gap) {
                         return self.load().await;
                     }
                 }
                 Err(error) if error.is_retryable() && !kv.client().node().is_stopped() => {
-                    tracing::warn!(%error, "cannot reach the store; the document goes on when it can");
-                    tokio::time::sleep(PAUSE).await;
+                    tracing::warn!(%error, "cannot reach the store; retrying the document watch");
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -255,7 +261,7 @@ impl Copy {
     }
 }
 
-/// The cluster of the copy was replaced, and nothing was done.
+/// Returns whether the copy's cluster was replaced, in which case the operation had no effect.
 fn is_another_cluster(error: &kv::Error) -> bool {
     matches!(error, kv::Error::Client(ClientError::OtherCluster { .. }))
 }

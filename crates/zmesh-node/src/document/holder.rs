@@ -1,13 +1,10 @@
-//! A copy of a document that follows the one in the store, and the changes that are made on it.
+//! The local copy of a document: applies changes from the store and drafts new ones.
 //!
-//! What comes from the store is either the next change, or a whole document, which is taken whatever was
-//! there before. Anything else is a [`Gap`], after which everything is read again.
+//! The store delivers either the next change or a snapshot of the whole document, which replaces any previous state. Anything else is a [`Gap`] and forces a reload.
 //!
-//! The latest changes are kept for two reasons: a change that was made on an earlier version is compared with
-//! those that came in between, and whoever reads the changes finds them here. Nobody has a queue of his own:
-//! who is too slow for what is kept gets the whole document in their place.
+//! Recent changes are kept for two reasons: a change based on an earlier version is checked against them for conflicts, and readers of the change stream are served from them. There are no per-reader queues: a reader that falls too far behind gets the whole document instead.
 //!
-//! Pure. Invariant: the document is the one that the store had at some revision from `seen` on.
+//! Pure. Invariant: the document equals the stored one at some revision at or after `seen`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,88 +22,86 @@ use super::places::Places;
 use super::record::{self, Record};
 use crate::kv::{Entry, Event, Page, Transaction};
 
-/// After so many changes the store gets a whole document again. It keeps those since the last but one.
-const COPY_EVERY: usize = 64;
-/// A whole document is also written when the changes since the last one are larger than it and this.
-const COPY_BYTES_MIN: usize = 16 * 1024;
-/// The latest changes that a [`Document`](super::Document) keeps, as long as they have no more than 1 MiB.
+/// The number of changes between snapshots. The store keeps the changes since the second-to-last snapshot.
+const SNAPSHOT_INTERVAL: usize = 64;
+/// A snapshot is also written once the changes since the last one exceed both the document's size and this.
+const SNAPSHOT_BYTES_MIN: usize = 16 * 1024;
+/// The number of recent changes that a [`Document`](super::Document) keeps, up to a total of 1 MiB.
 pub const CHANGES_KEPT: usize = 128;
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
-/// What others have written is taken even if they count its bytes in another way.
-const TAKEN_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
+/// The size limit for other writers' changes. It is lenient, because they may count bytes differently.
+const ACCEPTED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 
-/// A document as it was at some version.
+/// A document at one version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct View {
-    /// The number of its last change. It grows by one with each. A document that is deleted and made again goes
-    /// on with a higher number, if whoever makes it has heard of the former one. 0 if there is no document.
+    /// The version, which increases by one with each change, or 0 if the document does not exist. A deleted and recreated document continues at a higher version if its creator has seen the previous one.
     pub version: u64,
-    /// The document; `null` if there is none.
+    /// The document, or `null` if it does not exist.
     pub value: Arc<Value>,
 }
 
 impl View {
-    /// Reads the document as a `T`. Without a document that is what `T` makes of `null`, such as `None`.
+    /// Deserializes the document as a `T`. A missing document deserializes from `null`, for example to `None`.
     ///
     /// # Errors
     ///
-    /// [`Error::Type`]: it has another form.
+    /// Returns [`Error::Type`] if the document does not match `T`.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
         decode(&self.value)
     }
 }
 
-/// A change that somebody has made.
+/// A change to a document.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// The version that it made; 0 if it deleted the document.
+    /// The version that it produced, or 0 if it deleted the document.
     pub version: u64,
     /// The node that made it.
     pub from: String,
-    /// What it changed, as JSON Patch. If changes are missing before it, because the reader was too slow or they
-    /// are not kept any more, it replaces the whole document.
+    /// The change as a JSON Patch. It replaces the whole document if earlier changes were skipped, because the reader was too slow or they are no longer retained.
     pub patch: Value,
 }
 
-/// Changes are missing: the document has to be read again.
+/// Changes are missing, so the document must be reloaded.
 #[derive(Debug, PartialEq)]
 pub(super) struct Gap;
 
-/// A change that can be written.
+/// A change that is ready to be written.
 #[derive(Debug)]
 pub(super) struct Draft {
     pub(super) version: u64,
     pub(super) transaction: Transaction,
-    /// The version on which it was made.
+    /// The base version.
     pub(super) on: u64,
     record: Record,
 }
 
-/// The copy.
+/// The local copy of a document and its recent changes.
 #[derive(Debug)]
 pub(super) struct Holder {
     name: String,
     from: String,
     origin: String,
     view: View,
-    /// What tells the document from others of this name, before it or after it.
-    life: String,
-    /// What is wrong with what lies in the store, if the view is not that.
+    /// The document's incarnation, which distinguishes it from earlier and later documents of the same name.
+    incarnation: String,
+    /// Why the stored data is invalid, if it is. The view is then out of date.
     damage: Option<String>,
-    /// Every change up to this revision of the store is known.
+    /// Every change up to this store revision has been applied.
     seen: u64,
     recent: VecDeque<Recent>,
-    /// The number of the last one in `recent`, or of a gap after it; and of the last that others have made.
+    /// The sequence number of the last change in `recent`, or of a gap after it; and below that of the last change by another writer.
     last: u64,
     last_of_others: u64,
-    /// The version of the last whole document in the store, and what has come since.
-    copied: u64,
-    since_copy: (usize, usize),
+    /// The version of the last stored snapshot, and below the number and size of the changes since.
+    snapshot_version: u64,
+    since_snapshot: (usize, usize),
 }
 
 #[derive(Debug)]
 struct Recent {
-    /// The version before it; 0 for the first that is known.
+    /// The previous version, or 0 for the first known change.
     on: u64,
     version: u64,
     from: String,
@@ -123,14 +118,14 @@ impl Holder {
             from: from.to_owned(),
             origin: format!("{origin:016x}"),
             view: View { version: 0, value: Arc::default() },
-            life: String::new(),
+            incarnation: String::new(),
             damage: None,
             seen: 0,
             recent: VecDeque::new(),
             last: 0,
             last_of_others: 0,
-            copied: 0,
-            since_copy: (0, 0),
+            snapshot_version: 0,
+            since_snapshot: (0, 0),
         }
     }
 
@@ -138,7 +133,7 @@ impl Holder {
         &self.name
     }
 
-    /// The version of the store's last change, also if it does not fit.
+    /// Returns the version of the last stored change, even if that change is damaged.
     pub(super) fn version(&self) -> u64 {
         self.view.version
     }
@@ -147,7 +142,7 @@ impl Holder {
         self.seen
     }
 
-    /// The number of the last change, for [`next_after`](Self::next_after).
+    /// Returns the sequence number of the last change, for [`next_after`](Self::next_after).
     pub(super) fn last(&self) -> u64 {
         self.last
     }
@@ -159,21 +154,21 @@ impl Holder {
         }
     }
 
-    /// Whether the store has nothing that is not known, by what it has for the [head](record::head_key).
-    pub(super) fn has(&self, head: Option<&Entry>) -> bool {
+    /// Returns whether the copy is up to date, given the stored [head](record::head_key).
+    pub(super) fn is_current(&self, head: Option<&Entry>) -> bool {
         match head {
-            Some(head) => head.value == record::head(self.view.version, &self.life),
+            Some(head) => head.value == record::head(self.view.version, &self.incarnation),
             None => self.view.version == 0,
         }
     }
 
-    /// Forgets what it knows: what comes next is from another cluster.
-    pub(super) fn forget(&mut self) {
+    /// Resets the position, because the next load comes from a different cluster.
+    pub(super) fn reset(&mut self) {
         self.seen = 0;
         self.view.version = 0;
     }
 
-    /// Takes all that lies in the store at a revision.
+    /// Loads all changes that are stored at `revision`.
     pub(super) fn load(&mut self, revision: u64, entries: &[Entry]) {
         if revision < self.seen {
             return;
@@ -184,60 +179,68 @@ impl Holder {
         let known = changes.iter().position(|(version, value)| {
             *version == self.view.version
                 && serde_json::from_slice(value)
-                    .is_ok_and(|record: Record| record.life == self.life)
+                    .is_ok_and(|record: Record| record.life == self.incarnation)
         });
         if let Some(known) = known.filter(|_| self.damage.is_none()) {
             changes.drain(..=known);
         } else if !changes.is_empty() {
-            self.miss();
+            self.record_gap();
             self.view.version = 0;
         } else if self.view.version != 0 || self.damage.is_some() {
             self.delete();
         }
         for (version, value) in changes {
-            if self.take(version, &value) == Err(Gap) {
-                self.spoil(version, format!("there is no change before version {version}"));
+            if self.apply_stored(version, &value) == Err(Gap) {
+                self.mark_damaged(
+                    version,
+                    format!("the change before version {version} is missing"),
+                );
             }
         }
     }
 
-    /// Takes what a watch of all changes has told.
+    /// Applies an event from the watch on the document's changes.
     pub(super) fn follow(&mut self, event: &Event) -> Result<(), Gap> {
         let Some(version) = record::version(&event.key).filter(|_| event.revision > self.seen)
         else {
             return Ok(());
         };
         match &event.entry {
-            Some(entry) => self.take(version, &entry.value)?,
+            Some(entry) => self.apply_stored(version, &entry.value)?,
             None if version == self.view.version => self.delete(),
             None => {}
         }
-        // More of the same revision may come.
+        // More events of the same revision may follow.
         self.seen = event.revision - 1;
         Ok(())
     }
 
-    /// Takes what has come since a draft was made, of which the store has told when it refused it.
-    pub(super) fn lose(&mut self, on: u64, revision: u64, later: &Page) -> Result<(), Gap> {
+    /// Applies the intervening changes that the store returned when it rejected a draft.
+    pub(super) fn apply_rejection(
+        &mut self,
+        on: u64,
+        revision: u64,
+        later: &Page,
+    ) -> Result<(), Gap> {
         if revision <= self.seen || self.view.version != on {
             return Ok(());
         }
-        // The document was deleted, or what came since is not kept any more.
+        // The document was deleted, or the intervening changes are no longer retained.
         if later.entries.is_empty() {
             return Err(Gap);
         }
         for entry in &later.entries {
-            self.take(record::version(&entry.key).ok_or(Gap)?, &entry.value)?;
+            self.apply_stored(record::version(&entry.key).ok_or(Gap)?, &entry.value)?;
         }
-        // The page may have ended before the last one.
+        // The page may not include the latest change.
         if later.next.is_none() {
             self.seen = revision;
         }
         Ok(())
     }
 
-    /// Takes a draft that was written.
-    pub(super) fn settle(&mut self, draft: Draft, revision: u64) -> Result<(), Gap> {
+    /// Applies a draft that was committed.
+    pub(super) fn apply_committed(&mut self, draft: Draft, revision: u64) -> Result<(), Gap> {
         if revision <= self.seen || self.view.version >= draft.version {
             return Ok(());
         }
@@ -249,8 +252,7 @@ impl Holder {
         Ok(())
     }
 
-    /// A change on the present document, if it changes anything. With `on` it was made on that version, and
-    /// nobody else may have changed the same parts since.
+    /// Drafts a change to the current document, or returns `None` for a no-op. With a base version `on`, fails if another change has touched the same parts since.
     pub(super) fn draft(&self, patch: &Patch, on: Option<u64>) -> Result<Option<Draft>, Error> {
         self.view()?;
         let whole = replacement(patch);
@@ -266,37 +268,37 @@ impl Holder {
             }
             Refusal::Unfit(unfit) => unfit.into(),
         })?;
-        // Whoever sets a document to `null` makes one.
-        let is_made = present == 0 && whole.is_some();
-        if document == *self.view.value && !is_made {
+        // Setting a missing document to `null` creates it.
+        let is_created = present == 0 && whole.is_some();
+        if document == *self.view.value && !is_created {
             return Ok(None);
         }
-        // The store's revisions grow at least as fast, so a document that is made again goes on higher.
+        // Store revisions grow at least as fast as versions, so a recreated document continues at a higher version.
         let version = if present == 0 { self.seen } else { present }.saturating_add(1);
-        let (changes, since) = self.since_copy;
-        let change = json::write(patch, TAKEN_BYTES_MAX, PATCH_NESTING_MAX)?.len();
-        let is_copied = present == 0
+        let (changes, since) = self.since_snapshot;
+        let change = json::write(patch, ACCEPTED_BYTES_MAX, PATCH_NESTING_MAX)?.len();
+        let is_snapshot = present == 0
             || whole.is_some()
-            || changes + 1 >= COPY_EVERY
-            || since + change > bytes.max(COPY_BYTES_MIN);
+            || changes + 1 >= SNAPSHOT_INTERVAL
+            || since + change > bytes.max(SNAPSHOT_BYTES_MIN);
         let record = Record {
             from: self.from.clone(),
             origin: self.origin.clone(),
             life: match present {
-                // Nobody makes the same version twice in this way.
+                // Unique, because one origin never creates a document at the same version twice.
                 0 => format!("{}-{version}", self.origin),
-                _ => self.life.clone(),
+                _ => self.incarnation.clone(),
             },
             patch: whole.is_none().then(|| patch.clone()),
-            document: is_copied.then_some(document),
+            document: is_snapshot.then_some(document),
         };
-        let kept_from = is_copied.then_some(self.copied).filter(|first| *first != 0);
-        let last = (present, &self.life[..]);
+        let kept_from = is_snapshot.then_some(self.snapshot_version).filter(|first| *first != 0);
+        let last = (present, &self.incarnation[..]);
         let transaction = record::write(&self.name, last, (version, &record), kept_from);
         Ok(Some(Draft { version, transaction, on: present, record }))
     }
 
-    /// Whether a change that was made on an earlier version can still be made.
+    /// Checks that a change based on version `on` does not conflict with later changes.
     fn compare(&self, on: u64, places: &Places) -> Result<(), Error> {
         let present = self.view.version;
         if on == present {
@@ -318,8 +320,7 @@ impl Holder {
         Ok(())
     }
 
-    /// The next change after the one with this number, which becomes that of the change. Without `with_own`,
-    /// what was changed here is left out.
+    /// Returns the first change after the sequence number `number`, and advances `number` to it. Skips this copy's own changes unless `with_own` is set.
     pub(super) fn next_after(
         &self,
         number: &mut u64,
@@ -347,12 +348,15 @@ impl Holder {
         Some(Ok(Change { version, from, patch: to_json(&recent.patch) }))
     }
 
-    /// Takes the change that made a version.
-    fn take(&mut self, version: u64, value: &Bytes) -> Result<(), Gap> {
+    /// Decodes and applies the stored change for `version`.
+    fn apply_stored(&mut self, version: u64, value: &Bytes) -> Result<(), Gap> {
         match serde_json::from_slice(value) {
             Ok(record) => self.add(version, record),
             Err(error) => {
-                self.spoil(version, format!("version {version} is no change: {error}"));
+                self.mark_damaged(
+                    version,
+                    format!("version {version} is not a valid change: {error}"),
+                );
                 Ok(())
             }
         }
@@ -361,13 +365,13 @@ impl Holder {
     fn add(&mut self, version: u64, record: Record) -> Result<(), Gap> {
         let Record { from, origin, life, patch, document } = record;
         let present = self.view.version;
-        if version == present && life == self.life {
-            // A watch that begins anew may tell the last one again.
+        if version == present && life == self.incarnation {
+            // A restarted watch may deliver the last change again.
             return Ok(());
         }
-        let is_next = version == present + 1 && life == self.life && self.damage.is_none();
+        let is_next = version == present + 1 && life == self.incarnation && self.damage.is_none();
         if document.is_none() && self.damage.is_some() {
-            (self.view.version, self.life) = (version, life);
+            (self.view.version, self.incarnation) = (version, life);
             return Ok(());
         }
         if document.is_none() && !is_next {
@@ -375,14 +379,14 @@ impl Holder {
         }
         let mut places = Places::default();
         let made = patch.filter(|_| is_next).and_then(|patch| {
-            let made = apply(&self.view.value, &patch, TAKEN_BYTES_MAX, &mut places).ok()?;
+            let made = apply(&self.view.value, &patch, ACCEPTED_BYTES_MAX, &mut places).ok()?;
             Some((patch, made.0))
         });
         let is_own = origin == self.origin;
-        self.life = life;
-        let is_copied = document.is_some();
+        self.incarnation = life;
+        let is_snapshot = document.is_some();
         let (patch, document) = match (made, document) {
-            // All have the same from here on, whatever a patch has made of it.
+            // Prefer the snapshot to the patch's result, so that all copies converge.
             (Some((patch, _)), Some(document)) => (patch, document),
             (Some((patch, made)), None) => (patch, made),
             (None, Some(document)) => {
@@ -390,20 +394,17 @@ impl Holder {
                 (replacing(document.clone()), document)
             }
             (None, None) => {
-                self.spoil(
-                    version,
-                    format!("the change of {from} to version {version} does not fit"),
-                );
+                self.mark_damaged(version, format!("version {version} from {from} does not apply"));
                 return Ok(());
             }
         };
         self.damage = None;
         self.view = View { version, value: Arc::new(document) };
         let bytes = json::write(&patch, usize::MAX, PATCH_NESTING_MAX).map_or(0, |text| text.len());
-        let (changes, since) = self.since_copy;
-        (self.copied, self.since_copy) = match is_copied {
+        let (changes, since) = self.since_snapshot;
+        (self.snapshot_version, self.since_snapshot) = match is_snapshot {
             true => (version, (0, 0)),
-            false => (self.copied, (changes + 1, since + bytes)),
+            false => (self.snapshot_version, (changes + 1, since + bytes)),
         };
         self.push(Recent { on: present, version, from, is_own, patch, places, bytes });
         Ok(())
@@ -412,21 +413,21 @@ impl Holder {
     fn delete(&mut self) {
         let on = self.view.version;
         (self.view, self.damage) = (View { version: 0, value: Arc::default() }, None);
-        (self.copied, self.since_copy, self.life) = (0, (0, 0), String::new());
+        (self.snapshot_version, self.since_snapshot, self.incarnation) = (0, (0, 0), String::new());
         let (patch, places) = (replacing(Value::Null), Places::everything());
         let from = String::new();
         self.push(Recent { on, version: 0, from, is_own: false, patch, places, bytes: 0 });
     }
 
-    /// What lies in the store does not fit from this version on, until somebody writes a whole document.
-    fn spoil(&mut self, version: u64, reason: String) {
+    /// Marks the document as damaged from `version` on, until a snapshot is written.
+    fn mark_damaged(&mut self, version: u64, reason: String) {
         self.view.version = version;
         self.damage = Some(reason);
-        self.miss();
+        self.record_gap();
     }
 
-    /// Whoever reads the changes needs the whole document next.
-    fn miss(&mut self) {
+    /// Records a gap, so that readers of the change stream get the whole document next.
+    fn record_gap(&mut self) {
         self.recent.clear();
         self.last += 1;
         self.last_of_others = self.last;

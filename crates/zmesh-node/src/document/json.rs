@@ -1,4 +1,4 @@
-//! JSON within limits: what is too large or nested too deep is refused before it costs anything.
+//! Bounded JSON handling: oversized or too deeply nested values are rejected before they become expensive.
 //!
 //! Pure.
 
@@ -9,28 +9,27 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::ser::{Formatter, Serializer};
 
-/// Bytes that a document may have as JSON without spaces, and a patch as well.
+/// The maximum size of a document or a patch, as compact JSON.
 pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
-/// How deep arrays and objects of a document may be nested. Parsers of JSON give up at 128, and what lies in
-/// the store has some levels around a document.
+/// The maximum nesting depth of a document's arrays and objects. JSON parsers stop at 128, and the stored format wraps a document in a few more levels.
 pub const NESTING_MAX: usize = 100;
-/// A patch has an array and an object around each value.
+/// A patch wraps each value in an array and an object.
 pub(super) const PATCH_NESTING_MAX: usize = NESTING_MAX + 2;
 
-/// Why something cannot be a document, or a part of one.
+/// Why a value cannot be a document, or part of one.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unfit {
-    /// It is not JSON, or cannot be written as JSON.
+    /// The value is not valid JSON, or cannot be serialized as JSON.
     #[error("not JSON: {reason}")]
     NotJson {
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// Arrays and objects are nested too deep.
+    /// Arrays and objects are nested too deeply.
     #[error("nested more than {NESTING_MAX} deep")]
     TooDeep,
-    /// It is too large.
+    /// The value is too large.
     #[error("larger than {bytes_max} bytes")]
     TooLarge {
         /// The limit.
@@ -38,11 +37,11 @@ pub enum Unfit {
     },
 }
 
-/// Reads a document, or a patch, that somebody has typed or saved: in any encoding of Unicode.
+/// Parses a document or patch from user input, in any Unicode encoding.
 ///
 /// # Errors
 ///
-/// [`Unfit`] says what is wrong, and where.
+/// Returns an [`Unfit`] that describes the problem and its position.
 pub fn parse(text: &[u8]) -> Result<Value, Unfit> {
     let not_json = |reason: String| Unfit::NotJson { reason };
     let text = crate::text::decode(text).map_err(|error| not_json(error.to_string()))?;
@@ -54,8 +53,7 @@ pub fn parse(text: &[u8]) -> Result<Value, Unfit> {
     Ok(value)
 }
 
-/// The value as JSON without spaces. Stops where it becomes too large or too deep, so that neither memory nor
-/// stack is at risk.
+/// Serializes a value as compact JSON. Stops as soon as it is too large or too deep, which protects memory and the stack.
 pub(super) fn write(
     value: &impl Serialize,
     bytes_max: usize,
@@ -73,13 +71,13 @@ pub(super) fn write(
     }
 }
 
-/// What a value is as JSON.
+/// Converts a value to JSON, within the document limits.
 pub(super) fn value_of(value: &impl Serialize) -> Result<Value, Unfit> {
     let text = write(value, DOCUMENT_BYTES_MAX, NESTING_MAX)?;
     serde_json::from_slice(&text).map_err(|error| Unfit::NotJson { reason: error.to_string() })
 }
 
-/// Takes so many bytes and no more.
+/// A writer that accepts at most `bytes_max` bytes.
 struct Bounded<'a> {
     bytes: Vec<u8>,
     bytes_max: usize,
@@ -101,7 +99,7 @@ impl io::Write for Bounded<'_> {
     }
 }
 
-/// Writes JSON without spaces, and counts how much deeper it may become.
+/// A compact JSON formatter that tracks the remaining nesting depth.
 struct Nesting<'a> {
     left: usize,
     excess: &'a Cell<Option<Unfit>>,
@@ -152,9 +150,9 @@ mod tests {
         (1..depth).fold(json!([]), |inner, _| Value::Array(vec![inner]))
     }
 
-    /// Neither the stack nor the time may depend on what somebody else sends.
+    /// Untrusted input must not control stack usage or running time.
     #[test]
-    fn what_is_nested_too_deep_is_refused_at_once() {
+    fn excessive_nesting_is_rejected_immediately() {
         assert_eq!(write(&nested(NESTING_MAX), 1_000, NESTING_MAX).unwrap().len(), 2 * NESTING_MAX);
         for depth in [PATCH_NESTING_MAX + 1, 10_000] {
             assert_eq!(
@@ -169,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_of_bytes_counts_json_without_spaces() {
+    fn size_limit_counts_compact_json() {
         let text = "x".repeat(98);
         assert_eq!(write(&text, 100, 0).unwrap().len(), 100);
         assert_eq!(write(&text, 99, 0), Err(Unfit::TooLarge { bytes_max: 99 }));
@@ -177,9 +175,9 @@ mod tests {
         assert!(parse(large.as_bytes()).is_ok(), "spaces do not count");
     }
 
-    /// Editors and shells save JSON in more than one way.
+    /// Editors and shells save JSON in different encodings.
     #[test]
-    fn text_is_read_as_it_is_saved() {
+    fn common_encodings_are_parsed() {
         let wanted = json!({ "a": "ä" });
         let plain = "{\r\n \"a\": \"ä\"\r\n}\r\n";
         assert_eq!(parse(plain.as_bytes()), Ok(wanted.clone()));
@@ -192,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_json_has_not_is_refused() {
+    fn value_without_a_json_form_is_rejected() {
         let keys = BTreeMap::from([(vec![1], 1)]);
         assert!(matches!(value_of(&keys), Err(Unfit::NotJson { .. })));
     }

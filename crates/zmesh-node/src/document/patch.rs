@@ -1,4 +1,4 @@
-//! JSON Patch (RFC 6902): reading it, and applying it within limits.
+//! Parses JSON Patch (RFC 6902) and applies it within limits.
 //!
 //! Pure.
 
@@ -13,19 +13,19 @@ use super::error::Error;
 use super::json::{self, DOCUMENT_BYTES_MAX, NESTING_MAX, PATCH_NESTING_MAX, Unfit};
 use super::places::Places;
 
-/// Operations that one patch may have.
+/// The maximum number of operations in a patch.
 pub const OPERATIONS_MAX: usize = 1_000;
 
 /// Why a patch cannot be applied.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Refusal {
-    /// An operation, by its number, leads nowhere, or a `test` fails.
+    /// The operation at this index refers to a missing path, or is a `test` that fails.
     Misfit(usize, String),
-    /// It would make too much.
+    /// The result would exceed the limits.
     Unfit(Unfit),
 }
 
-/// Reads a patch that a program has made.
+/// Parses and validates a patch supplied by a program.
 pub(super) fn read(patch: &Value) -> Result<Patch, Error> {
     let invalid = |reason: String| Error::Invalid { reason };
     json::write(patch, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX)
@@ -36,7 +36,7 @@ pub(super) fn read(patch: &Value) -> Result<Patch, Error> {
         return Err(invalid(reason.to_owned()));
     };
     if operations.len() > OPERATIONS_MAX {
-        let reason = format!("a patch has at most {OPERATIONS_MAX} operations");
+        let reason = format!("a patch may have at most {OPERATIONS_MAX} operations");
         return Err(invalid(reason));
     }
     let read = |(number, operation): (usize, &Value)| {
@@ -46,13 +46,13 @@ pub(super) fn read(patch: &Value) -> Result<Patch, Error> {
     operations.iter().enumerate().map(read).collect::<Result<_, _>>().map(Patch)
 }
 
-/// The patch that makes this of any document.
+/// Returns a patch that replaces any document with `document`.
 pub(super) fn replacing(document: Value) -> Patch {
     let path = PointerBuf::root();
     Patch(vec![PatchOperation::Add(AddOperation { path, value: document })])
 }
 
-/// What a patch makes of any document, if that is always the same.
+/// Returns the new document, if the patch replaces the whole document.
 pub(super) fn replacement(patch: &Patch) -> Option<&Value> {
     match &patch.0[..] {
         [PatchOperation::Add(add)] if add.path.is_root() => Some(&add.value),
@@ -61,12 +61,12 @@ pub(super) fn replacement(patch: &Patch) -> Option<&Value> {
     }
 }
 
-/// A patch as JSON.
+/// Converts a patch to JSON.
 pub(super) fn to_json(patch: &Patch) -> Value {
     serde_json::to_value(patch).expect("a patch has only string keys")
 }
 
-/// The document after a patch, and how many bytes of JSON it is. `places` gets what the patch concerns, as far as it could be applied.
+/// Returns the patched document and its size as JSON. `places` receives the parts that the patch touches, as far as it could be applied.
 pub(super) fn apply(
     document: &Value,
     patch: &Patch,
@@ -74,7 +74,7 @@ pub(super) fn apply(
     places: &mut Places,
 ) -> Result<(Value, usize), Refusal> {
     let mut draft = document.clone();
-    // Each copy of a copy doubles the document, so sizes are looked at before the end.
+    // Each copy can double the document, so sizes are checked along the way.
     let mut copied = 0;
     for (number, operation) in patch.iter().enumerate() {
         if let PatchOperation::Copy(copy) = operation
@@ -103,9 +103,9 @@ fn misfit(operation: &PatchOperation, why: &PatchErrorKind) -> String {
     };
     match why {
         PatchErrorKind::CannotMoveInsideItself => format!("{from} cannot move into itself"),
-        PatchErrorKind::InvalidFromPointer => format!("there is nothing at {from}"),
-        PatchErrorKind::InvalidPointer => format!("the path {path} leads nowhere"),
-        PatchErrorKind::TestFailed => format!("{path} has another value"),
+        PatchErrorKind::InvalidFromPointer => format!("the path {from} does not exist"),
+        PatchErrorKind::InvalidPointer => format!("the path {path} does not exist"),
+        PatchErrorKind::TestFailed => format!("{path} has a different value"),
         other => other.to_string(),
     }
 }
@@ -118,22 +118,22 @@ mod tests {
 
     fn applied(document: &Value, patch: &Value) -> Result<Value, Refusal> {
         let patch = read(patch).unwrap();
-        let made = apply(document, &patch, DOCUMENT_BYTES_MAX, &mut Places::default());
-        made.map(|(document, _)| document)
+        let result = apply(document, &patch, DOCUMENT_BYTES_MAX, &mut Places::default());
+        result.map(|(document, _)| document)
     }
 
     #[test]
-    fn misfit_says_which_operation_and_why() {
+    fn misfit_reports_the_operation_and_the_reason() {
         let document = json!({ "a": 1, "list": [1] });
         let fits = json!({ "op": "test", "path": "/a", "value": 1.0 });
         for (operation, why) in [
-            (json!({ "op": "test", "path": "/a", "value": 2 }), "/a has another value"),
-            (json!({ "op": "remove", "path": "/b" }), "the path /b leads nowhere"),
+            (json!({ "op": "test", "path": "/a", "value": 2 }), "/a has a different value"),
+            (json!({ "op": "remove", "path": "/b" }), "the path /b does not exist"),
             (
                 json!({ "op": "add", "path": "/list/2", "value": 0 }),
-                "the path /list/2 leads nowhere",
+                "the path /list/2 does not exist",
             ),
-            (json!({ "op": "copy", "from": "/b", "path": "/c" }), "there is nothing at /b"),
+            (json!({ "op": "copy", "from": "/b", "path": "/c" }), "the path /b does not exist"),
             (json!({ "op": "move", "from": "/a", "path": "/a/b" }), "/a cannot move into itself"),
         ] {
             let refused = applied(&document, &json!([fits, operation]));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_patch_is_refused_and_says_where() {
+    fn invalid_patch_is_rejected_with_its_position() {
         let reason = |patch: Value| read(&patch).unwrap_err().to_string();
         assert!(reason(json!({ "a": 1 })).starts_with("a JSON Patch is an array"));
         let good = json!({ "op": "remove", "path": "/a" });
@@ -162,9 +162,9 @@ mod tests {
         assert_eq!(reason(patch), "the patch is nested more than 100 deep");
     }
 
-    /// Thirty copies of everything would make a billion times as much.
+    /// Thirty copies of the root would grow the document a billionfold.
     #[test]
-    fn copies_of_copies_are_refused_in_time() {
+    fn exponential_copies_are_rejected_early() {
         let document = json!({ "a": "x".repeat(1_000) });
         let double = |at: usize| json!({ "op": "copy", "from": "", "path": format!("/{at}") });
         let refused = applied(&document, &Value::Array((0..30).map(double).collect()));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_is_what_does_not_depend_on_the_document() {
+    fn only_a_root_patch_is_a_replacement() {
         let new = json!({ "new": true });
         assert_eq!(replacement(&replacing(new.clone())), Some(&new));
         let patch = read(&json!([{ "op": "replace", "path": "", "value": new }])).unwrap();

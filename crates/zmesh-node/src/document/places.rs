@@ -1,7 +1,6 @@
-//! Which parts of a document a patch concerns, and whether two patches concern the same.
+//! Conflict detection: which parts of a document a patch touches, and whether two patches overlap.
 //!
-//! Elements of an array have no names but their places, so whoever inserts or removes one concerns all that
-//! follow. Whoever appends concerns none of them: two may append at once.
+//! Array elements are identified only by index, so inserting or removing one touches all later elements. Appending touches none of them, so concurrent appends do not conflict.
 //!
 //! Pure.
 
@@ -13,31 +12,31 @@ use serde_json::Value;
 /// A part of a document.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Place {
-    /// The end of an array, where something is appended.
+    /// The end of an array, where elements are appended.
     End(PointerBuf),
-    /// The elements of an array from this one on.
+    /// The elements of an array from this index on.
     From(PointerBuf, usize),
-    /// A value with everything in it.
+    /// A value and all its descendants.
     Value(PointerBuf),
 }
 
-/// What a patch concerns.
+/// The parts of a document that a patch touches.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Places {
     changed: Vec<Place>,
-    /// What the patch relies on besides.
-    seen: Vec<Place>,
+    /// The parts that the patch reads or depends on.
+    read: Vec<Place>,
 }
 
 impl Place {
-    /// Where it is, as a JSON Pointer.
+    /// Returns the location as a JSON Pointer.
     pub(super) fn path(&self) -> &str {
         match self {
             Self::End(path) | Self::From(path, _) | Self::Value(path) => path.as_str(),
         }
     }
 
-    fn meets(&self, other: &Self) -> bool {
+    fn overlaps(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::End(_), Self::End(_)) => false,
             (Self::End(array), Self::Value(value)) | (Self::Value(value), Self::End(array)) => {
@@ -61,7 +60,7 @@ impl Place {
     }
 }
 
-/// Whether a path leads through an element of the array that is not before `first`.
+/// Returns whether `path` passes through an element of `array` at or after the index `first`.
 fn is_moved(path: &Pointer, array: &Pointer, first: usize) -> bool {
     let inside = path.starts_with(array).then(|| path.strip_prefix(array)).flatten();
     let element = inside.and_then(Pointer::first).and_then(|element| element.to_index().ok());
@@ -72,51 +71,51 @@ fn is_moved(path: &Pointer, array: &Pointer, first: usize) -> bool {
 }
 
 impl Places {
-    /// The whole document.
+    /// Returns the places of a patch that replaces the whole document.
     pub(super) fn everything() -> Self {
-        Self { changed: vec![Place::Value(PointerBuf::root())], seen: Vec::new() }
+        Self { changed: vec![Place::Value(PointerBuf::root())], read: Vec::new() }
     }
 
-    /// Adds what an operation concerns that is about to be applied to `before`.
+    /// Adds the parts touched by an operation that is about to be applied to `before`.
     pub(super) fn add(&mut self, before: &Value, operation: &PatchOperation) {
-        self.see_appended(operation.path());
+        self.depend_on_length(operation.path());
         match operation {
             PatchOperation::Add(add) => self.changed.push(added(before, &add.path)),
             PatchOperation::Copy(copy) => {
-                self.see_appended(&copy.from);
-                self.seen.push(Place::Value(copy.from.clone()));
+                self.depend_on_length(&copy.from);
+                self.read.push(Place::Value(copy.from.clone()));
                 self.changed.push(added(before, &copy.path));
             }
             PatchOperation::Move(it) => {
-                self.see_appended(&it.from);
+                self.depend_on_length(&it.from);
                 self.changed.push(removed(before, &it.from));
                 self.changed.push(added(before, &it.path));
             }
             PatchOperation::Remove(remove) => self.changed.push(removed(before, &remove.path)),
             PatchOperation::Replace(it) => self.changed.push(Place::Value(it.path.clone())),
-            PatchOperation::Test(test) => self.seen.push(Place::Value(test.path.clone())),
+            PatchOperation::Test(test) => self.read.push(Place::Value(test.path.clone())),
         }
     }
 
-    /// Who appends to an array and then names its elements relies on its length.
-    fn see_appended(&mut self, path: &Pointer) {
+    /// A patch that appends to an array and then indexes into it depends on the array's length.
+    fn depend_on_length(&mut self, path: &Pointer) {
         let ends = self.changed.iter().filter_map(|place| match place {
             Place::End(array) if is_moved(path, array, 0) => Some(array),
             Place::End(_) | Place::From(..) | Place::Value(_) => None,
         });
         let is_named = path.last().is_some_and(|last| !last.is_next());
         let relied_on: Vec<_> = ends.filter(|_| is_named).cloned().map(Place::Value).collect();
-        self.seen.extend(relied_on);
+        self.read.extend(relied_on);
     }
 
-    /// The first part that this patch concerns and another one has changed.
+    /// Returns the first part that this patch touches and `other` has changed.
     pub(super) fn conflict(&self, other: &Self) -> Option<&Place> {
-        let own = self.changed.iter().chain(&self.seen);
-        own.into_iter().find(|own| other.changed.iter().any(|changed| own.meets(changed)))
+        let own = self.changed.iter().chain(&self.read);
+        own.into_iter().find(|own| other.changed.iter().any(|changed| own.overlaps(changed)))
     }
 }
 
-/// The place of a value that is added.
+/// Returns the place affected by adding a value at `path`.
 fn added(before: &Value, path: &PointerBuf) -> Place {
     match array(before, path) {
         Some((array, items, Some(index))) if index < items => Place::From(array, index),
@@ -125,7 +124,7 @@ fn added(before: &Value, path: &PointerBuf) -> Place {
     }
 }
 
-/// The place of a value that is removed.
+/// Returns the place affected by removing the value at `path`.
 fn removed(before: &Value, path: &PointerBuf) -> Place {
     match array(before, path) {
         Some((array, _, index)) => Place::From(array, index.unwrap_or(0)),
@@ -133,7 +132,7 @@ fn removed(before: &Value, path: &PointerBuf) -> Place {
     }
 }
 
-/// If a path leads to an element of an array: the array, its length, and the number of the element.
+/// If `path` refers to an array element, returns the array's path, its length and the element's index.
 fn array(before: &Value, path: &Pointer) -> Option<(PointerBuf, usize, Option<usize>)> {
     let (parent, last) = path.split_back()?;
     let items = before.pointer(parent.as_str())?.as_array()?.len();
@@ -158,20 +157,20 @@ mod tests {
         places
     }
 
-    fn meet(own: &Value, other: &Value) -> Option<String> {
+    fn conflict_path(own: &Value, other: &Value) -> Option<String> {
         let (own, other) = (places(own.clone()), places(other.clone()));
         own.conflict(&other).map(|place| place.path().to_owned())
     }
 
     #[test]
-    fn patches_of_different_parts_do_not_meet() {
+    fn patches_of_different_parts_do_not_conflict() {
         let replace = |path: &str| json!([{ "op": "replace", "path": path, "value": 9 }]);
         let append = json!([{ "op": "add", "path": "/list/-", "value": 9 }]);
         let remove = |path: &str| json!([{ "op": "remove", "path": path }]);
         for (own, other) in [
             (replace("/a/b"), replace("/c")),
             (replace("/a/b"), replace("/a/7")),
-            // Members of an object have names, also if these are numbers.
+            // Object keys are names, even if they look like numbers.
             (remove("/a/7"), replace("/a/b")),
             (replace("/a/b"), json!([{ "op": "add", "path": "/a/0", "value": 9 }])),
             (append.clone(), append.clone()),
@@ -179,13 +178,13 @@ mod tests {
             (remove("/list/0"), append.clone()),
             (replace("/list/0/x"), remove("/list/1")),
         ] {
-            assert_eq!(meet(&own, &other), None, "{own} {other}");
-            assert_eq!(meet(&other, &own), None, "{other} {own}");
+            assert_eq!(conflict_path(&own, &other), None, "{own} {other}");
+            assert_eq!(conflict_path(&other, &own), None, "{other} {own}");
         }
     }
 
     #[test]
-    fn patches_of_the_same_part_meet() {
+    fn patches_of_the_same_part_conflict() {
         let replace = |path: &str| json!([{ "op": "replace", "path": path, "value": 9 }]);
         let append = json!([{ "op": "add", "path": "/list/-", "value": 9 }]);
         for (own, other, at) in [
@@ -217,10 +216,10 @@ mod tests {
                 "/list",
             ),
         ] {
-            assert_eq!(meet(&own, &other).as_deref(), Some(at), "{own} {other}");
+            assert_eq!(conflict_path(&own, &other).as_deref(), Some(at), "{own} {other}");
         }
-        // Who only looks is in nobody's way.
+        // A patch that only reads does not conflict with later changes.
         let test = json!([{ "op": "test", "path": "/c", "value": 3 }]);
-        assert_eq!(meet(&replace("/c"), &test), None);
+        assert_eq!(conflict_path(&replace("/c"), &test), None);
     }
 }

@@ -1,13 +1,11 @@
-//! What lies in the store: the number of the last version, and the latest changes, each in a key of its own.
+//! The storage layout of a document: its latest version, and its recent changes with one key each.
 //!
 //! ```text
 //! _document/NAME                     the last change: VERSION@LIFE, the version as a decimal number
-//! _document.changes/NAME/VERSION     the change that made this version; 16 hexadecimal digits
+//! _document.changes/NAME/VERSION     the change that produced this version; 16 hexadecimal digits
 //! ```
 //!
-//! A change is JSON: who made it, the patch, and now and then the whole document after it. docs/guide/documents.md
-//! has the details. Both keys are written in one transaction, under the condition that the last change is the
-//! one on which the new one was made.
+//! A change is JSON: its author, the patch, and periodically a snapshot of the resulting document. docs/guide/documents.md has the details. Both keys are written in one transaction, on the condition that the new change's base is still the last change.
 //!
 //! Pure.
 
@@ -18,23 +16,23 @@ use serde_json::Value;
 
 use crate::kv::{Condition, Entry, KeyRange, Operation, Selection, Transaction};
 
-/// The prefix of the keys with the last versions.
+/// The prefix of the head keys, which hold the latest versions.
 pub(super) const HEADS: &str = "_document/";
 const CHANGES: &str = "_document.changes/";
 
-/// A change as it lies in the store.
+/// A change in its stored form.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct Record {
     /// The node that made it.
     pub(super) from: String,
-    /// The opened document on which it was made; random, so that it knows its own changes.
+    /// A random id of the open copy that made the change, by which a copy recognizes its own changes.
     pub(super) origin: String,
-    /// The document: another one has another life, also if it has the name and the versions of this one.
+    /// The document's incarnation. A recreated document has a new one, even with the same name and versions.
     pub(super) life: String,
-    /// What was changed; none if that is everything.
+    /// The patch, or `None` if the whole document was replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) patch: Option<Patch>,
-    /// The whole document after it. `null` is one, too.
+    /// A snapshot of the document after the change. `null` is a valid document.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub(super) document: Option<Value>,
 }
@@ -51,36 +49,35 @@ fn change_key(name: &str, version: u64) -> Bytes {
     format!("{CHANGES}{name}/{version:016x}").into()
 }
 
-/// The version that a change has made, by its key.
+/// Parses the version from a change's key.
 pub(super) fn version(key: &[u8]) -> Option<u64> {
     let (_, digits) = std::str::from_utf8(key).ok()?.rsplit_once('/')?;
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// What the first key has after a change.
+/// Returns the value of the head key after a change.
 pub(super) fn head(version: u64, life: &str) -> String {
     format!("{version}@{life}")
 }
 
-/// The last version, as its key says; 0 if it says something else.
+/// Parses the version from a head entry. Returns 0 if the entry is malformed.
 pub(super) fn last_version(head: &Entry) -> u64 {
     let text = std::str::from_utf8(&head.value).unwrap_or_default();
     text.split_once('@').and_then(|(version, _)| version.parse().ok()).unwrap_or(0)
 }
 
-/// The keys of all changes of a document.
+/// Returns the key range of all changes of a document.
 pub(super) fn changes(name: &str) -> KeyRange {
     KeyRange::prefix(format!("{CHANGES}{name}/"))
 }
 
-/// The keys of the changes after a version.
+/// Returns the key range of the changes after `version`.
 fn changes_after(name: &str, version: u64) -> KeyRange {
     let end = KeyRange::prefix(format!("{CHANGES}{name}/"));
     end.starting_at(&change_key(name, version.saturating_add(1)), false)
 }
 
-/// Writes a change if the last one, of which the version and the life are given, still is. Otherwise lists
-/// what has come since. Version 0 is no document. The changes before `kept_from` go.
+/// Builds the transaction that writes a change if the head still has the given version and incarnation, and otherwise lists the later changes. Version 0 means no document. Changes before `kept_from` are deleted.
 pub(super) fn write(
     name: &str,
     (last, life): (u64, &str),
@@ -105,7 +102,7 @@ pub(super) fn write(
     Transaction { conditions: vec![is_last], then, otherwise: vec![since] }
 }
 
-/// Removes a document.
+/// Builds the transaction that deletes a document.
 pub(super) fn delete(name: &str) -> Transaction {
     let then =
         vec![Operation::clear(head_key(name)), Operation::ClearRange { range: changes(name) }];
@@ -135,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_begin_alike_are_apart() {
+    fn names_with_a_common_prefix_do_not_collide() {
         let key = change_key("plan.b", 1);
         assert!(changes("plan.b").contains(&key) && !changes("plan").contains(&key));
         let after = changes_after("plan", 16);

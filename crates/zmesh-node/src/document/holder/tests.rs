@@ -1,4 +1,4 @@
-//! Holders and the real machine of the store, with everything between them in the hands of the test.
+//! Tests holders against the store's real state machine, with the test controlling all delivery between them.
 
 use serde_json::json;
 use zmesh::kv::KvMachine;
@@ -28,14 +28,16 @@ impl Store {
         settled
     }
 
-    fn ask(&self, query: &Query) -> Response {
+    fn run_query(&self, query: &Query) -> Response {
         let answer = self.machine.query(&query.encode().unwrap(), &NoAppliedLog);
         Response::decode(&answer).unwrap()
     }
 
     fn entries(&self) -> Page {
         let selection = Selection::of(record::changes("plan"));
-        let Response::Page(page) = self.ask(&Query::List(selection)) else { panic!("no page") };
+        let Response::Page(page) = self.run_query(&Query::List(selection)) else {
+            panic!("no page")
+        };
         assert_eq!(page.next, None);
         page
     }
@@ -45,8 +47,8 @@ impl Store {
         holder.load(page.revision, &page.entries);
     }
 
-    /// What a watch has to tell, at most so many revisions of it.
-    fn tell(&self, holder: &mut Holder, revisions: usize) -> Result<(), Gap> {
+    /// Delivers pending watch events for at most `revisions` revisions.
+    fn deliver(&self, holder: &mut Holder, revisions: usize) -> Result<(), Gap> {
         let query = EventQuery {
             range: record::changes("plan"),
             from: Position::after(holder.seen()),
@@ -54,20 +56,22 @@ impl Store {
             bytes_max: PAGE_BYTES_MAX,
             wants_previous: false,
         };
-        let Response::Events(found) = self.ask(&Query::Events(query)) else { panic!("no events") };
+        let Response::Events(found) = self.run_query(&Query::Events(query)) else {
+            panic!("no events")
+        };
         let mut revisions = found.events.chunk_by(|a, b| a.revision == b.revision).take(revisions);
         revisions.try_for_each(|events| events.iter().try_for_each(|event| holder.follow(event)))
     }
 
-    /// Writes a draft as a client does; false if somebody was faster.
+    /// Writes a draft as a client would. Returns false if another writer won.
     fn write(&mut self, holder: &mut Holder, draft: Draft) -> bool {
         let (on, settled) = (draft.on, self.apply(draft.transaction.clone()));
         if settled.unmet.is_none() {
-            holder.settle(draft, settled.revision).unwrap();
+            holder.apply_committed(draft, settled.revision).unwrap();
             return true;
         }
         let Some(StepResult::Listed(later)) = settled.results.first() else { panic!("no list") };
-        if holder.lose(on, settled.revision, later) == Err(Gap) {
+        if holder.apply_rejection(on, settled.revision, later) == Err(Gap) {
             self.load(holder);
         }
         false
@@ -97,12 +101,12 @@ fn value(holder: &Holder) -> Value {
 }
 
 #[test]
-fn others_see_a_change_and_its_maker_does_not() {
+fn change_is_delivered_to_others_but_not_to_its_author() {
     let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
     assert_eq!(store.change(&mut ada, set("", json!({})), None).unwrap(), 1);
     store.change(&mut ada, set("/a", 1), None).unwrap();
-    store.tell(&mut ada, usize::MAX).unwrap();
-    store.tell(&mut bob, usize::MAX).unwrap();
+    store.deliver(&mut ada, usize::MAX).unwrap();
+    store.deliver(&mut bob, usize::MAX).unwrap();
     assert_eq!((value(&ada), ada.view()), (json!({ "a": 1 }), bob.view()));
     assert_eq!(ada.next_after(&mut 0, false), None);
     let mut number = 0;
@@ -113,9 +117,9 @@ fn others_see_a_change_and_its_maker_does_not() {
     assert_eq!(ada.next_after(&mut 1, true), made(2, set("/a", 1)));
 }
 
-/// Whoever comes second is told, unless it concerns something else.
+/// The second writer gets a conflict, unless it touches a different part.
 #[test]
-fn second_to_the_same_part_loses() {
+fn second_write_to_the_same_part_conflicts() {
     let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
     let on = store.change(&mut ada, set("", json!({ "a": 1, "b": 1, "list": [] })), None).unwrap();
     store.load(&mut bob);
@@ -132,29 +136,29 @@ fn second_to_the_same_part_loses() {
     assert_eq!(value(&bob), json!({ "a": 2, "b": 2, "list": [0, 0] }));
     let unknown = store.change(&mut bob, set("/a", 3), Some(99)).unwrap_err();
     assert_eq!(unknown, Error::VersionUnknown { asked: 99, present: bob.version() });
-    // 0 is a version, too: there was nothing.
+    // Version 0 is a valid base: it means that the document did not exist.
     let exists = store.change(&mut bob, set("", 1), Some(0)).unwrap_err();
     assert!(matches!(exists, Error::Conflict(_)), "{exists}");
 }
 
-/// Neither the store nor a copy keeps more than it has to, and it is enough for who comes late.
+/// The store and the copies keep a bounded history, which is enough for late joiners.
 #[test]
-fn old_changes_go_and_late_joiners_have_everything() {
+fn old_changes_are_dropped_and_late_joiners_catch_up() {
     let (mut store, [mut ada, mut slow]) = (Store::default(), holders());
     store.change(&mut ada, set("", json!({ "list": [] })), None).unwrap();
     store.load(&mut slow);
     let mut number = slow.last();
     for change in 0..500 {
         let on = store.change(&mut ada, set("/list/-", change), None).unwrap();
-        assert!(store.entries().entries.len() <= 2 * COPY_EVERY + 1);
+        assert!(store.entries().entries.len() <= 2 * SNAPSHOT_INTERVAL + 1);
         let mut late = Holder::new("plan", "late", 3);
         store.load(&mut late);
         assert_eq!(late.view(), ada.view());
-        // At least the changes since the last but one whole document are there to compare with.
-        let earlier = on.saturating_sub(COPY_EVERY as u64).max(1);
+        // At least the changes since the second-to-last snapshot are available for conflict checks.
+        let earlier = on.saturating_sub(SNAPSHOT_INTERVAL as u64).max(1);
         assert!(late.compare(earlier, &Places::default()).is_ok(), "{earlier} of {on}");
     }
-    while store.tell(&mut slow, 7).is_ok() && slow.version() != ada.version() {}
+    while store.deliver(&mut slow, 7).is_ok() && slow.version() != ada.version() {}
     assert_eq!(slow.view(), ada.view());
     let whole = slow.next_after(&mut number, false).unwrap().unwrap();
     assert_eq!(whole.patch, set("", value(&ada)), "it was too slow for single changes");
@@ -162,24 +166,24 @@ fn old_changes_go_and_late_joiners_have_everything() {
 }
 
 #[test]
-fn versions_do_not_come_again_after_a_document_was_deleted() {
+fn versions_are_not_reused_after_deletion() {
     let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
     let first = store.change(&mut ada, set("", 1), None).unwrap();
     store.load(&mut bob);
     store.apply(record::delete("plan"));
-    store.tell(&mut bob, 1).unwrap();
+    store.deliver(&mut bob, 1).unwrap();
     assert_eq!(bob.view().unwrap(), View { version: 0, value: Arc::default() });
     assert_eq!(store.entries().entries, []);
     let second = store.change(&mut bob, set("", 2), None).unwrap();
     assert!(second > first, "{second}");
-    // Who has not heard of it finds out when it writes.
+    // A holder that missed the deletion finds out when it writes.
     assert!(store.change(&mut ada, set("", 3), Some(first)).is_err());
     assert_eq!((value(&ada), ada.version()), (json!(2), second));
 }
 
-/// Somebody writes what does not fit. Nobody guesses, until the document is made anew.
+/// After an invalid write, holders report damage instead of guessing, until the document is recreated.
 #[test]
-fn damage_is_told_until_the_document_is_made_anew() {
+fn damage_is_reported_until_the_document_is_recreated() {
     let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
     store.change(&mut ada, set("", json!({})), None).unwrap();
     store.load(&mut bob);
@@ -197,7 +201,7 @@ fn damage_is_told_until_the_document_is_made_anew() {
         ];
         store.apply(Transaction { then, ..Transaction::default() });
     }
-    store.tell(&mut bob, usize::MAX).unwrap();
+    store.deliver(&mut bob, usize::MAX).unwrap();
     store.load(&mut ada);
     for holder in [&mut ada, &mut bob] {
         assert!(matches!(holder.view(), Err(Error::Damaged { .. })));
@@ -205,18 +209,18 @@ fn damage_is_told_until_the_document_is_made_anew() {
         assert!(matches!(patched, Err(Error::Damaged { .. })), "{patched:?}");
     }
     assert!(matches!(bob.next_after(&mut number, false), Some(Err(Error::Damaged { .. }))));
-    assert_eq!(bob.next_after(&mut number, false), None, "it is told once");
+    assert_eq!(bob.next_after(&mut number, false), None, "damage is reported once");
     store.apply(record::delete("plan"));
-    store.tell(&mut ada, usize::MAX).unwrap();
+    store.deliver(&mut ada, usize::MAX).unwrap();
     store.change(&mut ada, set("", json!({ "new": 1 })), None).unwrap();
-    store.tell(&mut bob, usize::MAX).unwrap();
+    store.deliver(&mut bob, usize::MAX).unwrap();
     assert_eq!((bob.view(), value(&bob)), (ada.view(), json!({ "new": 1 })));
     assert!(bob.next_after(&mut number, false).is_some_and(|it| it.is_ok()));
 }
 
-/// Whatever each of them has heard when, and whoever was faster, they end with the same.
+/// Holders converge, whatever the delivery order and whichever writer wins.
 #[test]
-fn holders_agree_however_late_they_hear_of_each_other() {
+fn holders_converge_despite_delayed_delivery() {
     for seed in 0..200 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut store = Store::default();
@@ -226,7 +230,7 @@ fn holders_agree_however_late_they_hear_of_each_other() {
             let holder = &mut all[rng.usize(..4)];
             match rng.u8(..10) {
                 0..4 => {
-                    if store.tell(holder, rng.usize(1..5)) == Err(Gap) {
+                    if store.deliver(holder, rng.usize(1..5)) == Err(Gap) {
                         store.load(holder);
                     }
                 }
