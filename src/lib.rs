@@ -1,16 +1,12 @@
 //! zmesh: brokerless messaging between services, with a replicated key-value store and log.
 //!
-//! A program starts a [`Node`], which links to other nodes over ZeroMQ. Nodes send each other requests and
-//! one-way ticks; a request to a missing peer fails at once. Some nodes also run replicas of the store and of
-//! the log, which every node can use.
+//! A program starts a [`Node`], which connects to other nodes over ZeroMQ. Nodes send each other requests and one-way messages called ticks; a request to an absent peer fails immediately. Some nodes also run replicas of the store and of the log, which every node can use.
 //!
 //! # Where to start
 //!
-//! - **Messages**: [`Node`]. Build one, register handlers, send.
-//! - **State**: [`kv::Kv`] uses the store from any node; [`replica::Replica`] makes a node hold a
-//!   copy of it, or of a state machine of your own ([`replica::Machine`]).
-//! - **Tests**: [`testing::TestCluster`] runs real nodes with real disks inside a test, which can kill and
-//!   restart them.
+//! - **Messages**: build a [`Node`], register handlers, and send.
+//! - **State**: [`kv::Kv`] accesses the store from any node; [`replica::Replica`] runs a replica of it, or of a custom state machine ([`replica::Machine`]).
+//! - **Tests**: [`testing::TestCluster`] runs real nodes with real disks inside a test, which can kill and restart them.
 //!
 //! ```
 //! use std::time::Duration;
@@ -22,7 +18,7 @@
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! // Messages: two nodes, one request, one that cannot be answered.
+//! // Messages: two nodes, one successful request, and one to an absent peer.
 //! let adder = Node::builder("adder").label("role", "math").bind("tcp://127.0.0.1:0").start()?;
 //! adder.serve("math.sum", sum)?;
 //! let asker = Node::builder("asker").connect(adder.address().ok_or("not bound")?).start()?;
@@ -32,7 +28,7 @@
 //! let absent: Result<u64, RequestError> = asker.request("nobody", "math.sum", &[1_u64]).await;
 //! assert!(matches!(absent, Err(RequestError::NoPeer { .. })));
 //!
-//! // State: a store of one replica, and its client.
+//! // State: a single-replica store and its client.
 //! let cluster = TestCluster::start(1).await?;
 //! let kv = cluster.kv();
 //! kv.set("colour", "green").await?;
@@ -41,44 +37,43 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # What is where
+//! # API overview
 //!
 //! | to | use |
 //! |---|---|
 //! | start, configure and stop a node | [`Builder`], [`Node::drain`], [`Node::stop`] |
 //! | send a request to one, any or all | [`Node::request`], [`Node::request_any`], [`Node::request_all`] |
-//! | send a tick to one, any or all | [`Node::tick`], [`Node::tick_any`], [`Node::tick_all`]; at the pace of its handler: [`Node::tick_wait`] |
-//! | publish to whoever wants to know | [`Node::publish`], [`Node::subscribe`]: see [`publish`] |
-//! | handle messages | [`Node::serve`], [`Node::on_tick`]; limits, order and raw bytes by [`Node::on`] |
+//! | send a tick to one, any or all | [`Node::tick`], [`Node::tick_any`], [`Node::tick_all`]; with backpressure: [`Node::tick_wait`] |
+//! | publish and subscribe | [`Node::publish`], [`Node::subscribe`]: see [`publish`] |
+//! | handle messages | [`Node::serve`], [`Node::on_tick`]; for limits, ordering and raw bytes: [`Node::on`] |
 //! | reach nodes behind NAT, and other sites | [`Builder::uplink`]: see [`site`] |
 //! | choose peers | [`route::Filter`] over labels, [`route::Choice`] among those that match |
 //! | see which peers join and leave | [`Node::events`], [`Node::peers`], [`Node::wait_for_peers`] |
-//! | know if an operation had an effect | [`RequestError::effect`], [`kv::Error::effect`], [`ErrorCode`] |
+//! | check whether an operation took effect | [`RequestError::effect`], [`kv::Error::effect`], [`ErrorCode`] |
 //! | set, read, list and clear keys | [`kv::Kv`] |
-//! | write under conditions, or several keys at once | [`kv::Set`], [`kv::Txn`] |
-//! | see every change of a key | [`kv::Watch`] |
-//! | take a lock, or elect a leader | [`kv::Kv::lock`], [`kv::Kv::elect`], [`kv::Guard`] |
-//! | append, read and follow records | [`log::Log`], [`log::Topic`], [`log::Tail`] |
-//! | share the work of a topic | [`log::groups::Group`], [`log::groups::Member`] |
-//! | edit a document together with other programs | [`document::Document`] |
-//! | run replicas | [`host::Host`], or a machine of your own: [`replica::Replica`] |
+//! | write conditionally, or several keys atomically | [`kv::Set`], [`kv::Txn`] |
+//! | watch keys for changes | [`kv::Watch`] |
+//! | acquire a lock, or elect a leader | [`kv::Kv::lock`], [`kv::Kv::elect`], [`kv::Guard`] |
+//! | append, read and tail records | [`log::Log`], [`log::Topic`], [`log::Tail`] |
+//! | share a topic in a consumer group | [`log::groups::Group`], [`log::groups::Member`] |
+//! | edit a shared document | [`document::Document`] |
+//! | run replicas | [`host::Host`], or for a custom state machine: [`replica::Replica`] |
 //! | add, promote and remove members from any node | [`replica::Admin`] |
 //! | back up and restore everything | [`dump`], `zmesh dump` |
-//! | have a topic or some keys in another cluster as well | [`mirror`], `zmesh mirror` |
-//! | ask another node for its status | [`status::ask`] |
-//! | let in programs without zmesh | [`gateway`] over HTTP, [`tcp`] with a few bytes |
+//! | mirror a topic or keys to another cluster | [`mirror`], `zmesh mirror` |
+//! | query another node's status | [`status::ask`] |
+//! | serve programs without a zmesh node | [`gateway`] over HTTP, [`tcp`] over Redis or plain TCP |
 //! | test | [`testing::TestCluster`], [`transport::memory`] |
 //!
-//! The other modules are the layers below, from [`transport`] up to [`consensus`]; they are public
+//! The other modules are the lower layers, from [`transport`] up to [`consensus`]; they are public
 //! so that tools and tests can use them.
 //!
-//! # What always holds
+//! # General guarantees
 //!
-//! - Everything needs a tokio runtime of any flavor. A node is one task on it, and handlers run there:
-//!   blocking work belongs into `tokio::task::spawn_blocking`.
-//! - Every wait ends: requests and operations after 5 s, unless another timeout is set.
-//! - A message is sent at most once. Dropping a future gives up the answer; it does not cancel what was sent.
-//! - An error says whether the operation may have had an effect: [`Effect`].
+//! - Everything needs a tokio runtime, of any flavor. A node is one task on it, and its handlers run there too: move blocking work to `tokio::task::spawn_blocking`.
+//! - Every wait is bounded: requests and operations time out after 5 s by default.
+//! - A message is sent at most once. Dropping a future discards the response; it does not recall what was sent.
+//! - An error reports whether the operation may have taken effect: see [`Effect`].
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
