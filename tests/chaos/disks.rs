@@ -1,4 +1,4 @@
-//! Disks that are slow, full, damaged or forgetful, and clocks that jump.
+//! Disks that are slow, full, corrupted or lose writes, and clocks that jump.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -12,71 +12,69 @@ use zmesh_testkit::processes::Processes;
 use zmesh_testkit::shim::Shim;
 
 use crate::lifecycle::replace;
-use crate::scene::{Needs, Scene, Tries, rounds};
+use crate::scenario::{Attempts, Requirements, Scenario, rounds};
 
-/// What a slow disk may cost: the leader, and whoever asks it then.
+/// The maximum numbers of elections and unknown outcomes that a slow disk may cause.
 const ELECTIONS_MAX: u64 = 3;
 const UNKNOWN_MAX: u64 = 50;
 
-async fn scene(name: &'static str) -> Scene {
-    Scene::start(name, Needs { shims: true, ..Needs::default() }).await
+async fn scenario(name: &'static str) -> Scenario {
+    Scenario::start(name, Requirements { shims: true, ..Requirements::default() }).await
 }
 
-/// A leader that needs 50 ms for each sync slows down who writes or is replaced, and that is all:
-/// there is no series of elections, few are left without an answer, and the rest of the process
-/// goes on.
+/// A leader whose syncs take 50 ms only slows down writers, or is replaced. Elections do not repeat, few operations time out, and the rest of the process stays responsive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn slow_disk_slows_down() {
-    let scene = scene("slow-disk").await;
-    let mut tries = Tries::new("elections or unknown outcomes without end");
+async fn slow_disk_only_slows_writes() {
+    let scenario = scenario("slow-disk").await;
+    let mut attempts = Attempts::new("too many elections or unknown outcomes");
     for _ in 0..rounds(1) {
-        let is_calm = async || {
+        let is_stable = async || {
             let (leader, term, before) =
-                (scene.leader().await, scene.term().await, scene.load.oracle.counts());
-            scene.shims[leader].slow_syncs(ms(50));
-            scene.goes_on("the leader's disk is slow").await;
-            let echo = scene.echo(leader).await;
-            scene.shims[leader].slow_syncs(ms(0));
-            scene.goes_on("it is quick again").await;
-            let elections = scene.term().await - term;
-            let unknown = scene.load.oracle.counts().unknown - before.unknown;
+                (scenario.leader().await, scenario.term().await, scenario.load.oracle.counts());
+            scenario.shims[leader].slow_syncs(ms(50));
+            scenario.wait_for_progress("the leader's disk is slow").await;
+            let echo = scenario.echo(leader).await;
+            scenario.shims[leader].slow_syncs(ms(0));
+            scenario.wait_for_progress("the disk is fast again").await;
+            let elections = scenario.term().await - term;
+            let unknown = scenario.load.oracle.counts().unknown - before.unknown;
             eprintln!("a slow disk: {elections} elections, {unknown} unknown, echo {echo:?}");
             elections <= ELECTIONS_MAX && unknown <= UNKNOWN_MAX && echo < ms(10)
         };
-        tries.cost_nothing(is_calm).await;
+        attempts.until_success(is_stable).await;
     }
-    scene.end().await;
+    scenario.end().await;
 }
 
-/// All computers lose power at once, and with it every write that was not synced.
+/// All computers lose power simultaneously, and with it every unsynced write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn nothing_acknowledged_is_lost_when_all_lose_what_is_not_synced() {
-    let mut scene = scene("unsynced").await;
-    for shim in &scene.shims {
+async fn acknowledged_writes_survive_a_power_failure_of_all_members() {
+    let mut scenario = scenario("unsynced").await;
+    for shim in &scenario.shims {
         shim.begin_journal();
-        // Otherwise most writes are synced by the time that anybody is killed.
+        // Otherwise most writes would already be synced when a process is killed.
         shim.slow_syncs(ms(10));
     }
     let mut lost = 0;
     for round in 0..rounds(2) {
-        scene.goes_on(&format!("round {round}")).await;
-        for number in scene.all() {
-            scene.cluster.kill(number).await;
+        scenario.wait_for_progress(&format!("round {round}")).await;
+        for number in scenario.all() {
+            scenario.cluster.kill(number).await;
         }
-        for number in scene.all() {
-            lost += scene.shims[number].lose_unsynced();
-            scene.cluster.spawn(number).await;
+        for number in scenario.all() {
+            lost += scenario.shims[number].lose_unsynced();
+            scenario.cluster.spawn(number).await;
         }
     }
-    scene.goes_on("all are back").await;
-    eprintln!("{lost} writes that were not synced were taken back");
-    assert!(lost > 0, "no write was under way when the power went");
-    scene.end().await;
+    scenario.wait_for_progress("all members restarted").await;
+    eprintln!("{lost} unsynced writes were rolled back");
+    assert!(lost > 0, "no write was in flight during a power failure");
+    scenario.end().await;
 }
 
-/// The row above can fail: without syncs, what was acknowledged is lost.
+/// The control for the test above: without syncs, acknowledged writes are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_are_lost_without_syncs() {
     let mut cluster = Processes::describe(1, &["--log-groups", "0", "--sync", "never"]);
@@ -85,13 +83,15 @@ async fn acknowledged_writes_are_lost_without_syncs() {
     cluster.spawn(0).await;
     let client = cluster.client("client", 0).await;
     let kv = Kv::new(&client).with_timeout(ms(20_000));
-    // The entry by which members agree on a level is synced, and so is all before it.
+    // The feature level entry is always synced, together with all earlier entries.
     let agreed = async {
         while kv.client().agreed_level() < FEATURE_LEVEL {
             tokio::time::sleep(ms(5)).await;
         }
     };
-    tokio::time::timeout(ms(20_000), agreed).await.expect("it understands all of it");
+    tokio::time::timeout(ms(20_000), agreed)
+        .await
+        .expect("the member reaches the newest feature level");
     shim.begin_journal();
     kv.set("key", "value").await.unwrap();
     cluster.kill(0).await;
@@ -100,52 +100,56 @@ async fn acknowledged_writes_are_lost_without_syncs() {
     assert_eq!(kv.get("key").await.unwrap(), None);
 }
 
-/// Each file of a follower has one wrong bit, or an end that is too early: it refuses, repairs, or
-/// has not needed it, and the others lose nothing.
+/// Each file of a follower gets a flipped bit or is truncated. The follower refuses to start, repairs the file, or does not need it. The other members lose nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn damaged_files_of_one_member_cost_nothing() {
-    let mut scene = scene("damaged").await;
+async fn damaged_files_of_one_member_lose_no_data() {
+    let mut scenario = scenario("damaged").await;
     for round in 0..rounds(2) {
-        let victim = scene.after(scene.leader().await);
-        scene.goes_on("before").await;
-        scene.cluster.kill(victim).await;
-        let dir = scene.cluster.data_dir(victim);
+        let victim = scenario.after(scenario.leader().await);
+        scenario.wait_for_progress("before the damage").await;
+        scenario.cluster.kill(victim).await;
+        let dir = scenario.cluster.data_dir(victim);
         let mut damaged = 0;
         for service in ["kv", "log0"] {
-            damaged += damage_all(&dir.join(service), &mut scene.rng, round > 0);
+            damaged += damage_all(&dir.join(service), &mut scenario.rng, round > 0);
         }
         assert!(damaged >= 4, "{damaged} files");
-        match scene.cluster.try_spawn(victim).await {
-            Err((code, said)) => {
-                assert_eq!(code, Some(5), "{said}");
-                scene.goes_on(&format!("{victim} has refused {damaged} files")).await;
+        match scenario.cluster.try_spawn(victim).await {
+            Err((code, stderr)) => {
+                assert_eq!(code, Some(5), "{stderr}");
+                scenario
+                    .wait_for_progress(&format!(
+                        "{victim} refused to start with {damaged} damaged files"
+                    ))
+                    .await;
             }
             Ok(()) => {
-                // A log that ends too early can be one whose last write was torn.
-                assert!(round > 0, "wrong bits were taken for right ones");
-                scene.goes_on(&format!("{victim} runs with {damaged} damaged files")).await;
-                scene.cluster.kill(victim).await;
+                // A truncated WAL can be indistinguishable from a torn last write.
+                assert!(round > 0, "flipped bits were not detected");
+                scenario
+                    .wait_for_progress(&format!("{victim} runs with {damaged} damaged files"))
+                    .await;
+                scenario.cluster.kill(victim).await;
             }
         }
-        replace(&mut scene, victim).await;
-        scene.goes_on("it votes again").await;
+        replace(&mut scenario, victim).await;
+        scenario.wait_for_progress("the member is a voter again").await;
     }
-    scene.end().await;
+    scenario.end().await;
 }
 
-/// Turns over a bit of every file that has something in it, or `cuts` some of them short; returns
-/// how many there were.
-fn damage_all(dir: &Path, rng: &mut fastrand::Rng, cuts: bool) -> usize {
+/// Flips a bit in every non-empty file. With `truncates`, some files are truncated instead. Returns the number of damaged files.
+fn damage_all(dir: &Path, rng: &mut fastrand::Rng, truncates: bool) -> usize {
     let mut damaged = 0;
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
-        // Files are longer than what is in them.
+        // Files are preallocated, so skip the trailing zeros.
         let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { continue };
         let at = rng.usize(..=last);
         let file = std::fs::File::options().write(true).open(&path).unwrap();
-        if cuts && rng.u8(..4) == 0 {
+        if truncates && rng.u8(..4) == 0 {
             file.set_len(at as u64).unwrap();
         } else {
             bytes[at] ^= 1 << rng.u8(..8);
@@ -156,44 +160,46 @@ fn damage_all(dir: &Path, rng: &mut fastrand::Rng, cuts: bool) -> usize {
     damaged
 }
 
-/// Hours and days, there and back: nothing is decided by the clock on the wall.
+/// Clocks jump forward and back by hours and days. No decision may depend on the wall clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn steps_of_the_clock_change_nothing() {
+async fn clock_jumps_have_no_effect() {
     step_clocks("clocks", false).await;
 }
 
-/// The same with libzmq, which has timers of its own.
+/// Clock jumps with libzmq, which has its own timers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn steps_of_the_clock_change_nothing_with_libzmq() {
+async fn clock_jumps_have_no_effect_with_libzmq() {
     step_clocks("clocks-libzmq", true).await;
 }
 
 async fn step_clocks(name: &'static str, libzmq: bool) {
-    let scene = Scene::start(name, Needs { shims: true, libzmq, ..Needs::default() }).await;
-    let mut tries = Tries::new("an operation was lost");
+    let scenario =
+        Scenario::start(name, Requirements { shims: true, libzmq, ..Requirements::default() })
+            .await;
+    let mut attempts = Attempts::new("an operation was lost");
     for _ in 0..rounds(1) {
         let steps = async || {
-            let before = scene.load.oracle.counts();
+            let before = scenario.load.oracle.counts();
             for seconds in [3_600, -3_600, 86_400, -86_400, 0] {
-                for (number, shim) in scene.shims.iter().enumerate() {
+                for (number, shim) in scenario.shims.iter().enumerate() {
                     shim.step_clock(if number == 0 { -seconds } else { seconds });
                 }
-                scene.goes_on(&format!("clocks are wrong by {seconds} s")).await;
+                scenario.wait_for_progress(&format!("clocks are off by {seconds} s")).await;
             }
-            scene.load.oracle.counts().unknown == before.unknown
+            scenario.load.oracle.counts().unknown == before.unknown
         };
-        tries.cost_nothing(steps).await;
+        attempts.until_success(steps).await;
     }
-    scene.end().await;
+    scenario.end().await;
 }
 
-/// A file system of limited size, as long as this is not dropped.
+/// A file system of limited size, unmounted on drop.
 pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// None where that is not allowed.
+    /// Returns `None` if mounting is not permitted.
     pub(crate) fn mount(dir: PathBuf, size: &str) -> Option<Self> {
         std::fs::create_dir_all(&dir).unwrap();
         let mut mount = Command::new("mount");
@@ -202,7 +208,7 @@ impl SmallDisk {
         mounted.then_some(Self(dir))
     }
 
-    /// Takes all the space that is left.
+    /// Uses up all free space.
     pub(crate) fn fill(&self) {
         let ballast = std::fs::File::create(self.0.join("ballast")).unwrap();
         let mut at = 0;
@@ -211,7 +217,7 @@ impl SmallDisk {
         }
     }
 
-    pub(crate) fn make_room(&self) {
+    pub(crate) fn free_space(&self) {
         std::fs::remove_file(self.0.join("ballast")).unwrap();
     }
 }
@@ -222,25 +228,24 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Far more large writes than all files together can take.
+/// Far more large writes than the files can hold.
 const WRITES_MAX: usize = 2_000;
 
-/// All disks are full: writes are refused and say why, reads are served, and when there is room
-/// again everything goes on without a restart.
+/// With all disks full, writes fail with `NO_SPACE` and reads are served. Once space is freed, writes resume without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: needs root and mount"]
-async fn full_disks_refuse_writes_until_there_is_room() {
-    let needs = Needs { disk: Some("256m"), ..Needs::default() };
-    let scene = Scene::start("full-disk", needs).await;
-    if scene.disks.is_empty() {
-        eprintln!("left out: nobody may mount a file system here");
+async fn full_disks_refuse_writes_until_space_is_freed() {
+    let requirements = Requirements { disk: Some("256m"), ..Requirements::default() };
+    let scenario = Scenario::start("full-disk", requirements).await;
+    if scenario.disks.is_empty() {
+        eprintln!("skipped: mounting a file system is not permitted");
         return;
     }
-    let kv = Kv::new(&scene.load.nodes[0]).with_timeout(ms(3_000));
+    let kv = Kv::new(&scenario.load.nodes[0]).with_timeout(ms(3_000));
     let large = vec![7; 256 << 10];
     kv.set("large", large.clone()).await.unwrap();
-    scene.disks.iter().for_each(SmallDisk::fill);
-    scene.load.say("all disks are full");
+    scenario.disks.iter().for_each(SmallDisk::fill);
+    scenario.load.record("all disks are full");
     let mut refused = None;
     for _ in 0..WRITES_MAX {
         match kv.set("large", large.clone()).await {
@@ -251,10 +256,10 @@ async fn full_disks_refuse_writes_until_there_is_room() {
             Ok(_) | Err(_) => {}
         }
     }
-    let refused = refused.expect("a write that no disk can take");
+    let refused = refused.expect("a write that fails with NO_SPACE");
     assert_eq!(refused.effect(), Effect::None, "{refused}");
     assert_eq!(kv.get("large").await.unwrap().unwrap().value.len(), large.len());
-    scene.disks.iter().for_each(SmallDisk::make_room);
-    scene.goes_on("there is room again").await;
-    scene.end().await;
+    scenario.disks.iter().for_each(SmallDisk::free_space);
+    scenario.wait_for_progress("space was freed").await;
+    scenario.end().await;
 }

@@ -1,4 +1,4 @@
-//! Processes that are killed, halted, restarted and disturbed.
+//! Processes that are killed, suspended, restarted, signalled and starved of resources.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -10,280 +10,284 @@ use zmesh::link::greeting::LeaveReason;
 use zmesh::replica::Admin;
 use zmesh::route::Filter;
 use zmesh::{Event, Events, NodeId};
-use zmesh_testkit::ending::SERVICES;
+use zmesh_testkit::final_state::SERVICES;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::processes::{DEADLINE, HEARTBEAT};
 
-use crate::scene::{Needs, Scene, Tries, VACANCY_MAX, is_long, judge_times, older_build, rounds};
+use crate::scenario::{
+    Attempts, FAILOVER_MAX, Requirements, Scenario, check_durations, is_long, older_build, rounds,
+};
 
-/// Ghost timeout and one check.
+/// The ghost timeout plus one health check interval.
 const GHOST_MAX: Duration = HEARTBEAT.ghost_timeout.saturating_add(HEARTBEAT.health_check_interval);
-/// How often somebody is halted in a storm, and the time between two halts.
-const GUSTS: usize = 300;
-const GUST: Duration = Duration::from_millis(5);
-/// Calls of one process that a storm interrupts even where processors are busy.
+/// The number of suspensions in a signal storm, and the interval between them.
+const SUSPENSIONS: usize = 300;
+const SUSPENSION_INTERVAL: Duration = Duration::from_millis(5);
+/// The minimum number of interrupted system calls per process, even on busy CPUs.
 const INTERRUPTED_MIN: u64 = 10;
 
-/// The leader, a follower, all of them: whatever was acknowledged is there.
+/// Kills the leader, a follower, and all members. No acknowledged write is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_processes_lose_nothing() {
-    kill_everybody("killed", Needs::default()).await;
+    kill_members("killed", Requirements::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn killed_processes_lose_nothing_with_libzmq() {
-    kill_everybody("killed-libzmq", Needs { libzmq: true, ..Needs::default() }).await;
+    kill_members("killed-libzmq", Requirements { libzmq: true, ..Requirements::default() }).await;
 }
 
-async fn kill_everybody(name: &'static str, needs: Needs) {
-    let mut scene = Scene::start(name, needs).await;
-    let (mut vacancies, mut tries) = (Vec::new(), Tries::new("nobody leads for too long"));
+async fn kill_members(name: &'static str, requirements: Requirements) {
+    let mut scenario = Scenario::start(name, requirements).await;
+    let (mut failovers, mut attempts) = (Vec::new(), Attempts::new("failover took too long"));
     for round in 0..rounds(1) {
-        scene.load.say(&format!("round {round}"));
-        let is_soon = async || {
-            let vacancy = kill_leader(&mut scene).await;
-            vacancies.push(vacancy);
-            vacancy <= VACANCY_MAX
+        scenario.load.record(&format!("round {round}"));
+        let is_fast = async || {
+            let failover = kill_leader(&mut scenario).await;
+            failovers.push(failover);
+            failover <= FAILOVER_MAX
         };
-        tries.cost_nothing(is_soon).await;
-        let follower = scene.after(scene.leader().await);
-        scene.cluster.kill(follower).await;
-        scene.goes_on(&format!("killed {follower}")).await;
-        scene.cluster.spawn(follower).await;
-        scene.goes_on("it is back").await;
-        for number in scene.all() {
-            scene.cluster.kill(number).await;
+        attempts.until_success(is_fast).await;
+        let follower = scenario.after(scenario.leader().await);
+        scenario.cluster.kill(follower).await;
+        scenario.wait_for_progress(&format!("killed {follower}")).await;
+        scenario.cluster.spawn(follower).await;
+        scenario.wait_for_progress("the member restarted").await;
+        for number in scenario.all() {
+            scenario.cluster.kill(number).await;
         }
-        for number in scene.all() {
-            scene.cluster.spawn(number).await;
+        for number in scenario.all() {
+            scenario.cluster.spawn(number).await;
         }
-        scene.goes_on("all are back").await;
+        scenario.wait_for_progress("all members restarted").await;
     }
-    judge_times("without a leader", vacancies, VACANCY_MAX);
-    scene.end().await;
+    check_durations("without a leader", failovers, FAILOVER_MAX);
+    scenario.end().await;
 }
 
-/// Kills the leader and starts it again; how long nobody led, as a client sees it that is linked to
-/// all.
-async fn kill_leader(scene: &mut Scene) -> Duration {
-    let everybody = scene.cluster.count();
-    let witness = scene.load.nodes[0].clone();
-    witness.wait_for_peers(&Filter::any(), everybody, DEADLINE).await.unwrap();
-    let leader = scene.leader().await;
-    scene.cluster.kill(leader).await;
+/// Kills and restarts the leader. Returns the failover time as seen by a client that is connected to all members.
+async fn kill_leader(scenario: &mut Scenario) -> Duration {
+    let members = scenario.cluster.count();
+    let witness = scenario.load.nodes[0].clone();
+    witness.wait_for_peers(&Filter::any(), members, DEADLINE).await.unwrap();
+    let leader = scenario.leader().await;
+    scenario.cluster.kill(leader).await;
     let killed = Instant::now();
-    scene.cluster.leader(&witness, Some(leader)).await;
-    let vacancy = killed.elapsed();
-    scene.goes_on(&format!("killed {leader}, replaced in {vacancy:?}")).await;
-    scene.cluster.spawn(leader).await;
-    scene.goes_on("it is back").await;
-    vacancy
+    scenario.cluster.leader(&witness, Some(leader)).await;
+    let failover = killed.elapsed();
+    scenario.wait_for_progress(&format!("killed {leader}, replaced in {failover:?}")).await;
+    scenario.cluster.spawn(leader).await;
+    scenario.wait_for_progress("the member restarted").await;
+    failover
 }
 
-/// A leader that stands still is replaced, and wakes up with everything that it was sent.
+/// A suspended leader is replaced, and later resumes with a backlog of stale messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn halted_leader_is_replaced_and_does_no_harm_when_it_wakes() {
-    let mut scene = Scene::start("halted", Needs::default()).await;
-    let (mut ghosts, mut tries) = (Vec::new(), Tries::new("nobody sees the ghost in time"));
+async fn suspended_leader_is_replaced_and_resumes_safely() {
+    let mut scenario = Scenario::start("halted", Requirements::default()).await;
+    let (mut ghosts, mut attempts) =
+        (Vec::new(), Attempts::new("the suspended leader was not detected in time"));
     for round in 0..rounds(2) {
-        // Whoever is not polled for 10 s loses his connections, too. Were all pauses so long, nobody could
-        // search for an order in all that is done meanwhile.
+        // A process that is not polled for 10 s also loses its connections. If all pauses were that long, the history would be too large for the linearizability checker.
         let pause_max = if is_long() && round % 10 == 0 { 30_000 } else { 4_000 };
-        let pause = ms(scene.rng.u64(100..pause_max));
-        halt_leader(&scene, async |_| tokio::time::sleep(pause).await).await;
+        let pause = ms(scenario.rng.u64(100..pause_max));
+        suspend_leader(&scenario, async |_| tokio::time::sleep(pause).await).await;
         let is_noticed = async || {
-            let mut events = scene.load.nodes[0].events();
+            let mut events = scenario.load.nodes[0].events();
             let noticed =
-                halt_leader(&scene, async |leader| until_ghost(&mut events, leader).await);
+                suspend_leader(&scenario, async |leader| until_ghost(&mut events, leader).await);
             ghosts.push(noticed.await);
             ghosts.last().is_some_and(|noticed| *noticed <= GHOST_MAX)
         };
-        tries.cost_nothing(is_noticed).await;
+        attempts.until_success(is_noticed).await;
     }
-    judge_times("until it was taken for a ghost", ghosts, GHOST_MAX);
-    scene.end().await;
+    check_durations("until the suspension was detected", ghosts, GHOST_MAX);
+    scenario.end().await;
 }
 
-/// Lets the leader stand still for as long as `end` takes, and returns how long that was.
-async fn halt_leader(scene: &Scene, end: impl AsyncFnOnce(&str)) -> Duration {
-    let leader = scene.leader().await;
-    scene.cluster.signal(leader, Signal::STOP);
+/// Suspends the leader until `end` completes, and returns the duration of the suspension.
+async fn suspend_leader(scenario: &Scenario, end: impl AsyncFnOnce(&str)) -> Duration {
+    let leader = scenario.leader().await;
+    scenario.cluster.signal(leader, Signal::STOP);
     let halted = Instant::now();
-    end(scene.cluster.id(leader)).await;
+    end(scenario.cluster.id(leader)).await;
     let lasted = halted.elapsed();
-    scene.cluster.signal(leader, Signal::CONT);
-    scene.goes_on(&format!("{leader} stood still for {lasted:?}")).await;
+    scenario.cluster.signal(leader, Signal::CONT);
+    scenario.wait_for_progress(&format!("{leader} was suspended for {lasted:?}")).await;
     lasted
 }
 
 async fn until_ghost(events: &mut Events, id: &str) {
-    let is_it = |event: Option<Event>| {
+    let is_ghost = |event: Option<Event>| {
         let Some(Event::PeerLeft { peer, reason, .. }) = event else { return false };
         peer.as_str() == id && reason == LeaveReason::Ghost
     };
-    let seen = async { while !events.next().await.is_ok_and(is_it) {} };
-    tokio::time::timeout(DEADLINE, seen).await.expect("a ghost");
+    let seen = async { while !events.next().await.is_ok_and(is_ghost) {} };
+    tokio::time::timeout(DEADLINE, seen).await.expect("the peer leaves as a ghost");
 }
 
-/// Every process stops and goes on hundreds of times, and gets a thousand signals a second: calls that
-/// are interrupted are no errors.
+/// Every process is suspended and resumed hundreds of times, and receives a thousand signals per second. Interrupted system calls must not cause errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn storm_of_signals_is_no_error() {
+async fn signal_storm_causes_no_errors() {
     storm("storm", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn storm_of_signals_is_no_error_with_libzmq() {
+async fn signal_storm_causes_no_errors_with_libzmq() {
     storm("storm-libzmq", true).await;
 }
 
 async fn storm(name: &'static str, libzmq: bool) {
-    let scene = Scene::start(name, Needs { shims: true, libzmq, ..Needs::default() }).await;
+    let scenario =
+        Scenario::start(name, Requirements { shims: true, libzmq, ..Requirements::default() })
+            .await;
     let storm = async || {
-        let before = scene.load.oracle.counts();
-        scene.shims.iter().for_each(|shim| shim.storm(true));
-        for gust in 0..GUSTS {
-            let number = gust % scene.cluster.count();
-            scene.cluster.signal(number, Signal::STOP);
-            scene.cluster.signal(number, Signal::CONT);
-            tokio::time::sleep(GUST).await;
+        let before = scenario.load.oracle.counts();
+        scenario.shims.iter().for_each(|shim| shim.storm(true));
+        for suspension in 0..SUSPENSIONS {
+            let number = suspension % scenario.cluster.count();
+            scenario.cluster.signal(number, Signal::STOP);
+            scenario.cluster.signal(number, Signal::CONT);
+            tokio::time::sleep(SUSPENSION_INTERVAL).await;
         }
-        scene.shims.iter().for_each(|shim| shim.storm(false));
-        scene.goes_on("the storm is over").await;
-        scene.load.oracle.counts().unknown == before.unknown
+        scenario.shims.iter().for_each(|shim| shim.storm(false));
+        scenario.wait_for_progress("the signal storm ended").await;
+        scenario.load.oracle.counts().unknown == before.unknown
     };
-    Tries::new("an operation was lost").cost_nothing(storm).await;
-    for shim in &scene.shims {
+    Attempts::new("an operation was lost").until_success(storm).await;
+    for shim in &scenario.shims {
         let (handled, interrupted) = shim.interruptions();
-        eprintln!("{handled} signals were handled and have interrupted {interrupted} calls");
+        eprintln!("{handled} signals were handled and interrupted {interrupted} calls");
         assert!(interrupted >= INTERRUPTED_MIN, "{interrupted} calls were interrupted");
     }
-    scene.end().await;
+    scenario.end().await;
 }
 
-/// One after the other is stopped in order and started again: nobody loses an operation.
+/// Members are stopped gracefully and restarted one at a time. No operation fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn rolling_restart_costs_no_operation() {
-    let mut scene = Scene::start("rolling", Needs::default()).await;
-    // What may be sent only once, and meets somebody who leaves, has an unknown outcome.
-    let mut tries = Tries::new("an operation was lost").one_in(4);
-    let all = scene.all();
+async fn rolling_restart_fails_no_operation() {
+    let mut scenario = Scenario::start("rolling", Requirements::default()).await;
+    // An at-most-once request that reaches a stopping member has an unknown outcome.
+    let mut attempts = Attempts::new("an operation was lost").one_in(4);
+    let all = scenario.all();
     for _ in 0..rounds(1) {
-        let restart = async || roll(&mut scene, all.clone(), None).await == (0, 0);
-        tries.cost_nothing(restart).await;
+        let restart = async || roll(&mut scenario, all.clone(), None).await == (0, 0);
+        attempts.until_success(restart).await;
     }
-    scene.end().await;
+    scenario.end().await;
 }
 
-/// The same from an older build to this one: both write to the same directories, and speak with each other
-/// meanwhile. An operator who has found a reason goes back, as long as the older build is not gone: after that
-/// the members use what it does not know.
+/// A rolling upgrade from an older build, in which both builds share data directories and communicate. A rollback is possible while one member still runs the older build. After that, the members use features that it does not support.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_leaves_no_outcome_unknown() {
     let Some(older) = older_build() else {
-        eprintln!("left out: ZMESH_CHAOS_OLDER does not name the binary of an older build");
+        eprintln!("skipped: ZMESH_CHAOS_OLDER does not name the binary of an older build");
         return;
     };
-    let mut scene = Scene::start("upgrade", Needs { older: true, ..Needs::default() }).await;
-    let mut tries = Tries::new("an outcome is unknown");
-    let all_but_one = 1..scene.cluster.count();
+    let mut scenario =
+        Scenario::start("upgrade", Requirements { older: true, ..Requirements::default() }).await;
+    let mut attempts = Attempts::new("an outcome is unknown");
+    let all_but_one = 1..scenario.cluster.count();
     for _ in 0..rounds(1) {
-        // An older build may not hand the leadership on: who asks for an answer soon gets none.
-        let forth_and_back = async || {
-            let (forth, _) = roll(&mut scene, all_but_one.clone(), None).await;
-            let (back, _) = roll(&mut scene, all_but_one.clone(), Some(&older)).await;
-            forth + back == 0
+        // An older build may not transfer leadership, so requests with short timeouts can fail.
+        let upgrade_and_roll_back = async || {
+            let (forward, _) = roll(&mut scenario, all_but_one.clone(), None).await;
+            let (back, _) = roll(&mut scenario, all_but_one.clone(), Some(&older)).await;
+            forward + back == 0
         };
-        tries.cost_nothing(forth_and_back).await;
+        attempts.until_success(upgrade_and_roll_back).await;
     }
-    let all = scene.all();
-    roll(&mut scene, all, None).await;
-    scene.end().await;
+    let all = scenario.all();
+    roll(&mut scenario, all, None).await;
+    scenario.end().await;
 }
 
-/// Stops members one by one and starts them again, as this build or another; how many operations have an
-/// unknown outcome, and how many had no effect.
-async fn roll(scene: &mut Scene, members: Range<usize>, build: Option<&PathBuf>) -> (u64, u64) {
-    let before = scene.load.oracle.counts();
+/// Restarts members one at a time, with this build or `build`. Returns the numbers of operations with an unknown outcome and with no effect.
+async fn roll(
+    scenario: &mut Scenario,
+    members: Range<usize>,
+    build: Option<&PathBuf>,
+) -> (u64, u64) {
+    let before = scenario.load.oracle.counts();
     for number in members {
-        scene.cluster.stop(number).await;
-        scene.goes_on(&format!("{number} is stopped")).await;
-        scene.cluster.set_build(number, build.cloned());
-        scene.cluster.spawn(number).await;
-        scene.goes_on("it is back").await;
+        scenario.cluster.stop(number).await;
+        scenario.wait_for_progress(&format!("{number} is stopped")).await;
+        scenario.cluster.set_build(number, build.cloned());
+        scenario.cluster.spawn(number).await;
+        scenario.wait_for_progress("the member restarted").await;
     }
-    let after = scene.load.oracle.counts();
+    let after = scenario.load.oracle.counts();
     let (unknown, refused) = (after.unknown - before.unknown, after.refused - before.refused);
-    let silence = scene.load.silence();
-    eprintln!("{unknown} of unknown outcome, {refused} refused, {silence:?} without an answer");
+    let longest_gap = scenario.load.longest_gap();
+    eprintln!(
+        "{unknown} with an unknown outcome, {refused} refused, {longest_gap:?} without a response"
+    );
     (unknown, refused)
 }
 
-/// With few descriptors and little memory a cluster of three still serves.
+/// A cluster of three still serves with few file descriptors and little memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn few_descriptors_and_little_memory_are_enough_for_a_small_cluster() {
-    let needs = Needs { files_max: Some(64), ..Needs::default() };
-    let mut scene = Scene::start("descriptors", needs).await;
-    let leader = scene.leader().await;
+    let requirements = Requirements { files_max: Some(64), ..Requirements::default() };
+    let mut scenario = Scenario::start("descriptors", requirements).await;
+    let leader = scenario.leader().await;
     // More connections than there are descriptors.
-    let (host, port) = ("127.0.0.1", port(&scene, leader));
+    let (host, port) = ("127.0.0.1", port(&scenario, leader));
     let mut held = Vec::new();
     for _ in 0..200 {
         held.extend(tokio::net::TcpStream::connect((host, port)).await);
     }
-    scene.goes_on("strangers hold all descriptors").await;
+    scenario.wait_for_progress("idle connections hold all descriptors").await;
     drop(held);
-    scene.goes_on("they are gone").await;
-    scene.cluster.kill(leader).await;
-    scene.cluster.spawn(leader).await;
-    scene.goes_on("the leader was killed").await;
-    scene.end().await;
+    scenario.wait_for_progress("the idle connections closed").await;
+    scenario.cluster.kill(leader).await;
+    scenario.cluster.spawn(leader).await;
+    scenario.wait_for_progress("the leader was killed").await;
+    scenario.end().await;
 }
 
-fn port(scene: &Scene, number: usize) -> u16 {
-    let text = scene.cluster.address(number).to_string();
+fn port(scenario: &Scenario, number: usize) -> u16 {
+    let text = scenario.cluster.address(number).to_string();
     text.rsplit_once(':').unwrap().1.parse().unwrap()
 }
 
-/// A member whose disk was lost is refused under its old name as long as it is a member, and is let
-/// in again when it was removed: under load, and nothing is lost.
+/// A member that lost its disk is rejected while its old identity is still a member, and can join again after its removal. This happens under load, and no data is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn wiped_member_is_replaced_under_load() {
-    let mut scene = Scene::start("wiped", Needs::default()).await;
+    let mut scenario = Scenario::start("wiped", Requirements::default()).await;
     for _ in 0..rounds(1) {
-        let victim = scene.after(scene.leader().await);
-        scene.cluster.kill(victim).await;
-        std::fs::remove_dir_all(scene.cluster.data_dir(victim)).unwrap();
-        let (code, said) = scene.cluster.spawn_in_vain(victim).await;
-        assert_eq!(code, Some(2), "{said}");
-        assert!(said.contains("was formed without this directory"), "{said}");
-        scene.goes_on("the wiped one was refused").await;
-        replace(&mut scene, victim).await;
-        scene.goes_on("it votes again").await;
+        let victim = scenario.after(scenario.leader().await);
+        scenario.cluster.kill(victim).await;
+        std::fs::remove_dir_all(scenario.cluster.data_dir(victim)).unwrap();
+        let (code, stderr) = scenario.cluster.spawn_in_vain(victim).await;
+        assert_eq!(code, Some(2), "{stderr}");
+        assert!(stderr.contains("was formed without this directory"), "{stderr}");
+        scenario.wait_for_progress("the wiped member was rejected").await;
+        replace(&mut scenario, victim).await;
+        scenario.wait_for_progress("the member is a voter again").await;
     }
-    scene.end().await;
+    scenario.end().await;
 }
 
-/// What an operator does about a member whose directory is lost or damaged: removes it, and adds it
-/// again with an empty one.
-pub(crate) async fn replace(scene: &mut Scene, number: usize) {
-    let id: NodeId = scene.cluster.id(number).parse().unwrap();
+/// Replaces a member whose data directory is lost or damaged, as an operator would: removes it, and adds it again with an empty directory.
+pub(crate) async fn replace(scenario: &mut Scenario, number: usize) {
+    let id: NodeId = scenario.cluster.id(number).parse().unwrap();
     for service in SERVICES {
-        let admin = Admin::new(&scene.load.nodes[0], service);
+        let admin = Admin::new(&scenario.load.nodes[0], service);
         admin.remove(&id, ms(20_000)).await.unwrap();
     }
-    drop(std::fs::remove_dir_all(scene.cluster.data_dir(number)));
-    scene.cluster.set_join(number);
-    scene.cluster.spawn(number).await;
+    drop(std::fs::remove_dir_all(scenario.cluster.data_dir(number)));
+    scenario.cluster.set_join(number);
+    scenario.cluster.spawn(number).await;
     for service in SERVICES {
-        let admin = Admin::new(&scene.load.nodes[0], service);
+        let admin = Admin::new(&scenario.load.nodes[0], service);
         while !admin.runs(&id) || admin.add_learner(&id, ms(5_000)).await.is_err() {
             tokio::time::sleep(ms(50)).await;
         }

@@ -1,7 +1,6 @@
-//! Real processes under load, and everything that can go wrong with processes, lines, disks and clocks.
+//! Chaos tests: real processes under load, with process, network, disk and clock faults.
 //!
-//! Each row does one kind of harm again and again, and then everything has to be served and every
-//! promise to be kept, by the oracle that judges simulated worlds too.
+//! Each scenario injects one kind of fault repeatedly. Afterwards all services must recover, and the history must pass the oracle that also checks the cluster simulation.
 //!
 //! ```text
 //! cargo test --test chaos                                                        two short scenarios
@@ -9,13 +8,13 @@
 //! ZMESH_CHAOS_ROUNDS=50 cargo test --release --test chaos -- --include-ignored   for longer
 //! ```
 //!
-//! Histories of the registers are kept as JSON lines, see docs/internals/testing.md.
-#![expect(clippy::unwrap_used, reason = "a test; the allowance does not reach functions beside it")]
+//! Register histories are saved as JSON lines, see docs/internals/testing.md.
+#![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
 mod load;
 mod namespaces;
 mod proxy;
-mod scene;
+mod scenario;
 
 mod disks;
 mod lifecycle;

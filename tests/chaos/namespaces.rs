@@ -1,24 +1,23 @@
-//! Network namespaces: each process has an interface of its own, which can be unplugged, and packets
-//! that are dropped are dropped by the system, without a word to either side.
+//! Network namespaces. Each process has a separate interface that can be unplugged, and the kernel drops packets without notifying either side.
 
 use std::process::{Command, Stdio};
 
-/// Where each has its address: 10.213.SUBNET.NUMBER, the clients last.
+/// The address prefix. Addresses are 10.213.SUBNET.NUMBER, and the clients have the last one.
 const NET: &str = "10.213";
 const CLIENTS: u8 = 254;
-/// Where a packet filter finds a random number instead of a part of the packet.
+/// The BPF load offset that yields a random number instead of packet data.
 const RANDOM: u32 = 0xffff_f038;
 
-/// As long as it is not dropped.
+/// One namespace per member, deleted on drop.
 pub(crate) struct Namespaces {
-    /// Begins all names; those of interfaces have 15 letters at most.
+    /// The prefix of all names. Interface names are limited to 15 characters.
     prefix: String,
     subnet: u8,
     count: usize,
 }
 
 impl Namespaces {
-    /// None where that is not allowed.
+    /// Returns `None` if creating namespaces is not permitted.
     pub(crate) fn make(count: usize) -> Option<Self> {
         let pid = std::process::id();
         let subnet = u8::try_from(pid % 250).unwrap();
@@ -45,7 +44,7 @@ impl Namespaces {
         format!("{}-{number}", self.prefix)
     }
 
-    /// The address of one.
+    /// The IP address of a member.
     pub(crate) fn host(&self, number: usize) -> String {
         self.host_of(u8::try_from(number + 1).unwrap())
     }
@@ -54,34 +53,32 @@ impl Namespaces {
         format!("{NET}.{}.{last}", self.subnet)
     }
 
-    /// Nobody reaches this one, and it reaches nobody.
+    /// Isolates a member completely.
     pub(crate) fn unplug(&self, number: usize) {
         assert!(ip(&format!("link set {}v{number} down", self.prefix)));
     }
 
-    /// These two do not reach each other; everybody else reaches both.
+    /// Partitions two members from each other. Both stay reachable for all others.
     pub(crate) fn part(&self, one: usize, other: usize) {
         for number in [one, other] {
             assert!(bridge(&format!("link set dev {}v{number} isolated on", self.prefix)));
         }
     }
 
-    /// What one sends to the other is thrown away; the way back stays open.
-    pub(crate) fn silence(&self, from: usize, to: usize) {
+    /// Drops the packets from one member to another. The reverse direction stays open.
+    pub(crate) fn blackhole(&self, from: usize, to: usize) {
         let (name, host) = (self.name(from), self.host(to));
         assert!(ip(&format!("-n {name} route add blackhole {host}/32")));
     }
 
-    /// This share of all packets is lost, on the way from each and on the way to each; false where the
-    /// system does not do that.
+    /// Drops this fraction of each member's inbound and outbound packets. Returns false if the kernel does not support it.
     pub(crate) fn lose(&self, share: f64) -> bool {
-        // For the classic packet filter: take a random number, and pass (0) what has a higher one than
-        // this, or else drop it (2).
+        // Classic BPF: load a random number, pass the packet (0) if it is above this threshold, and otherwise drop it (2).
         let lost = share * f64::from(u32::MAX);
         let program = format!("4,32 0 0 {RANDOM},53 1 0 {lost:.0},6 0 0 2,6 0 0 0");
         let lose = |device: &str, way: &str| {
-            let words = format!("filter add dev {device} {way} bpf direct-action bytecode");
-            run("tc", words.split(' ').chain([program.as_str()]))
+            let arguments = format!("filter add dev {device} {way} bpf direct-action bytecode");
+            run("tc", arguments.split(' ').chain([program.as_str()]))
         };
         (0..self.count).map(|number| format!("{}v{number}", self.prefix)).all(|device| {
             run("tc", ["qdisc", "add", "dev", &device, "clsact"])
@@ -90,7 +87,7 @@ impl Namespaces {
         })
     }
 
-    /// Ends all of it.
+    /// Removes all faults.
     pub(crate) fn heal(&self) {
         for number in 0..self.count {
             let prefix = &self.prefix;
@@ -112,16 +109,16 @@ impl Drop for Namespaces {
     }
 }
 
-fn ip(words: &str) -> bool {
-    run("ip", words.split(' '))
+fn ip(arguments: &str) -> bool {
+    run("ip", arguments.split(' '))
 }
 
-fn bridge(words: &str) -> bool {
-    run("bridge", words.split(' '))
+fn bridge(arguments: &str) -> bool {
+    run("bridge", arguments.split(' '))
 }
 
-fn run<'a>(program: &str, words: impl IntoIterator<Item = &'a str>) -> bool {
+fn run<'a>(program: &str, arguments: impl IntoIterator<Item = &'a str>) -> bool {
     let mut command = Command::new(program);
-    command.args(words).stdout(Stdio::null()).stderr(Stdio::null());
+    command.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().is_ok_and(|status| status.success())
 }

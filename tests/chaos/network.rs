@@ -1,196 +1,200 @@
-//! Lines that are cut, slow, lossy of connections, or half-open.
+//! Links that are cut, slow, reset, or half-open.
 
 use std::time::Duration;
 
 use zmesh_testkit::plan::ms;
 
-use crate::proxy::Weather;
-use crate::scene::{Needs, Scene, Tries, VACANCY_MAX, pairs, rounds};
+use crate::proxy::Conditions;
+use crate::scenario::{Attempts, FAILOVER_MAX, Requirements, Scenario, pairs, rounds};
 
-/// Silence of the leader after which an election may begin, as the processes are told by default.
+/// The default minimum election timeout of the processes.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The share of packets that are lost at each end of a line.
-const LOST: f64 = 0.05;
+/// The fraction of packets dropped at each end of a link.
+const LOSS_RATE: f64 = 0.05;
 
-async fn scene(name: &'static str) -> Scene {
-    Scene::start(name, Needs { lines: true, ..Needs::default() }).await
+async fn scenario(name: &'static str) -> Scenario {
+    Scenario::start(name, Requirements { proxies: true, ..Requirements::default() }).await
 }
 
-/// Whoever is cut off, in one direction or in both, the others go on, and nobody waits for longer
-/// than he said.
+/// The majority keeps serving whichever member is partitioned, in one direction or both, and no operation exceeds its timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn cut_lines_leave_the_majority_at_work() {
-    let scene = scene("cuts").await;
-    let mut tries = Tries::new("no answer for too long");
+async fn majority_serves_during_partitions() {
+    let scenario = scenario("cuts").await;
+    let mut attempts = Attempts::new("the store was unavailable for too long");
     for _ in 0..rounds(1) {
         for shape in Shape::ALL {
-            let is_served = async || cut(&scene, shape).await <= VACANCY_MAX;
-            tries.cost_nothing(is_served).await;
+            let is_served = async || cut(&scenario, shape).await <= FAILOVER_MAX;
+            attempts.until_success(is_served).await;
         }
     }
-    scene.end().await;
+    scenario.end().await;
 }
 
-/// Which lines are cut.
+/// The pattern of a partition.
 #[derive(Clone, Copy, Debug)]
 enum Shape {
-    LeaderAlone,
-    FollowerAlone,
-    LeaderHearsNobody,
-    NobodyHearsLeader,
-    /// Two halves, and one follower that hears both.
+    LeaderIsolated,
+    FollowerIsolated,
+    LeaderCannotReceive,
+    LeaderCannotSend,
+    /// Two halves, bridged by one follower.
     Bridge,
 }
 
 impl Shape {
     const ALL: [Self; 5] = [
-        Self::LeaderAlone,
-        Self::FollowerAlone,
-        Self::LeaderHearsNobody,
-        Self::NobodyHearsLeader,
+        Self::LeaderIsolated,
+        Self::FollowerIsolated,
+        Self::LeaderCannotReceive,
+        Self::LeaderCannotSend,
         Self::Bridge,
     ];
 
-    /// Whether what one says to another is lost; both counted from the leader.
+    /// Whether messages from `from` to `to` are dropped. Both are numbered relative to the leader.
     fn is_cut(self, from: usize, to: usize) -> bool {
         let touches = |one| from == one || to == one;
         match self {
-            Self::LeaderAlone => touches(0),
-            Self::FollowerAlone => touches(1),
-            Self::LeaderHearsNobody => to == 0,
-            Self::NobodyHearsLeader => from == 0,
+            Self::LeaderIsolated => touches(0),
+            Self::FollowerIsolated => touches(1),
+            Self::LeaderCannotReceive => to == 0,
+            Self::LeaderCannotSend => from == 0,
             Self::Bridge => !touches(2) && from % 2 != to % 2,
         }
     }
 }
 
-/// Cuts lines and heals them; the longest time in which nothing was answered meanwhile.
-async fn cut(scene: &Scene, shape: Shape) -> Duration {
-    let (leader, count) = (scene.leader().await, scene.cluster.count());
+/// Partitions the network and heals it. Returns the longest gap between responses.
+async fn cut(scenario: &Scenario, shape: Shape) -> Duration {
+    let (leader, count) = (scenario.leader().await, scenario.cluster.count());
     let from_leader = |number: usize| (number + count - leader) % count;
     for (from, to) in pairs(count) {
         if shape.is_cut(from_leader(from), from_leader(to)) {
-            scene.cut(from, to);
+            scenario.cut(from, to);
         }
     }
-    let silence = scene.silence(&format!("{shape:?}")).await;
-    scene.heal();
-    scene.goes_on("all lines are whole").await;
-    silence
+    let longest_gap = scenario.longest_gap(&format!("{shape:?}")).await;
+    scenario.heal();
+    scenario.wait_for_progress("all links are healed").await;
+    longest_gap
 }
 
-/// A leader that comes and goes every second may cost elections, and no promise.
+/// A leader whose links flap every second may cause elections, but no safety violation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn flapping_line_costs_no_promise() {
-    let mut scene = scene("flapping").await;
+async fn flapping_links_are_safe() {
+    let mut scenario = scenario("flapping").await;
     for _ in 0..rounds(1) * 4 {
-        let leader = scene.leader().await;
-        for other in scene.others(leader) {
-            scene.cut(leader, other);
-            scene.cut(other, leader);
+        let leader = scenario.leader().await;
+        for other in scenario.others(leader) {
+            scenario.cut(leader, other);
+            scenario.cut(other, leader);
         }
-        tokio::time::sleep(ms(scene.rng.u64(300..1_000))).await;
-        scene.heal();
-        tokio::time::sleep(ms(scene.rng.u64(300..1_000))).await;
+        tokio::time::sleep(ms(scenario.rng.u64(300..1_000))).await;
+        scenario.heal();
+        tokio::time::sleep(ms(scenario.rng.u64(300..1_000))).await;
     }
-    scene.goes_on("it flaps no more").await;
-    scene.end().await;
+    scenario.wait_for_progress("the flapping ended").await;
+    scenario.end().await;
 }
 
-/// A quarter of the election timeout is no reason for an election.
+/// A delay of a quarter of the election timeout must not cause an election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn slow_lines_cost_no_leader() {
-    let scene = scene("slow").await;
-    let weather =
-        Weather { delay: ELECTION_TIMEOUT / 8, jitter: ELECTION_TIMEOUT / 8, ..Weather::default() };
-    for line in scene.lines.values() {
-        line.forth.send_replace(weather);
-        line.back.send_replace(weather);
+async fn slow_links_cause_no_election() {
+    let scenario = scenario("slow").await;
+    let conditions = Conditions {
+        delay: ELECTION_TIMEOUT / 8,
+        jitter: ELECTION_TIMEOUT / 8,
+        ..Conditions::default()
+    };
+    for proxy in scenario.proxies.values() {
+        proxy.forward.send_replace(conditions);
+        proxy.back.send_replace(conditions);
     }
     let is_stable = async || {
-        let (leader, before) = (scene.leader().await, scene.term().await);
+        let (leader, before) = (scenario.leader().await, scenario.term().await);
         for _ in 0..rounds(1) {
-            scene.goes_on("all lines are slow").await;
+            scenario.wait_for_progress("all links are slow").await;
         }
-        (scene.leader().await, scene.term().await) == (leader, before)
+        (scenario.leader().await, scenario.term().await) == (leader, before)
     };
-    Tries::new("an election").cost_nothing(is_stable).await;
-    scene.heal();
-    scene.end().await;
+    Attempts::new("an election occurred").until_success(is_stable).await;
+    scenario.heal();
+    scenario.end().await;
 }
 
-/// Long, narrow and broken lines: everything comes late, some of it not at all, and comes again.
+/// Links with high latency, low bandwidth and resets: messages are delayed, lost and resent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn bad_lines_cost_no_promise() {
-    let mut scene = scene("bad").await;
+async fn degraded_links_are_safe() {
+    let mut scenario = scenario("bad").await;
     for round in 0..rounds(1) {
-        for (from, to) in pairs(scene.cluster.count()) {
-            let line = &scene.lines[&(from, to)];
-            let weather = Weather {
+        for (from, to) in pairs(scenario.cluster.count()) {
+            let proxy = &scenario.proxies[&(from, to)];
+            let conditions = Conditions {
                 cut: false,
-                delay: ms(scene.rng.u64(0..200)),
-                jitter: ms(scene.rng.u64(0..300)),
-                bytes_per_second: scene.rng.bool().then(|| scene.rng.u32(20_000..200_000)),
+                delay: ms(scenario.rng.u64(0..200)),
+                jitter: ms(scenario.rng.u64(0..300)),
+                bytes_per_second: scenario.rng.bool().then(|| scenario.rng.u32(20_000..200_000)),
             };
-            line.forth.send_replace(weather);
-            line.back.send_replace(weather);
+            proxy.forward.send_replace(conditions);
+            proxy.back.send_replace(conditions);
         }
-        scene.goes_on(&format!("round {round}: bad lines")).await;
+        scenario.wait_for_progress(&format!("round {round}: links are degraded")).await;
         for _ in 0..10 {
-            let all: Vec<_> = pairs(scene.cluster.count()).collect();
-            let pair = all[scene.rng.usize(..all.len())];
-            scene.lines[&pair].reset();
-            tokio::time::sleep(ms(scene.rng.u64(10..200))).await;
+            let all: Vec<_> = pairs(scenario.cluster.count()).collect();
+            let pair = all[scenario.rng.usize(..all.len())];
+            scenario.proxies[&pair].reset();
+            tokio::time::sleep(ms(scenario.rng.u64(10..200))).await;
         }
-        scene.goes_on("connections were reset").await;
-        scene.heal();
-        scene.goes_on("good lines").await;
+        scenario.wait_for_progress("connections were reset").await;
+        scenario.heal();
+        scenario.wait_for_progress("all links are healed").await;
     }
-    scene.end().await;
+    scenario.end().await;
 }
 
-/// The same with packets that the system drops: nobody is told of a reset, and connections hang.
+/// Partitions in which the kernel drops packets, so connections hang instead of being reset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: needs root and ip"]
-async fn dropped_packets_leave_the_majority_at_work() {
-    let scene = Scene::start("packets", Needs { namespaces: true, ..Needs::default() }).await;
-    let Some(namespaces) = &scene.namespaces else {
-        eprintln!("left out: nobody may make network namespaces here");
+async fn majority_serves_while_packets_are_dropped() {
+    let scenario =
+        Scenario::start("packets", Requirements { namespaces: true, ..Requirements::default() })
+            .await;
+    let Some(namespaces) = &scenario.namespaces else {
+        eprintln!("skipped: creating network namespaces is not permitted");
         return;
     };
-    let harms: [(&str, &dyn Fn(usize)); 3] = [
+    let faults: [(&str, &dyn Fn(usize)); 3] = [
         ("the leader is unplugged", &|leader| namespaces.unplug(leader)),
-        ("the leader and a follower do not reach each other", &|leader| {
-            namespaces.part(leader, scene.after(leader));
+        ("the leader and a follower are partitioned", &|leader| {
+            namespaces.part(leader, scenario.after(leader));
         }),
-        ("nobody hears the leader", &|leader| {
-            scene.others(leader).for_each(|other| namespaces.silence(leader, other));
+        ("the leader's packets are dropped", &|leader| {
+            scenario.others(leader).for_each(|other| namespaces.blackhole(leader, other));
         }),
     ];
-    let mut tries = Tries::new("no answer for too long");
+    let mut attempts = Attempts::new("the store was unavailable for too long");
     for _ in 0..rounds(1) {
-        for (name, harm) in harms {
+        for (name, inject) in faults {
             let is_served = async || {
-                harm(scene.leader().await);
-                let silence = scene.silence(name).await;
+                inject(scenario.leader().await);
+                let longest_gap = scenario.longest_gap(name).await;
                 namespaces.heal();
-                scene.goes_on("everybody is reached again").await;
-                silence <= VACANCY_MAX
+                scenario.wait_for_progress("all members are reachable again").await;
+                longest_gap <= FAILOVER_MAX
             };
-            tries.cost_nothing(is_served).await;
+            attempts.until_success(is_served).await;
         }
-        if !namespaces.lose(LOST) {
-            eprintln!("left out: the system cannot drop packets by chance here");
+        if !namespaces.lose(LOSS_RATE) {
+            eprintln!("skipped: the kernel does not support random packet loss");
             continue;
         }
-        scene.silence("some packets are lost").await;
+        scenario.longest_gap("some packets are lost").await;
         namespaces.heal();
-        scene.goes_on("no packet is lost").await;
+        scenario.wait_for_progress("no packet is lost").await;
     }
-    scene.end().await;
+    scenario.end().await;
 }

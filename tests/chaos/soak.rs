@@ -1,5 +1,4 @@
-//! Messages by the ten thousand: each is delivered once, refused to its sender, or counted as
-//! dropped, also when connections break.
+//! Tens of thousands of messages. Each is delivered once, rejected at the sender, or counted as dropped, even when connections break.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,33 +12,33 @@ use zmesh::route::Filter;
 use zmesh::{Address, Node};
 use zmesh_testkit::plan::ms;
 
-use crate::proxy::{Line, Weather};
-use crate::scene::rounds;
+use crate::proxy::{Conditions, Proxy};
+use crate::scenario::rounds;
 
-/// Messages of one round, and how many leave together at most.
+/// The number of messages per round, and the maximum burst size.
 const MESSAGES: u64 = 30_000;
 const BURST: u64 = 3_000;
 const PAYLOAD_BYTES: usize = 200;
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Handlers of every so many-th message take so long.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// One in `SLOW_EVERY` messages has a handler that takes `SLOW`.
 const SLOW_EVERY: u64 = 1_000;
 const SLOW: Duration = Duration::from_millis(20);
 
-/// Two nodes with a line between them.
+/// Two nodes connected through a proxy.
 struct Pair {
     sender: Node,
     receiver: Node,
-    line: Line,
+    proxy: Proxy,
     handled: Arc<AtomicU64>,
-    /// Messages that came a second time.
+    /// The number of duplicate deliveries.
     twice: Arc<AtomicU64>,
-    taken: u64,
+    accepted: u64,
     refused: u64,
 }
 
 impl Pair {
     async fn start() -> Self {
-        // A peer that stands in a narrow line is slow, not dead.
+        // A peer behind a low-bandwidth link is slow, not dead.
         let heartbeat = Heartbeat { ping_interval: ms(500), ..Heartbeat::efficient() };
         let builder = Node::builder("receiver").heartbeat(heartbeat).gossip(false);
         let receiver = builder.bind("tcp://127.0.0.1:0").start().unwrap();
@@ -57,21 +56,21 @@ impl Pair {
         };
         receiver.on_tick("soak", handle).unwrap();
         let address: &Address = receiver.address().unwrap();
-        let line = Line::to(address).await;
+        let proxy = Proxy::to(address).await;
         let builder = Node::builder("sender").heartbeat(heartbeat).gossip(false);
-        let sender = builder.queue(1_000, 1 << 20).connect(line.address.clone()).start().unwrap();
-        sender.wait_for_peers(&Filter::any(), 1, PATIENCE).await.unwrap();
-        Self { sender, receiver, line, handled, twice, taken: 0, refused: 0 }
+        let sender = builder.queue(1_000, 1 << 20).connect(proxy.address.clone()).start().unwrap();
+        sender.wait_for_peers(&Filter::any(), 1, TIMEOUT).await.unwrap();
+        Self { sender, receiver, proxy, handled, twice, accepted: 0, refused: 0 }
     }
 
-    /// Sends so many in bursts, whatever becomes of them.
+    /// Sends `messages` ticks in bursts, and counts how many are accepted and rejected.
     async fn send(&mut self, messages: u64, rng: &mut fastrand::Rng) {
         let (mut sent, payload) = (0, "x".repeat(PAYLOAD_BYTES));
         while sent < messages {
             for _ in 0..rng.u64(1..BURST) {
-                let number = self.taken + self.refused;
+                let number = self.accepted + self.refused;
                 match self.sender.tick("receiver", "soak", &(number, &payload)) {
-                    Ok(()) => self.taken += 1,
+                    Ok(()) => self.accepted += 1,
                     Err(_) => self.refused += 1,
                 }
                 sent += 1;
@@ -80,38 +79,37 @@ impl Pair {
         }
     }
 
-    /// What was taken and did not arrive, by the account of both.
+    /// The accepted messages that either node counted as dropped.
     fn counted(&self) -> u64 {
         let there: Counters = self.receiver.status().counters;
         let here: Counters = self.sender.status().counters;
         there.handlers_busy + there.expired + there.ticks_lost + here.dropped_not_connected
     }
 
-    /// Waits until everything that was taken is accounted for, and says what became of it.
+    /// Waits until every accepted message is accounted for, and prints the totals.
     async fn settle(&self) {
         let mut waited = Duration::ZERO;
-        while self.handled.load(Ordering::Relaxed) + self.counted() < self.taken {
+        while self.handled.load(Ordering::Relaxed) + self.counted() < self.accepted {
             let (handled, counted) = (self.handled.load(Ordering::Relaxed), self.counted());
             assert!(
-                waited < PATIENCE,
-                "{} taken, {handled} handled, {counted} counted",
-                self.taken
+                waited < TIMEOUT,
+                "{} accepted, {handled} handled, {counted} counted",
+                self.accepted
             );
             tokio::time::sleep(ms(20)).await;
             waited += ms(20);
         }
         let (handled, counted) = (self.handled.load(Ordering::Relaxed), self.counted());
         eprintln!(
-            "{} taken: {handled} handled, {counted} counted as dropped; {} refused",
-            self.taken, self.refused
+            "{} accepted: {handled} handled, {counted} counted as dropped; {} refused",
+            self.accepted, self.refused
         );
-        assert_eq!(handled + counted, self.taken);
-        assert_eq!(self.twice.load(Ordering::Relaxed), 0, "messages came twice");
+        assert_eq!(handled + counted, self.accepted);
+        assert_eq!(self.twice.load(Ordering::Relaxed), 0, "messages were delivered twice");
     }
 }
 
-/// Through a wide line and a narrow one, to handlers that are quick and slow: sent = delivered +
-/// counted drops + errors, to the last message.
+/// With fast and slow links and handlers, sent = delivered + counted drops + errors, exactly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn every_message_is_delivered_or_refused_or_counted() {
@@ -119,9 +117,9 @@ async fn every_message_is_delivered_or_refused_or_counted() {
     let mut pair = Pair::start().await;
     for round in 0..rounds(3) {
         let narrow = [None, Some(4_000_000), Some(1_000_000)][usize::try_from(round % 3).unwrap()];
-        let weather =
-            Weather { bytes_per_second: narrow, delay: ms(round % 4), ..Weather::default() };
-        pair.line.forth.send_replace(weather);
+        let conditions =
+            Conditions { bytes_per_second: narrow, delay: ms(round % 4), ..Conditions::default() };
+        pair.proxy.forward.send_replace(conditions);
         pair.send(MESSAGES, &mut rng).await;
         pair.settle().await;
     }
@@ -129,21 +127,21 @@ async fn every_message_is_delivered_or_refused_or_counted() {
     assert!(pair.handled.load(Ordering::Relaxed) > 10_000);
 }
 
-/// When connections break, what was under way is lost, and the next ping tells how much it was.
+/// When connections break, in-flight messages are lost, and the next ping reveals how many.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
-async fn what_breaks_with_connections_is_counted() {
+async fn messages_lost_with_a_connection_are_counted() {
     let mut rng = fastrand::Rng::with_seed(2);
     let mut pair = Pair::start().await;
-    // A narrow line, so that something always is under way.
-    let weather = Weather { bytes_per_second: Some(20_000_000), ..Weather::default() };
-    pair.line.forth.send_replace(weather);
+    // Limit the bandwidth, so that messages are always in flight.
+    let conditions = Conditions { bytes_per_second: Some(20_000_000), ..Conditions::default() };
+    pair.proxy.forward.send_replace(conditions);
     for _ in 0..rounds(1) * 5 {
         pair.send(MESSAGES / 20, &mut rng).await;
-        pair.line.reset();
+        pair.proxy.reset();
         tokio::time::sleep(ms(rng.u64(0..100))).await;
-        pair.sender.wait_for_peers(&Filter::any(), 1, PATIENCE).await.unwrap();
+        pair.sender.wait_for_peers(&Filter::any(), 1, TIMEOUT).await.unwrap();
     }
     pair.settle().await;
-    assert!(pair.receiver.status().counters.ticks_lost > 0, "nothing was under way");
+    assert!(pair.receiver.status().counters.ticks_lost > 0, "no message was in flight");
 }

@@ -1,11 +1,9 @@
-//! Deterministic simulation: real cores and stores over disks in memory, a network that delays,
-//! loses, doubles and cuts, machines that crash and pause, clients that read and write.
+//! Deterministic simulation of replicas: real cores and stores on in-memory disks, a network that delays, drops, duplicates and partitions, nodes that crash and pause, and clients that read and write.
 //!
-//! Every run follows from its seed. First a phase of faults, in which only safety is asked; then
-//! everything is healed and a write must reach every member in bounded time.
+//! A run is fully determined by its seed. During the fault phase only safety is checked. Then all faults are healed, and a write must reach every member within a bounded time.
 //!
-//! - `ZMESH_SEED=n cargo test --test sim replicas::` runs one seed of every kind and says what it did.
-//! - `ZMESH_SEEDS=n cargo test --test sim replicas::` runs n seeds instead of the usual number.
+//! - `ZMESH_SEED=n cargo test --test sim replicas::` runs one seed of every plan.
+//! - `ZMESH_SEEDS=n cargo test --test sim replicas::` runs n seeds instead of the default number.
 
 use zmesh_testkit::{is_full, scale};
 
@@ -22,8 +20,7 @@ fn seeds() -> u64 {
     scale(4, 80)
 }
 
-/// Runs the seeds of `plan` that the environment asks for, and fails with the command that repeats
-/// the first failure.
+/// Runs `plan` with the seeds that the environment selects. Panics with the command that reproduces the first failure.
 fn run(test: &str, plan: Plan, seeds: u64) {
     let number =
         |name| std::env::var(name).ok().map(|n: String| n.parse::<u64>().expect("a number"));
@@ -34,15 +31,13 @@ fn run(test: &str, plan: Plan, seeds: u64) {
     for seed in range {
         if let Err(failure) = World::run(seed, plan) {
             panic!(
-                "{failure}\nrepeat it: ZMESH_SEED={seed} cargo test --test sim replicas::{test}"
+                "{failure}\nreproduce: ZMESH_SEED={seed} cargo test --test sim replicas::{test}"
             );
         }
     }
 }
 
-/// The first seed under which a promise is broken. That the log refuses to start from what a bad
-/// disk left is no broken promise, but the opposite; unless the driver itself has thrown away what
-/// it needs.
+/// The first seed that violates an invariant. A WAL that refuses to open after a disk fault is behaving correctly, so that counts only if the driver itself discarded the entries.
 fn first_failure(plan: Plan, seeds: u64) -> Option<(u64, String)> {
     let failure = |seed| World::run(seed, plan).err().map(|failure| (seed, failure));
     let refused = plan.mutant != Some(Mutant::CompactTooMuch);
@@ -50,33 +45,32 @@ fn first_failure(plan: Plan, seeds: u64) -> Option<(u64, String)> {
     failures.find(|(_, failure)| !refused || !failure.contains("cannot start"))
 }
 
-/// The common cluster, under everything at once.
+/// The typical cluster size, with all faults enabled.
 #[test]
-fn three_replicas_keep_every_promise() {
-    run("three_replicas_keep_every_promise", Plan::voters(3), seeds());
+fn three_replicas_satisfy_all_invariants() {
+    run("three_replicas_satisfy_all_invariants", Plan::voters(3), seeds());
 }
 
-/// Five replicas have quorums that three do not have.
+/// Five replicas allow quorum combinations that three do not.
 #[test]
-fn five_replicas_keep_every_promise() {
-    run("five_replicas_keep_every_promise", Plan::voters(5), seeds());
+fn five_replicas_satisfy_all_invariants() {
+    run("five_replicas_satisfy_all_invariants", Plan::voters(5), seeds());
 }
 
-/// Members come, go and change their vote while everything else goes wrong.
+/// Members are added, removed, promoted and demoted while all other faults occur.
 #[test]
-fn changing_members_keep_every_promise() {
-    run("changing_members_keep_every_promise", Plan::changing(), seeds() / 2);
+fn membership_changes_satisfy_all_invariants() {
+    run("membership_changes_satisfy_all_invariants", Plan::changing(), seeds() / 2);
 }
 
-/// Without a sync before each answer, what was committed survives machines that lose power one after
-/// the other, since they come back as somebody else; and they do come back.
+/// Without a sync before each response, committed entries survive successive power failures, because each affected replica rejoins under a new Raft id. Every such replica must rejoin.
 #[test]
-fn replicas_that_do_not_sync_keep_every_promise() {
-    run("replicas_that_do_not_sync_keep_every_promise", Plan::unsynced(3), seeds());
-    run("replicas_that_do_not_sync_keep_every_promise", Plan::unsynced(5), seeds() / 4);
+fn unsynced_replicas_satisfy_all_invariants() {
+    run("unsynced_replicas_satisfy_all_invariants", Plan::unsynced(3), seeds());
+    run("unsynced_replicas_satisfy_all_invariants", Plan::unsynced(5), seeds() / 4);
 }
 
-/// However often a client submits a command, it is done once, and every answer is the first one.
+/// A retried command is applied once, and every retry gets the first response.
 #[test]
 fn retries_through_sessions_are_applied_once() {
     run("retries_through_sessions_are_applied_once", Plan::sessions(), seeds());
@@ -84,7 +78,7 @@ fn retries_through_sessions_are_applied_once() {
     if !is_full() {
         return;
     }
-    // Several, since a single run may have few of any one kind.
+    // Sum over several runs, since one run may have few events of some kind.
     let (mut done, mut retries, mut expired) = (0, 0, 0);
     let (mut named, mut forgotten) = (0, 0);
     for seed in 0..20 {
@@ -99,8 +93,7 @@ fn retries_through_sessions_are_applied_once() {
     assert!(named > 50 && forgotten > 0, "{named}, {forgotten}");
 }
 
-/// What a machine leaves in the log can be read by every leader, and in the end by everybody: also
-/// by whoever was away, began late, or was not yet a member when the oldest of it was written.
+/// Every leader, and eventually every member, can read the entries that the state machine refers to. That includes members that were down, started late, or joined after the oldest entry was written.
 #[test]
 fn log_keeps_what_the_machine_refers_to() {
     let test = "log_keeps_what_the_machine_refers_to";
@@ -117,18 +110,18 @@ fn log_keeps_what_the_machine_refers_to() {
     assert!(installs > 5 && reads > 500, "{installs}, {reads}");
 }
 
-/// A failure that cannot be repeated cannot be understood.
+/// Determinism is what makes a failure reproducible.
 #[test]
 fn same_seed_gives_the_same_trace() {
     let plans = [Plan::voters(3), Plan::changing(), Plan::sessions()];
     for plan in plans.into_iter().take(scale(1, usize::MAX)) {
         let trace = |seed| World::run(seed, plan).unwrap();
         assert_eq!(trace(7), trace(7));
-        assert_ne!(trace(7).trace, trace(8).trace, "the trace does not see what happens");
+        assert_ne!(trace(7).trace, trace(8).trace, "the trace hash does not depend on the run");
     }
 }
 
-/// A run in which nothing happens proves nothing.
+/// A run must exercise every feature, or passing means nothing.
 #[test]
 fn runs_commit_read_crash_and_elect() {
     let report = World::run(2, Plan::voters(3)).unwrap();
@@ -141,7 +134,7 @@ fn runs_commit_read_crash_and_elect() {
     assert!(report.compared > 10, "{report:?}");
 }
 
-/// Replicas that were away must come back by snapshots, and new ones begin with them, in most runs.
+/// In most runs, a lagging or new replica must catch up from a snapshot.
 #[test]
 #[ignore = "full tier: counts over 60 runs"]
 fn most_runs_install_snapshots() {
@@ -152,11 +145,11 @@ fn most_runs_install_snapshots() {
     }
 }
 
-/// A replica that applies something else than the others is found by itself, and by nobody else.
+/// A replica whose state diverges detects this and stops, and no other replica does.
 #[test]
 #[ignore = "full tier: counts over 12 runs"]
-fn replica_that_goes_astray_condemns_itself() {
-    // A snapshot could carry its state to another, and then the two would be the majority.
+fn diverged_replica_stops_itself() {
+    // A snapshot could copy the diverged state to another replica, which would make it the majority.
     let plan = Plan { snapshot_entries: u64::MAX, ..Plan::voters(3) };
     let plan = Plan { mutant: Some(Mutant::Diverge), ..plan };
     let failures = (0..12).filter_map(|seed| World::run(seed, plan).err());
@@ -164,44 +157,45 @@ fn replica_that_goes_astray_condemns_itself() {
     let of = |text: &str| failures.iter().filter(|failure| failure.contains(text)).count();
     let (found, condemned) = (of("node 0 is condemned: the state after"), of("is condemned"));
     assert!(found > 5, "{found} of 12: {failures:#?}");
-    assert_eq!(condemned, found, "the wrong one was condemned: {failures:#?}");
+    assert_eq!(condemned, found, "a correct replica was condemned: {failures:#?}");
 }
 
-/// The simulation must see the mistakes it is there for.
+/// Mutation test: the simulation must detect every planted mistake.
 #[test]
 fn planted_mistakes_are_caught() {
     let all = [
         (Mutant::AcknowledgeBeforeSync, 300),
-        (Mutant::BeganAnyTime, 300),
+        (Mutant::OmitStartIndex, 300),
         (Mutant::ForgetVote, 300),
-        (Mutant::NumberAnew, 300),
+        (Mutant::RenumberRetries, 300),
         (Mutant::ReadWithoutQuorum, 300),
         (Mutant::SlowClocks, 2_000),
-        (Mutant::TrustWhatIsLeft, 300),
+        (Mutant::TrustUnsyncedLog, 300),
         (Mutant::CompactTooMuch, 20),
-        (Mutant::ForgetFloor, 20),
+        (Mutant::ForgetLowWaterMark, 20),
         (Mutant::ForgetMembership, 100),
         (Mutant::ForgetSessions, 100),
-        (Mutant::CommitAlone, 300),
+        (Mutant::CommitWithoutQuorum, 300),
     ];
     // The quick tier plants only the mistakes that few seeds reveal.
     let seeds_max = scale(20, u64::MAX);
     for (mutant, seeds) in all.into_iter().filter(|(_, seeds)| *seeds <= seeds_max) {
-        let again = [Mutant::BeganAnyTime, Mutant::ForgetSessions, Mutant::NumberAnew];
-        let sessions = again.contains(&mutant);
+        let with_retries =
+            [Mutant::OmitStartIndex, Mutant::ForgetSessions, Mutant::RenumberRetries];
+        let sessions = with_retries.contains(&mutant);
         let plan = match mutant {
             Mutant::CompactTooMuch => Plan::voters(3),
-            Mutant::ForgetFloor => Plan::journal(Plan::voters(3)),
+            Mutant::ForgetLowWaterMark => Plan::journal(Plan::voters(3)),
             Mutant::ForgetMembership => Plan::changing(),
             Mutant::ForgetSessions => Plan::voters(3),
-            Mutant::TrustWhatIsLeft => Plan { snapshot_entries: u64::MAX, ..Plan::unsynced(3) },
-            // A snapshot would make good what these forget.
+            Mutant::TrustUnsyncedLog => Plan { snapshot_entries: u64::MAX, ..Plan::unsynced(3) },
+            // A snapshot would mask these mistakes.
             Mutant::AcknowledgeBeforeSync
-            | Mutant::BeganAnyTime
-            | Mutant::CommitAlone
+            | Mutant::OmitStartIndex
+            | Mutant::CommitWithoutQuorum
             | Mutant::Diverge
             | Mutant::ForgetVote
-            | Mutant::NumberAnew
+            | Mutant::RenumberRetries
             | Mutant::ReadWithoutQuorum
             | Mutant::SlowClocks => Plan { snapshot_entries: u64::MAX, ..Plan::voters(3) },
         };

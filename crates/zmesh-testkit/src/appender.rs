@@ -1,7 +1,6 @@
-//! A client that appends to several lists in one transaction, and sees all of them.
+//! A client that appends to several lists in one transaction, and reads all of them.
 //!
-//! The store has no lists: a value is the text of one, and an append sets it if it is as this client
-//! has seen it last.
+//! The store has no list type. A value is a list in text form, and an append is a write conditional on the revision that this client last saw.
 
 use bytes::Bytes;
 use zmesh::kv::{Condition, Entry, KeyRange, Kv, Operation, Settled, StepResult, Txn};
@@ -17,24 +16,24 @@ type Reads = Vec<(usize, Vec<u64>)>;
 /// Builds transactions over the lists and decodes their results.
 #[derive(Clone, Debug, Default)]
 pub struct Appender {
-    /// What each list was when it was seen last, and the revision of that.
+    /// The last observed revision and contents of each list.
     seen: [(u64, Vec<u64>); LISTS],
 }
 
 impl Appender {
-    /// All lists, to be read as a range.
+    /// The key range of all lists.
     pub fn range() -> KeyRange {
         KeyRange::prefix(PREFIX)
     }
 
-    /// Appends an element to up to two lists.
+    /// Randomly chooses up to two lists to append `element` to.
     pub fn draw(rng: &mut fastrand::Rng, element: u64) -> Vec<(usize, u64)> {
         let first = rng.usize(..LISTS);
         let keys = [first, (first + rng.usize(1..LISTS)) % LISTS];
         keys[..rng.usize(..=2)].iter().map(|key| (*key, element)).collect()
     }
 
-    /// Sees all lists, and appends to some if they are as they were seen last.
+    /// Builds a transaction that reads all lists, and appends if the target lists are unchanged since the last read.
     pub fn transaction(&self, kv: &Kv, appends: &[(usize, u64)]) -> Txn {
         let see = |txn: Txn, key| {
             txn.then(Operation::get(name(key))).otherwise(Operation::get(name(key)))
@@ -48,7 +47,7 @@ impl Appender {
         })
     }
 
-    /// Adds to `transaction` what it has seen. Nothing was appended if a condition did not hold.
+    /// Adds the observed lists to `transaction`, and clears its appends if a condition failed.
     pub fn settled(&mut self, settled: &Settled, transaction: &mut Transaction) {
         let found = settled.results.iter().filter_map(|result| {
             let StepResult::Got(entry) = result else { return None };
@@ -64,7 +63,7 @@ impl Appender {
         }
     }
 
-    /// The lists as these entries have them; a list without one is empty.
+    /// Decodes and caches the lists in `entries`. A list without an entry is empty.
     pub fn read<'a>(&mut self, entries: impl Iterator<Item = &'a Entry>) -> Reads {
         self.seen = Default::default();
         for entry in entries {
@@ -76,7 +75,7 @@ impl Appender {
         self.remembered()
     }
 
-    /// The lists as they were seen last.
+    /// The cached lists.
     pub fn remembered(&self) -> Reads {
         self.seen.iter().map(|(_, list)| list.clone()).enumerate().collect()
     }

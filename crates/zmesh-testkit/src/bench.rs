@@ -1,4 +1,4 @@
-//! The set-up that benches share.
+//! Setup code shared by the benches.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub fn flag_value(flag: &str) -> Option<String> {
     std::env::args().skip_while(|argument| argument != flag).nth(1)
 }
 
-/// Whether `--test` asks for a short run that only checks that the bench works.
+/// Whether `--test` selects a short run that only checks that the bench works.
 pub fn is_test() -> bool {
     has_flag("--test")
 }
@@ -32,7 +32,7 @@ pub fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// The median; of an even number of figures, the upper one.
+/// The median. For an even number of values, the upper of the middle two.
 pub fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     figures[figures.len() / 2]

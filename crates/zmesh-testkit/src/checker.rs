@@ -1,25 +1,23 @@
-//! Is there an order in which one register could have done what its clients saw?
+//! A linearizability checker for register histories.
 //!
-//! The search of Wing and Gong (1993) with Lowe's memory of the places it has been to (2017): take
-//! any operation that could be the next, go on, and go back where nothing fits. Linearizability is
-//! local, so each key is searched by itself.
+//! It uses the backtracking search of Wing and Gong (1993) with Lowe's memoization of visited states (2017). Linearizability is a local property, so each key is checked separately.
 
 use std::collections::{HashMap, HashSet};
 
 use serde::Serialize;
 
-/// Steps before giving up.
+/// The step limit of a search.
 const STEPS_MAX: u64 = 20_000_000;
-/// Words of 8 bytes that the places may take in memory before giving up: 512 MiB.
+/// The memory limit for visited states, in 8-byte words: 512 MiB.
 const WORDS_MAX: usize = 64 << 20;
 
-/// What was done to one register. Values are unique, so that a read tells which write it saw.
+/// An operation on one register. Values are unique, so a read identifies the write it observed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// It saw this, or nothing.
+    /// A read and its result.
     Read(Option<u64>),
-    /// A SET, or a CLEAR.
+    /// A SET, or a CLEAR if the value is `None`.
     Write(Option<u64>),
 }
 
@@ -34,7 +32,7 @@ pub struct Operation {
     pub action: Action,
     /// When the client sent it.
     pub start: u64,
-    /// When it was answered; none if nobody knows whether, or when, it was done.
+    /// When the response arrived. `None` if the outcome is unknown.
     pub end: Option<u64>,
 }
 
@@ -57,18 +55,18 @@ impl Operation {
 /// The result of [`check`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Verdict {
-    /// Some order explains the history.
+    /// A valid linearization exists.
     Linearizable,
-    /// No order explains the history.
+    /// No valid linearization exists.
     NotLinearizable,
-    /// Too many orders are possible. A test must not take this for a yes.
+    /// The search exceeded its limits. A test must not treat this as a pass.
     Unknown,
 }
 
-/// Searches for an order of the operations of one key.
+/// Searches for a linearization of the operations on one key.
 pub fn check(operations: &[Operation]) -> Verdict {
     let seen: HashSet<Option<u64>> = operations.iter().filter_map(Operation::seen).collect();
-    // What was never answered may come last. Unless somebody saw it, it only makes the search longer.
+    // An unanswered write can be ordered last, so unless a read observed it, it only slows the search.
     let counts =
         |it: &&Operation| it.end.is_some() || it.written().is_some_and(|it| seen.contains(&it));
     let mut operations: Vec<Operation> = operations.iter().filter(counts).copied().collect();
@@ -78,22 +76,21 @@ pub fn check(operations: &[Operation]) -> Verdict {
 
 struct Search<'a> {
     operations: &'a [Operation],
-    /// What is in the order so far, a bit each, and the register after it.
+    /// A bitset of the operations linearized so far, and the resulting register value.
     done: Vec<u64>,
     value: Option<u64>,
-    /// Answered operations that are not in it.
+    /// The number of answered operations not yet linearized.
     left: usize,
-    /// How many reads of each value are not in it.
+    /// The number of reads of each value not yet linearized.
     reads: HashMap<u64, usize>,
-    /// The order, each with the value before it.
+    /// The linearization so far, with the register value before each operation.
     order: Vec<(usize, Option<u64>)>,
-    seen: HashSet<Place>,
+    seen: HashSet<VisitedState>,
     words: usize,
 }
 
-/// Where a search has been: how many words of `done` are full, those behind up to the last that is
-/// not empty, and the value.
-type Place = (usize, Vec<u64>, Option<u64>);
+/// A visited state: the number of leading full words of `done`, the following words up to the last nonzero one, and the register value.
+type VisitedState = (usize, Vec<u64>, Option<u64>);
 
 impl<'a> Search<'a> {
     fn new(operations: &'a [Operation]) -> Self {
@@ -118,7 +115,7 @@ impl<'a> Search<'a> {
             }
             from = match self.advance(from) {
                 true => 0,
-                false => match self.back() {
+                false => match self.backtrack() {
                     Some(undone) => undone + 1,
                     None => return Verdict::NotLinearizable,
                 },
@@ -127,15 +124,15 @@ impl<'a> Search<'a> {
         Verdict::Unknown
     }
 
-    /// Takes the next operation, from this one on, that fits and leads somewhere new.
+    /// Linearizes the first candidate at or after `from` that is valid and leads to an unvisited state.
     fn advance(&mut self, from: usize) -> bool {
         let candidates = self.candidates();
         candidates.into_iter().filter(|at| *at >= from).any(|at| self.take(at))
     }
 
-    /// What may come next. If there is an order at all, one goes on with one of these.
+    /// The candidates for the next operation. If any linearization exists, one continues with a candidate.
     fn candidates(&self) -> Vec<usize> {
-        // Nothing may come before what was over when it began. Operations are sorted by their starts.
+        // An operation cannot precede one that ended before it started. Operations are sorted by start time.
         let mut bound = u64::MAX;
         let open = self.undone().map(|at| (at, self.operations[at])).take_while(|(_, it)| {
             let is_open = it.start <= bound;
@@ -144,12 +141,11 @@ impl<'a> Search<'a> {
         });
         let open: Vec<(usize, Operation)> = open.collect();
         let reader = |value| open.iter().find(|(_, it)| it.seen() == Some(value));
-        // A read that fits changes nothing for the others.
+        // A matching read can be linearized immediately, since it does not affect other operations.
         if let Some((at, _)) = reader(self.value) {
             return vec![*at];
         }
-        // A write that was never answered is only needed right before a read of it, and of several equal ones
-        // the first will do.
+        // An unanswered write is needed only directly before a read of its value, and of several equal writes the first suffices.
         let mut unanswered = HashSet::new();
         let is_needed = |(_, it): &&(usize, Operation)| {
             let is_read = |value| reader(value).is_some() && unanswered.insert(value);
@@ -170,8 +166,8 @@ impl<'a> Search<'a> {
         let value = match self.operations[at].action {
             Action::Read(seen) if seen != self.value => return false,
             Action::Read(seen) => seen,
-            // Nobody writes this value again, and somebody has still to see it.
-            Action::Write(_) if self.value.is_some_and(|it| self.is_to_be_seen(it)) => {
+            // The current value is never written again, and a remaining read must still observe it.
+            Action::Write(_) if self.value.is_some_and(|it| self.has_pending_read(it)) => {
                 return false;
             }
             Action::Write(value) => value,
@@ -188,7 +184,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    fn is_to_be_seen(&self, value: u64) -> bool {
+    fn has_pending_read(&self, value: u64) -> bool {
         self.reads.get(&value).is_some_and(|reads| *reads > 0)
     }
 
@@ -199,18 +195,18 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether the search has not been here yet. It has from now on.
+    /// Marks the current state as visited, and returns whether it was new.
     fn is_new(&mut self, value: Option<u64>) -> bool {
         let full = self.done.iter().take_while(|word| **word == u64::MAX).count();
         let last = self.done.iter().rposition(|word| *word != 0).map_or(full, |last| last + 1);
         let words = self.done[full..last.max(full)].to_vec();
-        // The rest is what the entry takes besides.
+        // The constant is the overhead per set entry.
         self.words += words.len() + 8;
         self.seen.insert((full, words, value))
     }
 
-    /// Takes the last one out of the order again.
-    fn back(&mut self) -> Option<usize> {
+    /// Backtracks by one operation.
+    fn backtrack(&mut self) -> Option<usize> {
         let (at, value) = self.order.pop()?;
         self.count_read(at, |reads| *reads += 1);
         self.done[at / 64] ^= 1 << (at % 64);
@@ -238,19 +234,19 @@ mod tests {
     use Action::{Read, Write};
     use Verdict::{Linearizable, NotLinearizable};
 
-    /// What clients may see, and what they may not; each with the reason as its name.
+    /// Known valid and invalid histories, each named after the case it covers.
     #[test]
-    fn known_histories_are_judged_right() {
+    fn known_histories_get_the_expected_verdict() {
         let write = |value, start, end| (start, Some(end), Write(Some(value)));
         let read = |value, start, end| (start, Some(end), Read(value));
         let lost = |value, start| (start, None, Write(Some(value)));
         for (name, expected, history) in [
-            ("nothing", Linearizable, vec![]),
+            ("empty", Linearizable, vec![]),
             ("empty at first", Linearizable, vec![read(None, 0, 1)]),
-            ("one after the other", Linearizable, vec![write(1, 0, 1), read(Some(1), 2, 3)]),
+            ("sequential", Linearizable, vec![write(1, 0, 1), read(Some(1), 2, 3)]),
             ("stale", NotLinearizable, vec![write(1, 0, 1), write(2, 2, 3), read(Some(1), 4, 5)]),
             ("lost", NotLinearizable, vec![write(1, 0, 1), read(None, 2, 3)]),
-            ("from nowhere", NotLinearizable, vec![read(Some(9), 0, 1)]),
+            ("never written", NotLinearizable, vec![read(Some(9), 0, 1)]),
             ("before it was written", NotLinearizable, vec![read(Some(1), 0, 1), write(1, 2, 3)]),
             ("overlapping, seen", Linearizable, vec![write(1, 0, 5), read(Some(1), 1, 2)]),
             ("overlapping, not seen", Linearizable, vec![write(1, 0, 5), read(None, 1, 2)]),
@@ -262,7 +258,7 @@ mod tests {
             ("an unknown write never seen", Linearizable, vec![lost(1, 0), read(None, 5, 6)]),
             ("an unknown write seen late", Linearizable, vec![lost(1, 0), read(Some(1), 50, 60)]),
             (
-                "an unknown write done twice",
+                "an unknown write applied twice",
                 NotLinearizable,
                 vec![lost(1, 0), read(Some(1), 1, 2), write(2, 3, 4), read(Some(1), 5, 6)],
             ),
@@ -272,7 +268,7 @@ mod tests {
                 vec![write(1, 0, 9), write(2, 0, 9), read(Some(1), 10, 11), read(Some(2), 12, 13)],
             ),
             (
-                "a clear that did nothing",
+                "a clear without effect",
                 NotLinearizable,
                 vec![write(1, 0, 1), (2, Some(3), Write(None)), read(Some(1), 4, 5)],
             ),
@@ -281,19 +277,18 @@ mod tests {
         }
     }
 
-    /// Thirty writes at the same time have more orders than anybody has memory for; the answer must
-    /// be that nobody knows, and it must come.
+    /// Thirty concurrent writes have too many orders to fit in memory. The search must terminate with `Unknown`.
     #[test]
-    fn a_search_that_grows_too_large_gives_up() {
+    fn oversized_search_returns_unknown() {
         let write = |value| operation(0, 1_000, Write(Some(value)));
         let mut history: Vec<_> = (0..30).map(write).collect();
         history.push(operation(2_000, 2_001, Read(Some(99))));
         assert_eq!(Search::new(&history).run(1 << 20), Verdict::Unknown);
     }
 
-    /// Each of them may have come at any time, or never. A search that tried all of that would take minutes.
+    /// Each clear may have taken effect at any time, or never. An exhaustive search would take minutes.
     #[test]
-    fn clears_that_were_never_answered_cost_little() {
+    fn unanswered_clears_are_cheap() {
         let mut history = vec![operation(0, None, Write(None)); 30];
         for value in 1..=1_000 {
             let at = value * 10;
@@ -305,7 +300,7 @@ mod tests {
         assert_eq!(check(&history), NotLinearizable, "one clear too few");
     }
 
-    /// Whether the operations have an order, by trying all.
+    /// Whether the operations are linearizable, by brute force.
     fn has_order(value: Option<u64>, left: &[Operation]) -> bool {
         let may_be_next = |it: &Operation| {
             it.seen().is_none_or(|seen| seen == value)
@@ -317,9 +312,9 @@ mod tests {
             })
     }
 
-    /// What the search leaves out changes no verdict.
+    /// Pruning must not change any verdict.
     #[test]
-    fn short_histories_are_judged_as_by_trying_all_orders() {
+    fn verdicts_match_brute_force_on_short_histories() {
         let (mut rng, mut good) = (fastrand::Rng::with_seed(1), 0);
         let histories = scale(1_000, 20_000);
         for _ in 0..histories {
@@ -338,14 +333,13 @@ mod tests {
         assert!((histories / 10..histories * 9 / 10).contains(&good), "{good}");
     }
 
-    /// What a register really did is always found, however clients overlap; one read of what was
-    /// overwritten long before never is.
+    /// A history of a correct register always passes, however the clients overlap. Adding one stale read always makes it fail.
     #[test]
     fn histories_of_a_register_are_linearizable_until_one_read_is_falsified() {
         for seed in 0..scale(20, 200) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let (mut value, mut history) = (None, Vec::new());
-            // Short: that there is no order is only known when all have been tried.
+            // Keep it short: proving non-linearizability requires exhausting the search.
             for point in 0..60_u64 {
                 let action = match rng.u8(0..10) {
                     0..5 => Read(value),
@@ -355,7 +349,7 @@ mod tests {
                 if let Write(written) = action {
                     value = written;
                 }
-                // A few others at the same time.
+                // Overlap with a few other operations.
                 let at = 100 + point * 10;
                 let (start, end) = (at - rng.u64(0..20), at + rng.u64(1..20));
                 let is_unknown = matches!(action, Write(_)) && rng.u8(0..30) == 0;

@@ -1,4 +1,4 @@
-//! Replicas that have just begun, on disks in memory: what tests of consensus begin with.
+//! Newly created replicas on in-memory disks, as fixtures for consensus tests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use zmesh::replica::{Core, Machine, Options, Setup, Store};
 use zmesh::wal::{self, MemoryDisk};
 use zmesh::{Incarnation, Time};
 
-/// The first members of a cluster, `n1` and so on, whose raft ids are their numbers.
+/// The initial members of a cluster, `n1` and so on, whose Raft ids equal their numbers.
 pub fn members(count: u64) -> Bootstrap {
     let member = |raft_id: u64| Member {
         raft_id,
@@ -18,7 +18,7 @@ pub fn members(count: u64) -> Bootstrap {
     Bootstrap::new((1..=count).map(member).collect()).expect("members")
 }
 
-/// One of them, and where it keeps what it must.
+/// Creates the core and the store of one initial member.
 pub fn replica<M: Machine, T>(
     raft_id: u64,
     bootstrap: &Bootstrap,
@@ -29,7 +29,7 @@ pub fn replica<M: Machine, T>(
     let disk = Arc::new(MemoryDisk::new());
     let node = format!("n{raft_id}").parse().expect("a name");
     let store = Store::create(disk, Path::new("/data"), options, node, raft_id, bootstrap);
-    let store = store.expect("a disk in memory");
+    let store = store.expect("an in-memory disk");
     let core = Core::new(Setup {
         raft_id,
         incarnation: Incarnation(raft_id),
@@ -46,6 +46,6 @@ pub fn replica<M: Machine, T>(
     (core.expect("a new log"), store)
 }
 
-/// Small files, of which tests make many.
+/// Small WAL segments, because tests create many.
 pub const SMALL: wal::Options =
     wal::Options { segment_bytes: 1 << 16, reserve_bytes: 0, window_bytes_max: 1 << 12 };

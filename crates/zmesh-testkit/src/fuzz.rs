@@ -1,5 +1,4 @@
-//! What may be thrown at zmesh by peers, clients, disks and files: one function for each entry point, which
-//! must come back from any input without a panic, and check what it can of what came of it.
+//! Fuzz targets for input from peers, clients, disks and configuration files. There is one function per entry point. The code under test must not panic on any input, and the target checks the result where possible.
 //!
 //! The fuzzers of `fuzz/` and the tests in `tests/api/fuzz.rs` call the same functions.
 
@@ -26,10 +25,10 @@ use zmesh::{Address, NodeId, Time};
 
 use crate::fresh;
 
-/// Takes one input.
+/// A function that processes one input.
 pub type Target = fn(&[u8]);
 
-/// Every target by its name.
+/// All targets by name.
 pub const TARGETS: &[(&str, Target)] = &[
     ("client", client),
     ("config", config),
@@ -44,7 +43,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("tcp", tcp),
 ];
 
-/// A frame of one or more envelopes, as a socket hands it up.
+/// A frame of one or more envelopes, as received from a socket.
 pub fn envelope(data: &[u8]) {
     let limits = Limits { payload_bytes_max: 1 << 16 };
     for frame in Envelopes::new(Bytes::copy_from_slice(data)) {
@@ -57,7 +56,7 @@ pub fn envelope(data: &[u8]) {
     }
 }
 
-/// A system message: the first byte says of which kind.
+/// A system message. The first byte selects its kind.
 pub fn system(data: &[u8]) {
     const KINDS: [Kind; 9] = [
         Kind::Goodbye,
@@ -91,19 +90,18 @@ pub fn payloads(data: &[u8]) {
     let _ = payload::decode::<Tree>(data);
     let _ = payload::decode::<BTreeMap<String, Vec<(u64, i8)>>>(data);
     if let Ok(text) = payload::decode::<(String, u32)>(data) {
-        let encoded = payload::encode(&text).expect("what was decoded encodes");
+        let encoded = payload::encode(&text).expect("a decoded value encodes");
         assert_eq!(payload::decode::<(String, u32)>(&encoded).expect("decodes"), text);
     }
 }
 
-/// One of three replicas that have just begun.
+/// One of three newly created replicas.
 pub fn replica(raft_id: u64, now: Time) -> (Core<Sessions<KvMachine>, ()>, Store) {
     let machine = Sessions::new(KvMachine::new());
     fresh::replica(raft_id, &fresh::members(3), machine, fresh::SMALL, now)
 }
 
-/// What another replica sends: frames of consensus and of snapshots, with the right envelope, to one
-/// that runs.
+/// Consensus and snapshot frames from another member, sent with a valid envelope to a running replica.
 pub fn frames(data: &[u8]) {
     let now = Time::from_start(Duration::ZERO);
     let (mut core, mut store) = replica(1, now);
@@ -126,14 +124,14 @@ pub fn frames(data: &[u8]) {
         drop(settle(&mut core, &mut store, &mut unwritten, |_, _| {}));
         if core.failure().is_some_and(|reason| reason.contains("was acknowledged by this replica"))
         {
-            // A member is believed that counts on what this replica does not have.
+            // A replica trusts a member that reports acknowledged entries which the replica lacks, and stops.
             ((core, store), unwritten) = (replica(1, now), None);
         }
     }
-    assert_eq!(core.failure(), None, "nothing else that a peer says ends a replica");
+    assert_eq!(core.failure(), None, "no other peer input may stop a replica");
 }
 
-/// What a client sends to the services, and what they answer.
+/// Client requests to the services, and their responses.
 pub fn client(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else { return };
     let bytes = Bytes::copy_from_slice(body);
@@ -186,12 +184,16 @@ pub fn client(data: &[u8]) {
     }
 }
 
-/// A snapshot of a machine. What is taken must be what is written again.
+/// A state machine snapshot. An accepted one must survive a round trip.
 pub fn snapshot(data: &[u8]) {
     fn restore<M: Machine>(mut machine: M, again: M, mut bytes: &[u8]) {
         let before = image_bytes(machine.snapshot());
         if machine.restore(&mut bytes).is_err() {
-            assert_eq!(image_bytes(machine.snapshot()), before, "a bad one changes nothing");
+            assert_eq!(
+                image_bytes(machine.snapshot()),
+                before,
+                "an invalid snapshot changed the state"
+            );
             return;
         }
         let written = image_bytes(machine.snapshot());
@@ -211,7 +213,7 @@ pub fn snapshot(data: &[u8]) {
 const OPTIONS: wal::Options =
     wal::Options { segment_bytes: 1 << 13, reserve_bytes: 0, window_bytes_max: 1 << 10 };
 
-/// A log of five entries that are synced, and whose it is.
+/// Creates a WAL with five synced entries. Returns its identity and the entries.
 fn written(disk: &MemoryDisk, dir: &Path) -> (Identity, Vec<Entry>) {
     let identity = Identity {
         cluster: uuid::Uuid::from_u128(7),
@@ -228,14 +230,13 @@ fn written(disk: &MemoryDisk, dir: &Path) -> (Identity, Vec<Entry>) {
             data: Bytes::from(vec![b'a'; 20 * usize::try_from(index).expect("small")]),
         })
         .collect();
-    wal.append(&entries).expect("room");
+    wal.append(&entries).expect("free space");
     wal.sync().expect("it syncs");
     wal.store_hard_state(HardState { term: 2, vote: 5, commit: 5 }).expect("it is stored");
     (identity, entries)
 }
 
-/// A segment of the log of which anything may have become. What was committed is there, or the log
-/// does not open.
+/// An arbitrarily corrupted WAL segment. Either all committed entries are intact, or the WAL fails to open.
 pub fn segment(data: &[u8]) {
     let Some((header, patch)) = data.split_at_checked(3) else { return };
     let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
@@ -244,7 +245,7 @@ pub fn segment(data: &[u8]) {
     let mut contents = disk.contents(&file).expect("a segment");
     let at = usize::from(u16::from_le_bytes([header[0], header[1]])) % contents.len();
     match header[2] % 3 {
-        // Overwritten, cut, or replaced from there on.
+        // Overwrite, truncate, or replace the tail.
         0 => {
             let end = contents.len().min(at + patch.len());
             contents[at..end].copy_from_slice(&patch[..end - at]);
@@ -257,8 +258,8 @@ pub fn segment(data: &[u8]) {
     }
     disk.overwrite(&file, contents);
     if let Ok((wal, recovered)) = Wal::open(Arc::new(disk), dir, OPTIONS, identity) {
-        assert!(recovered.last_index >= 5, "committed entries are gone without a word");
-        assert_eq!(wal.entries(1, 6, u64::MAX).expect("they are there"), entries);
+        assert!(recovered.last_index >= 5, "committed entries were lost silently");
+        assert_eq!(wal.entries(1, 6, u64::MAX).expect("the entries are readable"), entries);
     }
 }
 
@@ -268,7 +269,7 @@ fn segment_name(disk: &MemoryDisk, dir: &Path) -> String {
     names.find(|name| name.ends_with(".wal")).expect("a segment")
 }
 
-/// The metadata of a log, of which anything may have become.
+/// An arbitrarily corrupted WAL metadata file.
 pub fn metadata(data: &[u8]) {
     let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
     let (identity, entries) = written(&disk, dir);
@@ -287,11 +288,11 @@ pub fn metadata(data: &[u8]) {
     if let Ok((wal, recovered)) = Wal::open(Arc::new(disk), dir, OPTIONS, identity)
         && recovered.last_index >= 5
     {
-        assert_eq!(wal.entries(1, 6, u64::MAX).expect("they are there"), entries);
+        assert_eq!(wal.entries(1, 6, u64::MAX).expect("the entries are readable"), entries);
     }
 }
 
-/// A configuration file, and what may stand in flags.
+/// A configuration file, or a flag value.
 pub fn config(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(written) = Written::parse(Path::new("zmesh.toml"), text)
@@ -300,7 +301,7 @@ pub fn config(data: &[u8]) {
         let printed = config.to_toml();
         let again = Written::parse(Path::new("zmesh.toml"), &printed);
         let again = again.and_then(Written::resolve);
-        assert!(again.is_ok(), "what is printed is a configuration: {printed}");
+        assert!(again.is_ok(), "the printed configuration is invalid: {printed}");
     }
     if let Ok(list) = text.parse::<AllowList>() {
         assert_eq!(list.to_string().parse(), Ok(list));
@@ -321,24 +322,27 @@ pub fn config(data: &[u8]) {
     let _ = (Pattern::new(text), Pattern::regex(text));
 }
 
-/// The bytes of a client over plain TCP, after how many of them come at once.
+/// Client input on a plain TCP port. The first byte is the chunk size.
 pub fn tcp(data: &[u8]) {
-    let Some((piece, data)) = data.split_first() else { return };
-    let piece = usize::from(*piece).max(1);
-    assert_eq!(requests::<tcp::kv::Decoder>(data, piece), requests::<tcp::kv::Decoder>(data, 1));
-    assert_eq!(requests::<tcp::log::Decoder>(data, piece), requests::<tcp::log::Decoder>(data, 1));
+    let Some((chunk, data)) = data.split_first() else { return };
+    let chunk = usize::from(*chunk).max(1);
+    assert_eq!(requests::<tcp::kv::Decoder>(data, chunk), requests::<tcp::kv::Decoder>(data, 1));
+    assert_eq!(requests::<tcp::log::Decoder>(data, chunk), requests::<tcp::log::Decoder>(data, 1));
 }
 
-/// The requests in some bytes, however they come.
-fn requests<D: Decode>(data: &[u8], piece: usize) -> Vec<D::Request> {
+/// Decodes the requests in `data`, which arrives in chunks of the given size.
+fn requests<D: Decode>(data: &[u8], chunk: usize) -> Vec<D::Request> {
     let (mut decoder, mut input, mut found) = (D::default(), BytesMut::new(), Vec::new());
-    for piece in data.chunks(piece) {
-        input.extend_from_slice(piece);
+    for chunk in data.chunks(chunk) {
+        input.extend_from_slice(chunk);
         loop {
             match decoder.decode(&mut input) {
                 Ok(Decoded::Request(request)) => found.push(request),
                 Ok(Decoded::Wants(bytes)) => {
-                    assert!(bytes > input.len() && bytes <= 11 << 20, "it waits for {bytes}");
+                    assert!(
+                        bytes > input.len() && bytes <= 11 << 20,
+                        "the decoder waits for {bytes} bytes"
+                    );
                     break;
                 }
                 Err(_) => return found,
@@ -348,7 +352,7 @@ fn requests<D: Decode>(data: &[u8], piece: usize) -> Vec<D::Request> {
     found
 }
 
-/// A sequence of changes, reads and snapshots of the store, beside a plain map.
+/// A sequence of writes, reads and snapshots of the store, compared with a plain map.
 pub fn model(data: &[u8]) {
     let mut machine = KvMachine::new();
     let mut plain: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();

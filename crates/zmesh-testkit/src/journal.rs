@@ -1,5 +1,4 @@
-//! A machine that leaves its messages in the log, as topics do: its state is only which entries it
-//! still refers to, and what they must be.
+//! A state machine that leaves its messages in the log, as topics do. Its state is only the indexes and checksums of the entries that it still refers to.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -7,15 +6,15 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 use zmesh::replica::{AppliedLog, AppliedLogError, Effects, Image, InvalidSnapshot, Machine};
 
-/// A command that lets all messages go. Everything else is a message.
+/// The command that releases all messages. Every other command is a message.
 pub const CLEAR: &[u8] = b"clear";
 
-/// See the module.
+/// A state machine that refers to its most recent commands in the log.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Journal {
-    /// Messages that are retained; more make the oldest go. All replicas must have the same.
+    /// The retention limit, beyond which the oldest message is released. It must be equal on all replicas.
     retained_max: usize,
-    /// Index and checksum of each.
+    /// The index and checksum of each retained message.
     retained: VecDeque<(u64, u32)>,
 }
 
@@ -36,12 +35,12 @@ impl Journal {
         }
     }
 
-    /// The index of the oldest retained message.
+    /// The low-water mark: the index of the oldest retained message.
     pub fn floor(&self) -> Option<u64> {
         self.retained.front().map(|(index, _)| *index)
     }
 
-    /// Reads everything that is retained out of the log, a little at a time; says how much it was.
+    /// Reads and verifies all retained messages from the log in small batches. Returns their number.
     pub fn read(&self, past: &dyn AppliedLog) -> Result<usize, String> {
         let mut wanted = self.retained.iter().peekable();
         let mut next = self.floor().unwrap_or(u64::MAX);
@@ -79,7 +78,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Replaces what is retained.
+    /// Restores the state from a snapshot.
     pub fn read_from(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
         let mut retained = VecDeque::new();
         let (mut number, mut checksum) = ([0; 8], [0; 4]);
@@ -100,7 +99,7 @@ impl Machine for Journal {
         Bytes::new()
     }
 
-    /// Answers with how many messages could be read, or with why one could not.
+    /// Returns the number of messages read, or the reason why one could not be read.
     fn query(&self, _: &Bytes, past: &dyn AppliedLog) -> Bytes {
         match self.read(past) {
             Ok(count) => Bytes::from(count.to_string()),

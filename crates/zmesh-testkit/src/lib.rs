@@ -12,8 +12,8 @@
 pub mod appender;
 pub mod bench;
 pub mod checker;
-pub mod ending;
 pub mod files;
+pub mod final_state;
 pub mod fresh;
 pub mod fuzz;
 pub mod generated;

@@ -1,17 +1,13 @@
-//! Is there an order in which transactions over several keys could have done what their clients saw?
+//! A strict serializability checker for multi-key transactions.
 //!
-//! Each key has a list that only grows, and each transaction sees whole lists and appends unique
-//! elements. So the lists themselves tell in which order the elements came, and who saw what before
-//! whom follows from that. Transactions that depend on each other in a circle have no order. This is
-//! the method of Elle (Kingsbury and Alvaro, 2020); since a later transaction has to come later, it
-//! asks for strict serializability.
+//! Each key holds an append-only list, and each transaction reads whole lists and appends unique elements. The lists therefore reveal the version order, from which the dependencies between transactions follow. A dependency cycle means that no serial order exists. This is the method of Elle (Kingsbury and Alvaro, 2020). Real-time edges make the check strict.
 //!
 //! Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-/// What one transaction did and saw, all at one moment between its start and its end.
+/// The reads and appends of one transaction, which take effect atomically between its start and end.
 #[derive(Clone, Debug, Default, serde::Serialize)]
 pub struct Transaction {
     /// The index of the client.
@@ -22,24 +18,24 @@ pub struct Transaction {
     pub appends: Vec<(usize, u64)>,
     /// When the client sent it.
     pub start: u64,
-    /// When it was answered; none if nobody knows whether, or when, it was done.
+    /// When the response arrived. `None` if the outcome is unknown.
     pub end: Option<u64>,
 }
 
-/// Why one transaction comes before another.
+/// Dependency one transaction must precede another.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Why {
-    /// The other has appended after it to the list of this key.
+enum Dependency {
+    /// Write-write: the other appended after it to this key.
     AppendedAfter(usize),
-    /// The other has seen what it appended to this key.
+    /// Write-read: the other read its append to this key.
     SeenBy(usize),
-    /// It has not seen what the other appended to this key.
+    /// Read-write: it did not see the other's append to this key.
     Missed(usize),
-    /// It was over when the other began.
+    /// Real time: it ended before the other started.
     Earlier,
 }
 
-/// Checks that the transactions have an order, and says what contradicts it.
+/// Checks that the history is strictly serializable. The error describes the anomaly.
 pub fn check(history: &[Transaction]) -> Result<(), String> {
     let lists = Lists::of(history)?;
     let mut graph = Graph::new(history.len());
@@ -50,35 +46,38 @@ pub fn check(history: &[Transaction]) -> Result<(), String> {
         for (key, seen) in &transaction.reads {
             let list = &lists.0[key];
             if let Some(last) = seen.len().checked_sub(1) {
-                graph.add(list.writers[last], reader, Why::SeenBy(*key));
+                graph.add(list.writers[last], reader, Dependency::SeenBy(*key));
             }
             match list.writers.get(seen.len()) {
-                Some(next) => graph.add(reader, *next, Why::Missed(*key)),
-                None => list.unseen.iter().for_each(|it| graph.add(reader, *it, Why::Missed(*key))),
+                Some(next) => graph.add(reader, *next, Dependency::Missed(*key)),
+                None => list
+                    .unseen
+                    .iter()
+                    .for_each(|it| graph.add(reader, *it, Dependency::Missed(*key))),
             }
         }
     }
     graph.order_by_time(history);
-    match graph.shortest_circle() {
+    match graph.shortest_cycle() {
         None => Ok(()),
-        Some(circle) => Err(describe(history, &circle)),
+        Some(cycle) => Err(describe(history, &cycle)),
     }
 }
 
-/// The list of each key, as far as anybody has seen it.
+/// The longest observed list of each key.
 struct Lists(BTreeMap<usize, List>);
 
 #[derive(Default)]
 struct List {
     elements: Vec<u64>,
-    /// Who appended each of them.
+    /// The transaction that appended each element.
     writers: Vec<usize>,
-    /// Who was told to have appended something that nobody has seen. It comes after the rest.
+    /// Acknowledged transactions whose append no read observed. They are ordered after the rest.
     unseen: Vec<usize>,
 }
 
 impl Lists {
-    /// All reads of a key must agree, and show what was appended, each element once.
+    /// Checks that all reads of a key agree, and contain only appended elements, each once.
     fn of(history: &[Transaction]) -> Result<Self, String> {
         let mut lists: BTreeMap<usize, List> = BTreeMap::new();
         for (key, seen) in history.iter().flat_map(|it| &it.reads) {
@@ -92,7 +91,7 @@ impl Lists {
         let mut appended = BTreeMap::new();
         for (writer, transaction) in history.iter().enumerate() {
             for append in &transaction.appends {
-                // What a history begins with may have come from one that is in it as unknown.
+                // The initial state may come from a transaction that is also recorded with an unknown outcome.
                 appended.entry(*append).or_insert(writer);
             }
         }
@@ -100,7 +99,7 @@ impl Lists {
             for element in &list.elements {
                 let writer = appended.remove(&(*key, *element));
                 list.writers.push(writer.ok_or_else(|| {
-                    format!("{element} is in list {key} twice, or nobody has appended it")
+                    format!("{element} is in list {key} twice, or was never appended")
                 })?);
             }
         }
@@ -116,18 +115,17 @@ impl Lists {
 impl List {
     fn order_writers(&self, key: usize, graph: &mut Graph) {
         for pair in self.writers.windows(2) {
-            graph.add(pair[0], pair[1], Why::AppendedAfter(key));
+            graph.add(pair[0], pair[1], Dependency::AppendedAfter(key));
         }
         if let Some(last) = self.writers.last() {
-            self.unseen.iter().for_each(|it| graph.add(*last, *it, Why::AppendedAfter(key)));
+            self.unseen.iter().for_each(|it| graph.add(*last, *it, Dependency::AppendedAfter(key)));
         }
     }
 }
 
-/// What comes before what. Behind the transactions there is a node for each moment at which one has
-/// ended, so that time costs as many edges as there are transactions.
+/// The dependency graph. After the transaction nodes there is one node per end time, so that real-time order needs only a linear number of edges.
 struct Graph {
-    after: Vec<Vec<(usize, Why)>>,
+    after: Vec<Vec<(usize, Dependency)>>,
 }
 
 impl Graph {
@@ -135,7 +133,7 @@ impl Graph {
         Self { after: vec![Vec::new(); transactions] }
     }
 
-    fn add(&mut self, one: usize, other: usize, why: Why) {
+    fn add(&mut self, one: usize, other: usize, why: Dependency) {
         if one != other {
             self.after[one].push((other, why));
         }
@@ -148,28 +146,28 @@ impl Graph {
         let first = self.after.len();
         self.after.resize(first + ends.len(), Vec::new());
         for (moment, (_, ended)) in ends.iter().enumerate() {
-            self.add(*ended, first + moment, Why::Earlier);
+            self.add(*ended, first + moment, Dependency::Earlier);
             if moment > 0 {
-                self.add(first + moment - 1, first + moment, Why::Earlier);
+                self.add(first + moment - 1, first + moment, Dependency::Earlier);
             }
         }
         for (at, transaction) in history.iter().enumerate() {
             let before = ends.partition_point(|(end, _)| *end < transaction.start);
             if let Some(moment) = before.checked_sub(1) {
-                self.add(first + moment, at, Why::Earlier);
+                self.add(first + moment, at, Dependency::Earlier);
             }
         }
     }
 
-    /// The shortest way from a node back to itself; none if all nodes have an order.
-    fn shortest_circle(&self) -> Option<Vec<(usize, Why)>> {
-        let left = self.without_order();
-        let circles = left.iter().filter_map(|start| self.way_back(*start));
-        circles.min_by_key(Vec::len)
+    /// The shortest cycle, or `None` if the graph is acyclic.
+    fn shortest_cycle(&self) -> Option<Vec<(usize, Dependency)>> {
+        let left = self.unsortable_nodes();
+        let cycles = left.iter().filter_map(|start| self.cycle_through(*start));
+        cycles.min_by_key(Vec::len)
     }
 
-    /// What is left when whatever has nothing before it is taken away again and again.
-    fn without_order(&self) -> Vec<usize> {
+    /// The nodes that remain after repeatedly removing those without incoming edges.
+    fn unsortable_nodes(&self) -> Vec<usize> {
         let mut before = vec![0_usize; self.after.len()];
         self.after.iter().flatten().for_each(|(to, _)| before[*to] += 1);
         let mut free: Vec<usize> = (0..before.len()).filter(|at| before[*at] == 0).collect();
@@ -184,8 +182,8 @@ impl Graph {
         (0..before.len()).filter(|at| before[*at] > 0).collect()
     }
 
-    fn way_back(&self, start: usize) -> Option<Vec<(usize, Why)>> {
-        let mut came_from: BTreeMap<usize, (usize, Why)> = BTreeMap::new();
+    fn cycle_through(&self, start: usize) -> Option<Vec<(usize, Dependency)>> {
+        let mut came_from: BTreeMap<usize, (usize, Dependency)> = BTreeMap::new();
         let mut next = VecDeque::from([start]);
         while let Some(at) = next.pop_front() {
             for (to, why) in &self.after[at] {
@@ -197,32 +195,32 @@ impl Graph {
                     next.push_back(*to);
                     continue;
                 }
-                let mut circle = vec![came_from[&start]];
-                while let Some((at, _)) = circle.last().filter(|(at, _)| *at != start) {
-                    circle.push(came_from[at]);
+                let mut cycle = vec![came_from[&start]];
+                while let Some((at, _)) = cycle.last().filter(|(at, _)| *at != start) {
+                    cycle.push(came_from[at]);
                 }
-                circle.reverse();
-                return Some(circle);
+                cycle.reverse();
+                return Some(cycle);
             }
         }
         None
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for Dependency {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AppendedAfter(key) => write!(out, "the next has appended after it to {key}"),
-            Self::SeenBy(key) => write!(out, "the next has seen what it appended to {key}"),
-            Self::Missed(key) => write!(out, "it has not seen what the next appended to {key}"),
-            Self::Earlier => write!(out, "it was over when the next began"),
+            Self::AppendedAfter(key) => write!(out, "the next appended after it to {key}"),
+            Self::SeenBy(key) => write!(out, "the next read what it appended to {key}"),
+            Self::Missed(key) => write!(out, "it missed what the next appended to {key}"),
+            Self::Earlier => write!(out, "it ended before the next started"),
         }
     }
 }
 
-/// Each transaction of a circle, and why it comes before the next.
-fn describe(history: &[Transaction], circle: &[(usize, Why)]) -> String {
-    let lines = circle.iter().filter_map(|(at, why)| {
+/// Lists each transaction of a cycle, and why it precedes the next.
+fn describe(history: &[Transaction], cycle: &[(usize, Dependency)]) -> String {
+    let lines = cycle.iter().filter_map(|(at, why)| {
         let transaction = serde_json::to_string(history.get(*at)?).expect("json");
         Some(format!("\n{transaction}: {why}"))
     });
@@ -249,16 +247,16 @@ mod tests {
         Transaction { end: None, ..transaction }
     }
 
-    /// What clients may see; each with the reason as its name.
+    /// Valid histories, each named after the case it covers.
     #[test]
-    fn good_histories_have_an_order() {
+    fn valid_histories_are_accepted() {
         let t = transaction;
         for (name, history) in [
-            ("nothing", vec![]),
-            ("one after the other", vec![t((0, 1), &[], &[(0, 1)]), t((2, 3), &[(0, &[1])], &[])]),
+            ("empty", vec![]),
+            ("sequential", vec![t((0, 1), &[], &[(0, 1)]), t((2, 3), &[(0, &[1])], &[])]),
             ("overlapping", vec![t((0, 5), &[], &[(0, 1)]), t((1, 2), &[(0, &[])], &[])]),
             (
-                "an unknown one that was done later",
+                "an unknown transaction that was applied later",
                 vec![
                     unknown(t((0, 1), &[], &[(0, 1), (1, 2)])),
                     t((2, 3), &[(0, &[]), (1, &[])], &[]),
@@ -266,11 +264,11 @@ mod tests {
                 ],
             ),
             (
-                "an unknown one that was not done",
+                "an unknown transaction that was not applied",
                 vec![unknown(t((0, 1), &[], &[(0, 1)])), t((2, 3), &[(0, &[])], &[])],
             ),
             (
-                "sees what was there before its own",
+                "a read excludes the transaction's own append",
                 vec![t((0, 1), &[(0, &[])], &[(0, 1)]), t((2, 3), &[(0, &[1])], &[(0, 2)])],
             ),
         ] {
@@ -278,16 +276,16 @@ mod tests {
         }
     }
 
-    /// What clients may not see, and a part of what is said about it.
+    /// Invalid histories, each with a fragment of the expected error.
     #[test]
-    fn bad_histories_have_none() {
+    fn invalid_histories_are_rejected() {
         let t = transaction;
-        for (name, history, said) in [
-            ("lost", vec![t((0, 1), &[], &[(0, 1)]), t((2, 3), &[(0, &[])], &[])], "not seen"),
-            ("from nowhere", vec![t((0, 1), &[(0, &[9])], &[])], "nobody has appended"),
+        for (name, history, fragment) in [
+            ("lost", vec![t((0, 1), &[], &[(0, 1)]), t((2, 3), &[(0, &[])], &[])], "missed"),
+            ("never written", vec![t((0, 1), &[(0, &[9])], &[])], "never appended"),
             ("twice", vec![t((0, 1), &[], &[(0, 1)]), t((2, 3), &[(0, &[1, 1])], &[])], "twice"),
             (
-                "an element that has gone again",
+                "an element that disappeared",
                 vec![
                     t((0, 9), &[], &[(0, 1)]),
                     t((0, 9), &[], &[(0, 2)]),
@@ -302,7 +300,7 @@ mod tests {
                 "no order",
             ),
             (
-                "two that have not seen each other",
+                "write skew",
                 vec![t((0, 9), &[(0, &[])], &[(1, 1)]), t((0, 9), &[(1, &[])], &[(0, 2)])],
                 "no order",
             ),
@@ -318,11 +316,11 @@ mod tests {
             ),
         ] {
             let found = check(&history).expect_err(name);
-            assert!(found.contains(said), "{name}: {found}");
+            assert!(found.contains(fragment), "{name}: {found}");
         }
     }
 
-    /// What can go wrong with one transaction of a history.
+    /// An anomaly injected into one transaction of a history.
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Mistake {
         Half,
@@ -331,8 +329,8 @@ mod tests {
         Twice,
     }
 
-    /// What clients see of a store that does one transaction after the other, but for one.
-    fn live(seed: u64, mistake: Option<Mistake>) -> Vec<Transaction> {
+    /// Generates the history of a serial store, with `mistake` injected into one transaction.
+    fn generate(seed: u64, mistake: Option<Mistake>) -> Vec<Transaction> {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut lists: [Vec<u64>; KEYS] = Default::default();
         let mut before = lists.clone();
@@ -359,7 +357,7 @@ mod tests {
                     lists[*key].push(*element);
                 }
             }
-            // A few others at the same time, and some of which nobody knows what became of them.
+            // Overlap with a few other transactions, and leave some outcomes unknown.
             let (start, end) = (at - rng.u64(..20), at + rng.u64(1..20));
             let end = (wrong.is_some() || rng.u8(..20) > 0).then_some(end);
             history.push(Transaction { client: 0, reads, appends, start, end });
@@ -372,9 +370,9 @@ mod tests {
     #[test]
     fn one_mistake_among_a_hundred_transactions_is_found() {
         for seed in 0..scale(10, 200) {
-            assert_eq!(check(&live(seed, None)), Ok(()), "seed {seed}");
+            assert_eq!(check(&generate(seed, None)), Ok(()), "seed {seed}");
             for mistake in [Mistake::Half, Mistake::Lost, Mistake::Stale, Mistake::Twice] {
-                assert!(check(&live(seed, Some(mistake))).is_err(), "seed {seed}: {mistake:?}");
+                assert!(check(&generate(seed, Some(mistake))).is_err(), "seed {seed}: {mistake:?}");
             }
         }
     }

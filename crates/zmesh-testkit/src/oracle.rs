@@ -1,11 +1,8 @@
-//! What clients were told, and whether all of it can be true.
+//! The oracle: records the results that clients receive, and checks that they are consistent.
 //!
-//! What contradicts itself is found at once. Whether reads and writes have an order, and whether
-//! everything that was acknowledged is there, is asked at the end.
+//! Direct contradictions are detected immediately. Linearizability and the presence of all acknowledged writes are checked at the end.
 //!
-//! A cluster that is begun anew is another one, and has an account of its own: nothing that one of
-//! them has acknowledged may be told by another. What was under way at the change may have been done
-//! by either, and whatever was answered late is not held against the later one.
+//! A rebuilt cluster has a separate history, and must not return what only another cluster acknowledged. An operation in flight during the rebuild may have been applied by either cluster, and a late response is not held against the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,78 +14,77 @@ use zmesh::{NodeId, kv};
 
 use crate::appender::Appender;
 use crate::checker::{Action, Operation, Verdict, check};
-use crate::ending::Ending;
+use crate::final_state::FinalState;
 use crate::lists::{self, Transaction};
 use crate::trace::Trace;
 use crate::workload::{COUNTER, FENCED, LAST, READER, WATCHES, number, register_of};
 
-/// Clones share it.
+/// A handle to the oracle. Clones share state.
 #[derive(Clone)]
 pub struct Oracle {
     /// The trace of the run.
     pub trace: Trace,
-    /// By how much an operation may take longer than its client said: what a busy machine needs.
+    /// By how much an operation may exceed its timeout, to allow for a busy machine.
     slack: Duration,
     state: Arc<Mutex<State>>,
-    /// The cluster of which is told what this handle is told.
+    /// The cluster to which this handle attributes results.
     cluster: usize,
 }
 
 #[derive(Default)]
 struct State {
     failure: Option<String>,
-    /// The last is the present one.
-    clusters: Vec<Account>,
-    /// The last request or tick of one node that another has heard.
-    heard: BTreeMap<(&'static str, NodeId, NodeId), u64>,
+    /// The history of each cluster. The last is the current one.
+    clusters: Vec<ClusterHistory>,
+    /// The number of the last request or tick received, by subject, sender and receiver.
+    received: BTreeMap<(&'static str, NodeId, NodeId), u64>,
     counts: Counts,
-    /// Whether a leader has synced every write although it was told not to.
+    /// Whether a leader synced every write although it was configured not to.
     has_synced_leader: bool,
 }
 
-/// What was told of one cluster.
+/// The results observed from one cluster.
 #[derive(Default)]
-struct Account {
-    /// Before anything was asked of it.
+struct ClusterHistory {
+    /// A trace stamp before its first operation.
     began: u64,
-    /// What the counter had then.
+    /// The initial value of the counter.
     sum: i64,
     registers: Vec<Operation>,
     transactions: Vec<Transaction>,
-    /// What a key had at a revision, whoever says it: an answer, a read, a watch.
+    /// The value of a key at a revision, as reported by any write, read or watch.
     facts: BTreeMap<(Bytes, u64), Option<Bytes>>,
-    /// Every write that was acknowledged at the level of the quorum.
+    /// Every write acknowledged at the quorum level.
     written: BTreeSet<(Bytes, u64)>,
-    /// What each watch saw.
+    /// The events of each watch.
     seen: BTreeMap<usize, Vec<(Bytes, u64)>>,
-    /// The last token that each watch saw.
+    /// The last fencing token that each watch saw.
     tokens: BTreeMap<usize, u64>,
-    /// The sums that additions have answered, and additions of which nothing is known.
+    /// The results of increments, and the number of increments with an unknown outcome.
     sums: BTreeSet<i64>,
     sums_lost: u64,
-    /// What is at an offset, whoever says it, and who has which.
+    /// The record at each offset as reported by any client, and the offset of each record.
     records: BTreeMap<u64, Bytes>,
     offsets: BTreeMap<Bytes, u64>,
     appended: BTreeSet<u64>,
     refused: BTreeSet<Bytes>,
-    /// Where each reader is.
+    /// The next offset of each reader.
     positions: BTreeMap<usize, u64>,
     delivered: BTreeSet<u64>,
     settled: BTreeSet<u64>,
-    /// What the topic has to have that is deleted now and then, and what its reader has found.
+    /// The records that the recreated topic must contain, and those its reader has found.
     kept: BTreeSet<Bytes>,
     found: BTreeSet<Bytes>,
 }
 
-/// How much of what a run has seen.
+/// The event counters of a run.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Counts {
-    /// Operations that were answered, those of which the outcome is unknown, and those that
-    /// certainly had no effect.
+    /// Successful operations.
     pub answered: u64,
-    /// Answers of the store, and of the log to those who append: the two may have two leaders.
+    /// Successful store operations. Appends are counted separately, because the log may have a different leader.
     pub stored: u64,
-    /// Answered appends.
+    /// Successful appends.
     pub appended: u64,
     /// Operations with an unknown outcome.
     pub unknown: u64,
@@ -97,7 +93,7 @@ pub struct Counts {
     /// Answered echo requests.
     pub echoes: u64,
     /// Requests and ticks that were received.
-    pub heard: u64,
+    pub received: u64,
     /// Changes that watches delivered.
     pub events: u64,
     /// Records read from the topic.
@@ -106,26 +102,26 @@ pub struct Counts {
     pub deliveries: u64,
     /// Acquired locks.
     pub locks: u64,
-    /// Transactions over several lists.
+    /// Multi-list transactions.
     pub transactions: u64,
-    /// Records that were found in a topic that is deleted and made again.
+    /// Records read from the recreated topic.
     pub found: u64,
-    /// The most by which an operation took longer than its client said.
+    /// The largest amount by which an operation exceeded its timeout.
     pub overtime: Duration,
 }
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Told {
+pub enum Outcome {
     /// It took effect.
     Done,
     /// It had no effect.
-    Nothing,
+    NoEffect,
     /// It may have taken effect.
     Unknown,
 }
 
-impl Told {
+impl Outcome {
     /// Whether the operation is known to have taken effect.
     pub fn is_done(self) -> bool {
         self == Self::Done
@@ -135,45 +131,45 @@ impl Told {
 impl Oracle {
     /// Creates an oracle that lets operations exceed their timeout by `slack`.
     pub fn new(trace: Trace, slack: Duration) -> Self {
-        let state = State { clusters: vec![Account::default()], ..State::default() };
+        let state = State { clusters: vec![ClusterHistory::default()], ..State::default() };
         Self { trace, slack, state: Arc::new(Mutex::new(state)), cluster: 0 }
     }
 
-    /// All clusters before are gone; what begins from here on is done by another.
+    /// Starts the history of a new cluster, which replaces all earlier ones.
     pub fn begin_cluster(&self) {
-        let account = Account { began: self.trace.stamp(), ..Account::default() };
-        self.state.lock().clusters.push(account);
+        let history = ClusterHistory { began: self.trace.stamp(), ..ClusterHistory::default() };
+        self.state.lock().clusters.push(history);
     }
 
-    /// The present cluster had this when clients came to it.
-    pub fn begins_with(&self, entries: &[kv::Entry]) {
+    /// Records the initial contents of the current cluster.
+    pub fn set_initial_state(&self, entries: &[kv::Entry]) {
         let mut state = self.state.lock();
-        let account = state.clusters.last_mut().expect("there is one from the beginning");
-        account.begin_with(entries);
+        let history = state.clusters.last_mut().expect("there is always a cluster");
+        history.begin_with(entries);
     }
 
-    /// The present cluster has the log of the one before, with what is done with.
+    /// Records that the current cluster inherited the previous one's log, including its deliveries.
     pub fn keeps_deliveries(&self) {
         let mut state = self.state.lock();
-        if let [.., before, present] = &mut state.clusters[..] {
-            present.delivered.clone_from(&before.delivered);
+        if let [.., before, current] = &mut state.clusters[..] {
+            current.delivered.clone_from(&before.delivered);
         }
     }
 
-    /// For what begins at this moment.
-    pub fn at_present(&self) -> Self {
+    /// A handle for the current cluster, for operations that start now.
+    pub fn for_current_cluster(&self) -> Self {
         Self { cluster: self.state.lock().clusters.len() - 1, ..self.clone() }
     }
 
-    /// Whether the cluster of this handle is gone.
-    pub fn is_over(&self) -> bool {
-        self.state.lock().is_over(self.cluster)
+    /// Whether the cluster of this handle has been replaced.
+    pub fn is_replaced(&self) -> bool {
+        self.state.lock().is_replaced(self.cluster)
     }
 
-    /// Notes something about the cluster, unless it is gone: then nobody can tell who has said it.
-    fn note(&self, note: impl FnOnce(&mut Account) -> Result<(), String>) {
+    /// Updates the cluster's history, unless it has been replaced: then the result's origin is unknown.
+    fn note(&self, note: impl FnOnce(&mut ClusterHistory) -> Result<(), String>) {
         let mut state = self.state.lock();
-        if state.is_over(self.cluster) {
+        if state.is_replaced(self.cluster) {
             return;
         }
         let noted = note(&mut state.clusters[self.cluster]);
@@ -183,7 +179,7 @@ impl Oracle {
         }
     }
 
-    /// A leader syncs every write, although it was told not to.
+    /// Records that a leader syncs every write although it was configured not to.
     pub fn leader_syncs(&self, leader: &NodeId) {
         if !std::mem::replace(&mut self.state.lock().has_synced_leader, true) {
             self.trace.line(format_args!("{leader} leads, and syncs every write"));
@@ -195,13 +191,13 @@ impl Oracle {
         self.state.lock().has_synced_leader
     }
 
-    /// Something that must not be.
+    /// Records a violation.
     pub fn fail(&self, what: String) {
-        self.trace.line(format_args!("WRONG: {what}"));
+        self.trace.line(format_args!("VIOLATION: {what}"));
         self.state.lock().failure.get_or_insert(what);
     }
 
-    /// What was found first.
+    /// The first violation.
     pub fn failure(&self) -> Option<String> {
         self.state.lock().failure.clone()
     }
@@ -212,21 +208,21 @@ impl Oracle {
     }
 
     /// Counts an outcome.
-    pub fn told(&self, told: Told) {
+    pub fn outcome(&self, outcome: Outcome) {
         let counts = &mut self.state.lock().counts;
-        match told {
-            Told::Done => counts.answered += 1,
-            Told::Nothing => counts.refused += 1,
-            Told::Unknown => counts.unknown += 1,
+        match outcome {
+            Outcome::Done => counts.answered += 1,
+            Outcome::NoEffect => counts.refused += 1,
+            Outcome::Unknown => counts.unknown += 1,
         }
     }
 
-    /// Nobody waits for longer than he said, whatever the answer is.
+    /// Checks that an operation respected its timeout, whatever its result.
     pub fn took(&self, time: Duration, timeout: Duration) {
         let over = time.saturating_sub(timeout);
         self.count(|counts| counts.overtime = counts.overtime.max(over));
         if over > self.slack {
-            self.fail(format!("an operation took {time:?} instead of {timeout:?} at most"));
+            self.fail(format!("an operation took {time:?} with a timeout of {timeout:?}"));
         }
     }
 
@@ -235,10 +231,10 @@ impl Oracle {
         add(&mut self.state.lock().counts);
     }
 
-    /// An operation on a register, for the search of an order.
+    /// Records a register operation for the linearizability check.
     pub fn register(&self, operation: Operation) {
         let mut state = self.state.lock();
-        if !state.is_over(self.cluster) {
+        if !state.is_replaced(self.cluster) {
             return state.clusters[self.cluster].registers.push(operation);
         }
         if let Action::Write(_) = operation.action {
@@ -247,11 +243,11 @@ impl Oracle {
         }
     }
 
-    /// A transaction over several lists, for the search of an order.
+    /// Records a multi-list transaction for the serializability check.
     pub fn transaction(&self, transaction: Transaction) {
         let mut state = self.state.lock();
         state.counts.transactions += 1;
-        if !state.is_over(self.cluster) {
+        if !state.is_replaced(self.cluster) {
             return state.clusters[self.cluster].transactions.push(transaction);
         }
         let unknown = Transaction { reads: Vec::new(), end: None, ..transaction };
@@ -260,163 +256,165 @@ impl Oracle {
         }
     }
 
-    /// Somebody says that a key had this value at this revision.
+    /// Records that a key had this value at this revision.
     pub fn fact(&self, key: &Bytes, revision: u64, value: Option<&Bytes>) {
-        self.note(|account| account.fact(key, revision, value));
+        self.note(|history| history.fact(key, revision, value));
     }
 
-    /// A write was acknowledged.
+    /// Records an acknowledged write.
     pub fn written(&self, key: &Bytes, revision: u64, value: Option<&Bytes>) {
-        self.note(|account| {
-            account.written.insert((key.clone(), revision));
-            account.fact(key, revision, value)
+        self.note(|history| {
+            history.written.insert((key.clone(), revision));
+            history.fact(key, revision, value)
         });
     }
 
-    /// A watch has seen a change.
+    /// Records a watch event.
     pub fn event(&self, watch: usize, event: &kv::Event) {
         self.count(|counts| counts.events += 1);
-        self.note(|account| account.event(watch, event));
+        self.note(|history| history.event(watch, event));
     }
 
-    /// An addition of one was answered with the sum, or is lost.
+    /// Records the result of an increment, or `None` if its outcome is unknown.
     pub fn sum(&self, sum: Option<i64>) {
         let mut state = self.state.lock();
-        let sum = sum.filter(|_| !state.is_over(self.cluster));
+        let sum = sum.filter(|_| !state.is_replaced(self.cluster));
         let Some(sum) = sum else {
             return state.clusters[self.cluster..].iter_mut().for_each(|it| it.sums_lost += 1);
         };
         if !state.clusters[self.cluster].sums.insert(sum) {
             drop(state);
-            self.fail(format!("two additions were answered with {sum}"));
+            self.fail(format!("two increments both returned {sum}"));
         }
     }
 
-    /// A record was acknowledged.
+    /// Records an acknowledged append.
     pub fn appended(&self, offset: u64, value: &Bytes) {
-        self.note(|account| {
-            account.appended.insert(offset);
-            account.record(offset, value)
+        self.note(|history| {
+            history.appended.insert(offset);
+            history.record(offset, value)
         });
     }
 
-    /// It is certain that a record was not appended.
+    /// Records an append that certainly had no effect.
     pub fn not_appended(&self, value: &Bytes) {
-        self.note(|account| {
-            account.refused.insert(value.clone());
-            match account.offsets.get(value) {
-                Some(offset) => Err(format!("{value:?} was refused and is at {offset}")),
+        self.note(|history| {
+            history.refused.insert(value.clone());
+            match history.offsets.get(value) {
+                Some(offset) => Err(format!("{value:?} was refused but is at offset {offset}")),
                 None => Ok(()),
             }
         });
     }
 
-    /// A reader has read the record at this offset.
+    /// Records that a reader read the record at this offset.
     pub fn read(&self, reader: usize, offset: u64, value: &Bytes) {
         self.count(|counts| counts.records += 1);
-        self.note(|account| {
-            account.record(offset, value)?;
-            match account.positions.insert(reader, offset + 1).unwrap_or(0) {
+        self.note(|history| {
+            history.record(offset, value)?;
+            match history.positions.insert(reader, offset + 1).unwrap_or(0) {
                 expected if expected == offset => Ok(()),
-                expected => Err(format!("reader {reader} reads {offset} instead of {expected}")),
+                expected => {
+                    Err(format!("reader {reader} read offset {offset} instead of {expected}"))
+                }
             }
         });
     }
 
-    /// A member of the group got a record.
+    /// Records a delivery to a consumer.
     pub fn delivered(&self, offset: u64, value: &Bytes) {
         self.count(|counts| counts.deliveries += 1);
-        self.note(|account| {
-            account.record(offset, value)?;
-            account.delivered.insert(offset);
-            match account.settled.contains(&offset) {
-                true => Err(format!("record {offset} is delivered although it was acknowledged")),
+        self.note(|history| {
+            history.record(offset, value)?;
+            history.delivered.insert(offset);
+            match history.settled.contains(&offset) {
+                true => Err(format!("record {offset} was redelivered after its acknowledgement")),
                 false => Ok(()),
             }
         });
     }
 
-    /// The group has acknowledged that a record is done with.
+    /// Records that the consumer group confirmed the acknowledgement of a record.
     pub fn settled(&self, offset: u64) {
-        self.note(|account| {
-            account.settled.insert(offset);
+        self.note(|history| {
+            history.settled.insert(offset);
             Ok(())
         });
     }
 
-    /// A record was acknowledged that has to be found, unless its topic is deleted.
+    /// Records an acknowledged append to the recreated topic, which must be read unless the topic is deleted.
     pub fn kept(&self, value: Bytes) {
-        self.note(|account| {
-            account.kept.insert(value);
+        self.note(|history| {
+            history.kept.insert(value);
             Ok(())
         });
     }
 
-    /// The topic is about to be deleted.
+    /// Records that the recreated topic is about to be deleted.
     pub fn forget_kept(&self) {
-        self.note(|account| {
-            account.kept.clear();
+        self.note(|history| {
+            history.kept.clear();
             Ok(())
         });
     }
 
-    /// The reader of that topic has found a record.
+    /// Records that the reader of the recreated topic found a record.
     pub fn found(&self, value: Bytes) {
         self.count(|counts| counts.found += 1);
-        self.note(|account| {
-            account.found.insert(value);
+        self.note(|history| {
+            history.found.insert(value);
             Ok(())
         });
     }
 
-    /// One node has heard what another has said, which counts what it says.
-    pub fn heard(&self, what: &'static str, from: &NodeId, by: &NodeId, number: u64) {
+    /// Records a received request or tick. The numbers from each sender must increase.
+    pub fn received(&self, what: &'static str, from: &NodeId, by: &NodeId, number: u64) {
         let mut state = self.state.lock();
-        state.counts.heard += 1;
-        let before = state.heard.insert((what, from.clone(), by.clone()), number).unwrap_or(0);
+        state.counts.received += 1;
+        let before = state.received.insert((what, from.clone(), by.clone()), number).unwrap_or(0);
         drop(state);
         if before >= number {
-            self.fail(format!("{by} hears {what} {number} of {from} after {before}"));
+            self.fail(format!("{by} received {what} {number} from {from} after {before}"));
         }
     }
 
-    /// What was done to the registers, an operation a line, for other checkers.
+    /// The register history as JSON lines, for external checkers.
     pub fn history(&self) -> String {
         let state = self.state.lock();
         let line = |it: &Operation| serde_json::to_string(it).expect("json") + "\n";
         state.clusters.iter().flat_map(|cluster| &cluster.registers).map(line).collect()
     }
 
-    /// Who has not come to the end yet; none if everybody has seen everything.
-    pub fn is_behind(&self, ended: Ending) -> Option<String> {
-        self.state.lock().present().is_behind(ended)
+    /// Describes a watch or reader that has not reached the final state, if there is one.
+    pub fn is_behind(&self, ended: FinalState) -> Option<String> {
+        self.state.lock().current().is_behind(ended)
     }
 
-    /// What can only be asked when nothing is under way any more.
-    pub fn judge(&self, ended: Ending) -> Result<(), String> {
+    /// Runs the checks that require all operations to have completed.
+    pub fn check_final(&self, ended: FinalState) -> Result<(), String> {
         let state = self.state.lock();
-        for account in &state.clusters {
-            account.judge_registers()?;
-            lists::check(&account.transactions)?;
+        for history in &state.clusters {
+            history.check_registers()?;
+            lists::check(&history.transactions)?;
         }
-        state.present().judge_sums(ended.sum)?;
-        state.present().judge_watches(ended.last)?;
-        state.present().judge_log(ended.end)
+        state.current().check_sums(ended.sum)?;
+        state.current().check_watches(ended.last)?;
+        state.current().check_log(ended.end)
     }
 }
 
 impl State {
-    fn is_over(&self, cluster: usize) -> bool {
+    fn is_replaced(&self, cluster: usize) -> bool {
         cluster + 1 < self.clusters.len()
     }
 
-    fn present(&self) -> &Account {
-        self.clusters.last().expect("there is one from the beginning")
+    fn current(&self) -> &ClusterHistory {
+        self.clusters.last().expect("there is always a cluster")
     }
 }
 
-impl Account {
-    /// The first thing that was done to it was to write these.
+impl ClusterHistory {
+    /// Records `entries` as the first writes of the history.
     fn begin_with(&mut self, entries: &[kv::Entry]) {
         let (client, start, end) = (usize::MAX, self.began, Some(self.began));
         for entry in entries {
@@ -440,7 +438,7 @@ impl Account {
         match known.as_ref() == value {
             true => Ok(()),
             false => {
-                Err(format!("{key:?} at {revision} is {known:?} to one and {value:?} to another"))
+                Err(format!("{key:?} at {revision} was reported as both {known:?} and {value:?}"))
             }
         }
     }
@@ -452,7 +450,7 @@ impl Account {
         let before = seen.last().map_or(0, |(_, revision)| *revision);
         seen.push((event.key.clone(), event.revision));
         if event.revision < before {
-            return Err(format!("watch {watch} sees {} after {before}", event.revision));
+            return Err(format!("watch {watch} saw revision {} after {before}", event.revision));
         }
         match value.filter(|_| event.key == FENCED.as_bytes()) {
             Some(value) => self.token(watch, value),
@@ -460,16 +458,16 @@ impl Account {
         }
     }
 
-    /// What is written under a lock has the token of whoever had it: no earlier one comes later.
+    /// Checks that the fencing tokens written under the lock never decrease.
     fn token(&mut self, watch: usize, value: &Bytes) -> Result<(), String> {
         let token: u64 = std::str::from_utf8(value).expect("text").parse().expect("a number");
         match self.tokens.insert(watch, token).unwrap_or(0) {
             before if before <= token => Ok(()),
-            before => Err(format!("who had lock {token} has written after who had {before}")),
+            before => Err(format!("fencing token {token} was written after {before}")),
         }
     }
 
-    /// Somebody says that this record is at this offset.
+    /// Records that this record is at this offset.
     fn record(&mut self, offset: u64, value: &Bytes) -> Result<(), String> {
         let at = self.records.entry(offset).or_insert_with(|| value.clone()).clone();
         let of = *self.offsets.entry(value.clone()).or_insert(offset);
@@ -478,11 +476,11 @@ impl Account {
             return Ok(());
         }
         Err(format!(
-            "{value:?} is at {offset}, where {at:?} was, and was at {of} before (refused: {wrong})"
+            "{value:?} is at {offset}, which held {at:?}; first seen at {of} (refused: {wrong})"
         ))
     }
 
-    fn is_behind(&self, ended: Ending) -> Option<String> {
+    fn is_behind(&self, ended: FinalState) -> Option<String> {
         let last = (Bytes::from_static(LAST.as_bytes()), ended.last);
         let saw_last = |watch: &usize| {
             self.seen.get(watch).is_some_and(|seen| seen.iter().rev().any(|it| *it == last))
@@ -495,10 +493,10 @@ impl Account {
             return Some(format!("the reader is at {at} of {}", ended.end));
         }
         let left_out = self.kept.difference(&self.found).next();
-        left_out.map(|value| format!("the reader by cursor has not found {value:?}"))
+        left_out.map(|value| format!("the cursor reader has not found {value:?}"))
     }
 
-    fn judge_registers(&self) -> Result<(), String> {
+    fn check_registers(&self) -> Result<(), String> {
         let keys: BTreeSet<usize> = self.registers.iter().map(|it| it.key).collect();
         for key in keys {
             let of_key = self.registers.iter().filter(|it| it.key == key).copied();
@@ -513,27 +511,26 @@ impl Account {
         Ok(())
     }
 
-    fn judge_sums(&self, sum: i64) -> Result<(), String> {
+    fn check_sums(&self, sum: i64) -> Result<(), String> {
         let done = i64::try_from(self.sums.len()).expect("few");
         let lost = i64::try_from(self.sums_lost).expect("few");
         let (highest, added) = (self.sums.last().copied().unwrap_or(0), sum - self.sum);
         if added < done || added > done + lost || highest > sum {
-            return Err(format!("{done} additions and {lost} lost ones came to {added}"));
+            return Err(format!("{done} acknowledged and {lost} unknown increments added {added}"));
         }
         Ok(())
     }
 
-    /// Up to the last write all watches have seen the same, without a repetition, and every
-    /// acknowledged write in it.
-    fn judge_watches(&self, last: u64) -> Result<(), String> {
+    /// Checks that all watches saw the same events up to the last write, without duplicates, and including every acknowledged write.
+    fn check_watches(&self, last: u64) -> Result<(), String> {
         let until = |seen: &'_ Vec<(Bytes, u64)>| -> Vec<(Bytes, u64)> {
             seen.iter().filter(|(_, revision)| *revision <= last).cloned().collect()
         };
         let mut all = self.seen.values().map(until);
-        let first = all.next().ok_or("no watch has seen anything")?;
+        let first = all.next().ok_or("no watch received an event")?;
         let unique: BTreeSet<&(Bytes, u64)> = first.iter().collect();
         if unique.len() != first.len() {
-            return Err("a watch has seen something twice".to_owned());
+            return Err("a watch received a duplicate event".to_owned());
         }
         for other in all {
             if other != first {
@@ -547,24 +544,24 @@ impl Account {
         }
     }
 
-    fn judge_log(&self, end: u64) -> Result<(), String> {
+    fn check_log(&self, end: u64) -> Result<(), String> {
         if let Some(offset) = self.appended.iter().find(|offset| **offset >= end) {
-            return Err(format!("record {offset} was acknowledged, and the topic ends at {end}"));
+            return Err(format!("record {offset} was acknowledged, but the topic ends at {end}"));
         }
         if let Some(offset) = (0..end).find(|offset| !self.records.contains_key(offset)) {
-            return Err(format!("nobody has read record {offset} of {end}"));
+            return Err(format!("record {offset} of {end} was never read"));
         }
         if let Some((reader, at)) = self.positions.iter().find(|(_, at)| **at != end) {
             return Err(format!("reader {reader} is at {at} of {end}"));
         }
         match (0..end).find(|offset| !self.delivered.contains(offset)) {
-            Some(offset) => Err(format!("record {offset} was delivered to nobody")),
+            Some(offset) => Err(format!("record {offset} was never delivered")),
             None => Ok(()),
         }
     }
 }
 
-/// A read or a write of a register, from its beginning to its end.
+/// A register operation in flight.
 pub struct Span {
     /// The index of the client.
     pub client: usize,
@@ -582,12 +579,12 @@ impl Span {
         oracle.register(Operation { client, key, action: Action::Read(value), start, end });
     }
 
-    /// A write that was not done has left nothing to explain.
-    pub fn write(self, oracle: &Oracle, value: Option<u64>, told: Told) {
-        let end = match told {
-            Told::Done => Some(oracle.trace.stamp()),
-            Told::Nothing => return,
-            Told::Unknown => None,
+    /// Completes a write. A write without effect is left out of the history.
+    pub fn write(self, oracle: &Oracle, value: Option<u64>, outcome: Outcome) {
+        let end = match outcome {
+            Outcome::Done => Some(oracle.trace.stamp()),
+            Outcome::NoEffect => return,
+            Outcome::Unknown => None,
         };
         let Self { client, key, start } = self;
         oracle.register(Operation { client, key, action: Action::Write(value), start, end });

@@ -1,4 +1,4 @@
-//! What kind of world a seed draws.
+//! The parameters of a simulation, generated from its seed.
 
 use std::time::Duration;
 
@@ -7,40 +7,40 @@ use zmesh::replica::{self, SyncMode};
 use zmesh::transport::memory::Faults;
 use zmesh::wal;
 
-/// What may go wrong. Each seed has only some of them, so that each is also seen without the others.
+/// A kind of fault. Each seed enables a random subset, so that faults are also tested in isolation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Kind {
     /// A process is killed.
     Kill,
-    /// A process is stopped in order: it hands on what it leads.
+    /// A process stops gracefully and transfers its leaderships.
     Stop,
-    /// A computer loses power, and what was not synced.
+    /// A computer loses power, and with it the unsynced writes.
     PowerCut,
-    /// All computers lose power at once.
+    /// All computers lose power simultaneously.
     Blackout,
-    /// A process stands still and goes on.
+    /// A process is suspended and resumed.
     Pause,
-    /// Some cannot hear some others.
+    /// The network is partitioned.
     Partition,
-    /// Everything takes longer and some of it is lost.
-    Weather,
-    /// Syncs take long.
+    /// The network delays all messages and drops some.
+    DegradedNetwork,
+    /// Syncs are slow.
     SlowDisk,
-    /// A disk fails once.
+    /// One disk operation fails.
     DiskError,
-    /// A disk is full for a time.
+    /// A disk is temporarily full.
     DiskFull,
-    /// Members are added, removed, and made leaders.
+    /// Members are added or removed, or leadership is transferred.
     Members,
-    /// A clock on the wall is set forward or back by up to a day.
+    /// A wall clock jumps forward or back by up to a day.
     ClockJump,
-    /// A bit of one computer's files turns over while it is down.
+    /// A bit flips in one computer's files while it is down.
     FlippedBit,
-    /// One computer comes back with an empty disk.
+    /// One computer restarts with an empty disk.
     Wiped,
-    /// The files of one computer are copied, or replaced by a copy that was made before.
+    /// The files of one computer are copied, or replaced by an earlier copy.
     OldCopy,
-    /// The same at the worst time: of three members, the one that has the newer writes as well is cut off.
+    /// `OldCopy` at the worst moment: the only other member of three that has the newer writes is isolated.
     OldCopyAmongLaggards,
 }
 
@@ -51,7 +51,7 @@ const ALL: [Kind; 12] = [
     Kind::Blackout,
     Kind::Pause,
     Kind::Partition,
-    Kind::Weather,
+    Kind::DegradedNetwork,
     Kind::SlowDisk,
     Kind::DiskError,
     Kind::DiskFull,
@@ -59,44 +59,43 @@ const ALL: [Kind; 12] = [
     Kind::ClockJump,
 ];
 
-/// How a cluster comes to its end, and another one takes its place.
+/// How a lost cluster is replaced.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Rebuild {
-    /// All directories are emptied.
-    Anew,
-    /// One of the directories becomes that of another cluster, by force, and the members that were
-    /// thought to be gone come back later.
+    /// All data directories are wiped.
+    Empty,
+    /// A new cluster is force-recovered from one data directory, and the members presumed lost return later.
     Recovered,
-    /// All directories are emptied, and the new cluster gets a dump of the former one.
+    /// All data directories are wiped, and a dump of the old cluster is restored.
     Restored,
 }
 
-/// A mistake, to see that it is caught.
+/// A planted mistake, which the simulation must detect.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Mutant {
-    /// Disks say that they have synced, and have not.
+    /// Disks acknowledge syncs without performing them.
     LyingDisk,
-    /// A client that does not know what became of a command gives it another number.
-    RetryAnew,
-    /// A client reads from any replica what it has.
+    /// A client retries a command with an unknown outcome under a new sequence number.
+    RetryWithNewId,
+    /// A client reads the local state of an arbitrary replica.
     StaleReads,
-    /// A watch forgets now and then where it was, and goes on with what comes next.
+    /// A watch occasionally loses its position and resumes at the current revision.
     WatchFromNow,
-    /// Of a transaction that appends to two lists only half is done.
+    /// Only half of a transaction that appends to two lists is applied.
     HalfTransactions,
-    /// A client answers reads of lists with what it has seen before.
-    RememberedLists,
-    /// A client that does not know what became of a transaction does it again.
-    TransactionsAnew,
-    /// A reader takes his place in a topic for one in the next topic of its name.
+    /// A client serves list reads from its cache.
+    CachedLists,
+    /// A client repeats a transaction with an unknown outcome.
+    RepeatedTransactions,
+    /// A reader reuses its offset after the topic was recreated.
     OffsetOfAnyTopic,
-    /// A watch goes on in the next cluster after the revision that it has seen in the last.
+    /// A watch resumes in a rebuilt cluster from a revision of the old cluster.
     RevisionOfAnyCluster,
-    /// Members say that they understand the second feature level, and do not.
+    /// Members announce feature level 2 without supporting it.
     LevelTooHigh,
-    /// A member whose files come from an older copy starts as if nothing had happened, and votes.
+    /// A member restored from an older copy starts normally and votes.
     CopyVotes,
-    /// A write for which a disk has no room is taken for done.
+    /// A write that fails on a full disk is treated as successful.
     FullDiskIgnored,
 }
 
@@ -104,12 +103,12 @@ impl Mutant {
     /// Every mistake.
     pub const ALL: [Self; 12] = [
         Self::LyingDisk,
-        Self::RetryAnew,
+        Self::RetryWithNewId,
         Self::StaleReads,
         Self::WatchFromNow,
         Self::HalfTransactions,
-        Self::RememberedLists,
-        Self::TransactionsAnew,
+        Self::CachedLists,
+        Self::RepeatedTransactions,
         Self::OffsetOfAnyTopic,
         Self::RevisionOfAnyCluster,
         Self::LevelTooHigh,
@@ -117,8 +116,8 @@ impl Mutant {
         Self::FullDiskIgnored,
     ];
 
-    /// A plan in which this mistake matters, where chance seldom draws one.
-    pub fn aim(self, plan: Plan) -> Plan {
+    /// Adjusts `plan` to expose this mistake, if random plans rarely do.
+    pub fn adjust_plan(self, plan: Plan) -> Plan {
         if self != Self::CopyVotes {
             return plan;
         }
@@ -128,7 +127,7 @@ impl Mutant {
             victim: 0,
             older: 0,
             rebuild: None,
-            calm: ms(4_000),
+            fault_interval_max: ms(4_000),
             kinds,
             sync,
             ..plan
@@ -136,27 +135,26 @@ impl Mutant {
     }
 }
 
-/// What a seed draws before anything begins.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How many computers the cluster begins with, and one more that may join.
+    /// The initial number of members. One more computer may join.
     pub computers: usize,
     /// The kinds of faults to inject.
     pub kinds: Vec<Kind>,
-    /// The one computer whose files may be spoilt, and that may lose what was not synced.
+    /// The only computer whose files may be damaged, and that may lose unsynced writes.
     pub victim: usize,
-    /// How many of them begin with a build that understands only the first feature level. They are
-    /// upgraded with a later start.
+    /// How many members start with a build that supports only feature level 1. A later restart upgrades them.
     pub older: usize,
     /// When writes are synced.
     pub sync: SyncMode,
     /// The planted mistake, if any.
     pub mutant: Option<Mutant>,
-    /// The longest pause between two faults.
-    pub calm: Duration,
-    /// How long things go wrong.
-    pub faults_for: Duration,
-    /// Whether the cluster is lost, and when.
+    /// The maximum interval between two faults.
+    pub fault_interval_max: Duration,
+    /// The duration of the fault phase.
+    pub fault_duration: Duration,
+    /// Whether and when the cluster is lost, and how it is rebuilt.
     pub rebuild: Option<(Rebuild, Duration)>,
     /// The options of every replica.
     pub options: replica::Options,
@@ -164,44 +162,43 @@ pub struct Plan {
     pub wal: wal::Options,
     /// The heartbeat settings of every node.
     pub heartbeat: Heartbeat,
-    /// What the network is like when nothing goes wrong.
-    pub fair: Faults,
+    /// The network conditions without faults.
+    pub normal_network: Faults,
     /// The probability that a consensus message is duplicated.
-    pub doubled: f64,
+    pub duplicate_rate: f64,
     /// The probability that a consensus message is reordered.
-    pub overtaken: f64,
-    /// By how much clocks may go fast or slow, each for itself. What real ones do is a tenth of it.
-    /// With much more, messages seem to be late when they are not, and are refused.
+    pub reorder_rate: f64,
+    /// The maximum relative drift of each clock, ten times that of real clocks. With much more drift, messages would be wrongly rejected as expired.
     pub drift: f64,
 }
 
 impl Plan {
-    /// Draws a random plan.
+    /// Generates a random plan.
     pub fn draw(rng: &mut fastrand::Rng) -> Self {
         let mut kinds: Vec<Kind> = ALL.into_iter().filter(|_| rng.bool()).collect();
         let sync =
             [SyncMode::Always, SyncMode::Always, SyncMode::Interval(ms(40)), SyncMode::Never];
         let sync = sync[rng.usize(..4)];
         if sync != SyncMode::Always {
-            // Nothing that is only in memory is promised to survive this.
+            // Unsynced writes are not guaranteed to survive a blackout.
             kinds.retain(|kind| *kind != Kind::Blackout);
         }
-        // What needs an operator afterwards leaves the members to him.
+        // Faults that need an operator exclude random membership changes.
         if !kinds.contains(&Kind::Members) {
-            let spoil = [Kind::FlippedBit, Kind::Wiped, Kind::OldCopy].get(rng.usize(..5));
-            kinds.extend(spoil);
+            let damage = [Kind::FlippedBit, Kind::Wiped, Kind::OldCopy].get(rng.usize(..5));
+            kinds.extend(damage);
         }
         let read_leases = rng.bool();
-        // With zero, somebody else always waits for the disk, and much can come in between.
+        // With zero, disk writes always run in the background, which allows more interleavings.
         let write_aside_from = [ms(0), ms(1)][rng.usize(..2)];
         let computers = [3, 3, 3, 3, 3, 5, 5, 7][rng.usize(..8)];
-        let faults_for = ms(rng.u64(3_000..7_000));
-        let rebuild = [Rebuild::Anew, Rebuild::Recovered, Rebuild::Restored].get(rng.usize(..12));
-        // To replace many members by hand takes longer than anybody has patience for.
+        let fault_duration = ms(rng.u64(3_000..7_000));
+        let rebuild = [Rebuild::Empty, Rebuild::Recovered, Rebuild::Restored].get(rng.usize(..12));
+        // Replacing many members one at a time would exceed the recovery timeout.
         let rebuild = rebuild.filter(|kind| computers == 3 || **kind != Rebuild::Recovered);
-        let rebuild = rebuild.map(|kind| (*kind, faults_for / 10 * rng.u32(3..9)));
+        let rebuild = rebuild.map(|kind| (*kind, fault_duration / 10 * rng.u32(3..9)));
         let older = [0, 0, 0, rng.usize(1..=computers)][rng.usize(..4)];
-        // What makes a cluster anew needs the second level.
+        // Rebuilding a cluster requires feature level 2.
         let rebuild = rebuild.filter(|_| older == 0);
         Self {
             computers,
@@ -210,8 +207,8 @@ impl Plan {
             victim: rng.usize(..computers),
             sync,
             mutant: None,
-            calm: ms(rng.u64(100..1_500)),
-            faults_for,
+            fault_interval_max: ms(rng.u64(100..1_500)),
+            fault_duration,
             rebuild,
             options: replica::Options { read_leases, write_aside_from, ..options(rng) },
             wal: wal::Options {
@@ -220,15 +217,15 @@ impl Plan {
                 window_bytes_max: 8 << 10,
             },
             heartbeat: heartbeat(rng),
-            fair: Faults { delay_min: ms(0), delay_max: ms(rng.u64(1..15)), loss: 0.0 },
-            doubled: [0.0, 0.02][rng.usize(..2)],
-            overtaken: [0.0, 0.02][rng.usize(..2)],
+            normal_network: Faults { delay_min: ms(0), delay_max: ms(rng.u64(1..15)), loss: 0.0 },
+            duplicate_rate: [0.0, 0.02][rng.usize(..2)],
+            reorder_rate: [0.0, 0.02][rng.usize(..2)],
             drift: [0.0, 0.002][rng.usize(..2)],
         }
     }
 }
 
-/// Times that are short, so that much happens, and limits that are low, so that they are reached.
+/// Short timeouts, so that runs are eventful, and low limits, so that they are reached.
 fn options(rng: &mut fastrand::Rng) -> replica::Options {
     let election_timeout_min = ms(rng.u64(10..20) * 10);
     replica::Options {

@@ -1,4 +1,4 @@
-//! Three processes of the built binary, each with its data in a temporary directory.
+//! A cluster of processes of the built binary, with data in a temporary directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -17,12 +17,11 @@ use zmesh::link::greeting::Heartbeat;
 use zmesh::route::Filter;
 use zmesh::{Address, Node};
 
-/// What never takes so long unless it is broken.
+/// A timeout that expires only if something is broken.
 pub const DEADLINE: Duration = Duration::from_secs(30);
-/// Below the range from which systems hand out ports by themselves, so that a node finds its port
-/// free when it comes back.
+/// Below the ephemeral port range, so that a node's port is still free when it restarts.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
-/// What presence is decided by, here and in the processes.
+/// The heartbeat settings of the clients and the processes.
 pub const HEARTBEAT: Heartbeat = Heartbeat {
     ping_interval: Duration::from_millis(200),
     health_check_interval: Duration::from_millis(200),
@@ -30,26 +29,25 @@ pub const HEARTBEAT: Heartbeat = Heartbeat {
     handshake_timeout: Duration::from_millis(2_000),
 };
 
-/// The processes; they are killed when this is dropped, and end by themselves if the test dies.
+/// The member processes. They are killed on drop, and exit by themselves if the test process dies.
 pub struct Processes {
     dir: TempDir,
     nodes: Vec<Process>,
-    /// Flags that all get beside the usual ones.
+    /// Extra flags for all members.
     flags: Vec<String>,
-    /// What clients show to nodes with keys; none if there are no keys.
+    /// The key pair of clients, if the members use keys.
     client_key: Option<KeyPair>,
-    /// By which address one dials another, if not by its own. Nobody tells of his own then.
-    lines: BTreeMap<(usize, usize), Address>,
-    /// What each has in its environment.
+    /// The proxy address through which one member dials another. If any is set, members do not advertise their real addresses.
+    proxies: BTreeMap<(usize, usize), Address>,
+    /// Extra environment variables of each member.
     environment: BTreeMap<usize, Vec<(&'static str, OsString)>>,
-    /// Those that join a cluster which has begun.
+    /// The members that join an existing cluster.
     joining: BTreeSet<usize>,
-    /// Which build each is, if not this one.
+    /// The binary of each member that does not run this build.
     builds: BTreeMap<usize, PathBuf>,
-    /// What each is run by, and in which namespace; none for here.
+    /// The network namespace of each member. Empty if they run in the test's namespace.
     namespaces: Vec<String>,
-    /// The most files that each may have open, and then it has a GiB of addresses, too; none for
-    /// what the system allows.
+    /// The open file limit of each member. Setting it also limits the address space to 1 GiB. `None` keeps the system's limits.
     pub files_max: Option<u32>,
 }
 
@@ -59,10 +57,10 @@ struct Process {
     child: Option<Child>,
 }
 
-/// Of the log of a member, what a test that fails shows.
+/// The number of log lines per member that a failing test prints.
 const LOG_LINES: usize = 40;
 
-/// What a test that fails has seen from outside may be clear from what the members said.
+/// Prints the members' log output if the test is failing.
 impl Drop for Processes {
     fn drop(&mut self) {
         if !std::thread::panicking() {
@@ -71,19 +69,19 @@ impl Drop for Processes {
         for number in 0..self.nodes.len() {
             let log = std::fs::read_to_string(self.log(number)).unwrap_or_default();
             let lines: Vec<_> = log.lines().rev().take(LOG_LINES).collect();
-            eprintln!("the end of what {} said:", self.id(number));
+            eprintln!("last log lines of {}:", self.id(number));
             lines.iter().rev().for_each(|line| eprintln!("  {line}"));
         }
     }
 }
 
 impl Processes {
-    /// Starts `count` members, each of which knows the addresses of all.
+    /// Starts `count` members, each configured with the addresses of all others.
     pub async fn start(count: usize) -> Self {
         Self::start_with(count, &[]).await
     }
 
-    /// Starts `count` members with further flags.
+    /// Starts `count` members with extra flags.
     pub async fn start_with(count: usize, flags: &[&str]) -> Self {
         let mut processes = Self::describe(count, flags);
         for number in 0..count {
@@ -92,8 +90,7 @@ impl Processes {
         processes
     }
 
-    /// Starts `count` members with keys, whose links are encrypted. They know each other's keys
-    /// from their addresses, and that of [`client`](Self::client) from their allow-lists.
+    /// Starts `count` members with keys and encrypted links. They learn each other's keys from their addresses, and the key of [`client`](Self::client) from their allow-lists.
     pub async fn start_with_keys(count: usize) -> Self {
         let mut processes = Self::describe(count, &[]);
         let client = KeyPair::generate().unwrap();
@@ -111,18 +108,18 @@ impl Processes {
         processes
     }
 
-    /// Says what a key may do, in the allow-list of one member.
+    /// Grants a role to a key in one member's allow-list.
     pub fn allow(&self, number: usize, name: &str, role: Role, key: PublicKey) {
         let allowed = Allowed { node: name.parse().unwrap(), role, until: None };
         put_in_allow_list(&self.data_dir(number).join("node.allow"), &[(key, allowed)]).unwrap();
     }
 
-    /// The file with the keys of a member.
+    /// The key file of a member.
     pub fn key_file(&self, number: usize) -> PathBuf {
         self.data_dir(number).join("node.key")
     }
 
-    /// Gives a member other keys, from its next start on.
+    /// Replaces a member's keys, effective at its next start.
     pub fn replace_keys(&mut self, number: usize, pair: &KeyPair) {
         std::fs::remove_file(self.key_file(number)).unwrap();
         write_key_pair(&self.key_file(number), pair).unwrap();
@@ -130,12 +127,12 @@ impl Processes {
         node.address = node.address.clone().with_key(Some(pair.public()));
     }
 
-    /// Lets one dial another by this address.
-    pub fn lead(&mut self, from: usize, to: usize, by: Address) {
-        self.lines.insert((from, to), by);
+    /// Makes member `from` dial member `to` through the address `by`.
+    pub fn route_through(&mut self, from: usize, to: usize, by: Address) {
+        self.proxies.insert((from, to), by);
     }
 
-    /// Adds to the environment of a member, from its next start on.
+    /// Adds environment variables to a member, effective at its next start.
     pub fn set_environment(
         &mut self,
         number: usize,
@@ -144,9 +141,8 @@ impl Processes {
         self.environment.entry(number).or_default().extend(variables);
     }
 
-    /// Puts each member into a network namespace of its own, where it has this address. The links
-    /// are not encrypted, although they lead to what could be another machine.
-    pub fn move_to(&mut self, places: impl IntoIterator<Item = (String, String)>) {
+    /// Assigns each member a network namespace and a host address. The links stay unencrypted, although the addresses are not loopback.
+    pub fn move_to_namespaces(&mut self, places: impl IntoIterator<Item = (String, String)>) {
         for (node, (namespace, host)) in self.nodes.iter_mut().zip(places) {
             node.address = Address::tcp(&host, 7_700);
             self.namespaces.push(namespace);
@@ -154,7 +150,7 @@ impl Processes {
         self.flags.push("--insecure".to_owned());
     }
 
-    /// Lets a member be another build from its next start on; none for this one.
+    /// Sets a member's binary, effective at its next start. `None` selects this build.
     pub fn set_build(&mut self, number: usize, zmesh: Option<PathBuf>) {
         match zmesh {
             Some(zmesh) => self.builds.insert(number, zmesh),
@@ -162,12 +158,12 @@ impl Processes {
         };
     }
 
-    /// Lets a member begin with an empty directory in a cluster that has begun.
+    /// Makes a member join the existing cluster with an empty data directory.
     pub fn set_join(&mut self, number: usize) {
         self.joining.insert(number);
     }
 
-    /// Names and addresses of members that do not run yet.
+    /// Assigns names and addresses to members without starting them.
     pub fn describe(count: usize, flags: &[&str]) -> Self {
         let mut rng = fastrand::Rng::with_seed(uuid::Uuid::new_v4().as_u64_pair().0);
         // Held until all are chosen, so that no port is chosen twice.
@@ -191,7 +187,7 @@ impl Processes {
             nodes,
             flags,
             client_key: None,
-            lines: BTreeMap::new(),
+            proxies: BTreeMap::new(),
             environment: BTreeMap::new(),
             joining: BTreeSet::new(),
             builds: BTreeMap::new(),
@@ -220,15 +216,14 @@ impl Processes {
         self.dir.path().join(self.id(number))
     }
 
-    /// Starts a process that does not run, and waits until it says that it is ready.
+    /// Starts a stopped member and waits until it reports readiness.
     pub async fn spawn(&mut self, number: usize) {
         if let Err((code, log)) = self.try_spawn(number).await {
-            panic!("{} has ended with {code:?}: {log}", self.id(number));
+            panic!("{} exited with {code:?}: {log}", self.id(number));
         }
     }
 
-    /// Starts a process that may end instead of being ready; then with which exit code, and what it
-    /// logged.
+    /// Starts a member that may exit before it is ready. The error has its exit code and log output.
     pub async fn try_spawn(&mut self, number: usize) -> Result<(), (Option<i32>, String)> {
         let mut child = self.command(number).spawn().unwrap();
         let stdout = child.stdout.take().unwrap();
@@ -236,25 +231,25 @@ impl Processes {
         let mut reader = BufReader::new(stdout);
         let ready = tokio::time::timeout(DEADLINE, reader.read_line(&mut line)).await;
         let log = || std::fs::read_to_string(self.log(number)).unwrap_or_default();
-        assert!(matches!(ready, Ok(Ok(_))), "{} is silent: {}", self.id(number), log());
+        assert!(matches!(ready, Ok(Ok(_))), "{} did not become ready: {}", self.id(number), log());
         if line.is_empty() {
             return Err((child.wait().await.unwrap().code(), log()));
         }
-        assert!(line.starts_with("ready "), "{} says {line:?}: {}", self.id(number), log());
+        assert!(line.starts_with("ready "), "{} printed {line:?}: {}", self.id(number), log());
         self.nodes[number].child = Some(child);
         Ok(())
     }
 
-    /// Starts a process that is expected to end; returns its exit code and what it logged.
+    /// Starts a member that is expected to exit. Returns its exit code and log output.
     pub async fn spawn_in_vain(&mut self, number: usize) -> (Option<i32>, String) {
         let mut child = self.command(number).spawn().unwrap();
         let _held = child.stdin.take();
         let ended = tokio::time::timeout(DEADLINE, child.wait()).await;
-        let code = ended.expect("the process ends").unwrap().code();
+        let code = ended.expect("the process exits").unwrap().code();
         (code, std::fs::read_to_string(self.log(number)).unwrap())
     }
 
-    /// Where a member writes its log.
+    /// The file with a member's log output.
     pub fn log(&self, number: usize) -> PathBuf {
         self.dir.path().join(format!("{}.log", self.id(number)))
     }
@@ -270,11 +265,11 @@ impl Processes {
         command.args(["serve", "--exit-with-parent", "--id", self.id(number)]);
         command.args(["--bind", &self.address(number).clone().with_key(None).to_string()]);
         for other in (0..self.count()).filter(|other| *other != number) {
-            let by = self.lines.get(&(number, other)).unwrap_or_else(|| self.address(other));
+            let by = self.proxies.get(&(number, other)).unwrap_or_else(|| self.address(other));
             command.args(["--peer", &format!("{}@{by}", self.id(other))]);
         }
-        if !self.lines.is_empty() {
-            // Nobody listens there, so only the lines lead anywhere.
+        if !self.proxies.is_empty() {
+            // Nothing listens there, so members can connect only through the proxies.
             command.args(["--advertise", &format!("tcp://127.0.0.1:{}", number + 1)]);
         }
         if self.address(number).key().is_some() {
@@ -310,18 +305,18 @@ impl Processes {
         shell
     }
 
-    /// Kills a process at once: nothing it has not done is done, and no goodbye is said.
+    /// Kills a process immediately, without cleanup or a goodbye message.
     pub async fn kill(&mut self, number: usize) {
-        let mut child = self.nodes[number].child.take().expect("the process runs");
+        let mut child = self.nodes[number].child.take().expect("the process is running");
         child.kill().await.unwrap();
     }
 
-    /// Asks a process to stop in order, and waits until it has.
+    /// Stops a process gracefully and waits for it to exit.
     pub async fn stop(&mut self, number: usize) {
         self.signal(number, Signal::TERM);
-        let mut child = self.nodes[number].child.take().expect("the process runs");
+        let mut child = self.nodes[number].child.take().expect("the process is running");
         let ended = tokio::time::timeout(DEADLINE, child.wait()).await;
-        assert!(ended.expect("it stops").unwrap().success());
+        assert!(ended.expect("the process exits").unwrap().success());
     }
 
     /// Sends a signal to a process.
@@ -330,17 +325,17 @@ impl Processes {
         kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
     }
 
-    /// The number that the system knows a process by.
+    /// The process id of a member.
     pub fn pid(&self, number: usize) -> u32 {
-        let child = self.nodes[number].child.as_ref().expect("the process runs");
-        child.id().expect("it was not waited for")
+        let child = self.nodes[number].child.as_ref().expect("the process is running");
+        child.id().expect("the process has not been reaped")
     }
 
-    /// A node in this process that knows one address and finds the rest by itself.
+    /// Starts an in-process client node that connects to member `seed` and discovers the others.
     pub async fn client(&self, name: &str, seed: usize) -> Node {
         let mut builder = Node::builder(name).heartbeat(HEARTBEAT).connect(self.address(seed));
         builder = builder.insecure(!self.namespaces.is_empty());
-        if !self.lines.is_empty() {
+        if !self.proxies.is_empty() {
             for node in &self.nodes {
                 builder = builder.connect(&node.address);
             }
@@ -354,10 +349,10 @@ impl Processes {
         client
     }
 
-    /// The process that leads, as `client` hears; waits for one that is not `except`.
+    /// Waits until `client` sees a store leader other than `except`, and returns it.
     pub async fn leader(&self, client: &Node, except: Option<usize>) -> usize {
         let mut events = client.events();
-        let look = || {
+        let find_leader = || {
             let leads = |id: &str| {
                 let is_leader = |peer: &zmesh::PeerView| {
                     peer.node.as_str() == id
@@ -369,13 +364,13 @@ impl Processes {
         };
         let found = async {
             loop {
-                if let Some(leader) = look() {
+                if let Some(leader) = find_leader() {
                     return leader;
                 }
-                // What was missed does not matter: the peers are looked at again.
+                // Missed events do not matter, because the peer list is checked again.
                 drop(events.next().await);
             }
         };
-        tokio::time::timeout(DEADLINE, found).await.expect("somebody leads")
+        tokio::time::timeout(DEADLINE, found).await.expect("a leader is elected")
     }
 }

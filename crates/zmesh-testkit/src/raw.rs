@@ -1,5 +1,4 @@
-//! A peer that says what no node of ours would say: it speaks the protocol by hand, so that it can
-//! use the system's subjects with any bytes, under any name.
+//! A misbehaving peer. It implements the wire protocol directly, so it can send arbitrary bytes to system subjects under any name.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -16,57 +15,57 @@ use zmesh::{Address, ErrorCode, Incarnation, RequestId};
 const DEADLINE: Duration = Duration::from_secs(20);
 const LINK: LinkId = LinkId(1);
 
-/// A hand-made peer with one link.
+/// A raw protocol peer with one link.
 pub struct Raw {
     transport: ZmqTransport,
-    us: Incarnation,
-    them: Incarnation,
+    local: Incarnation,
+    remote: Incarnation,
     sequence: u32,
     requests: u64,
-    /// Envelopes that came in one frame with those before them.
+    /// The unprocessed envelopes of received frames.
     received: VecDeque<Bytes>,
-    /// Payloads of the ticks that arrived.
+    /// The payloads of received ticks.
     pub ticks: Vec<Bytes>,
 }
 
 impl Raw {
     /// Joins the node at `address` under `name`.
     pub async fn join(name: &str, address: &Address) -> Self {
-        let us = Incarnation(u64::from(std::process::id()) << 20 | u64::from(peer_number()));
+        let local = Incarnation(u64::from(std::process::id()) << 20 | u64::from(peer_number()));
         let options = Options { queue_messages_max: 10_000, ..Options::default() };
         let mut transport = ZmqTransport::new(options);
-        transport.dial(LINK, address, RoutingId::new(us, 1)).unwrap();
-        let them = Incarnation::UNKNOWN;
+        transport.dial(LINK, address, RoutingId::new(local, 1)).unwrap();
+        let remote = Incarnation::UNKNOWN;
         let (received, ticks) = (VecDeque::new(), Vec::new());
-        let mut raw = Self { transport, us, them, sequence: 0, requests: 0, received, ticks };
+        let mut raw = Self { transport, local, remote, sequence: 0, requests: 0, received, ticks };
         while !matches!(raw.event().await, Event::Ready { .. }) {}
         let greeting = Greeting {
             version: PROTOCOL_VERSION,
             cluster: "zmesh".to_owned(),
             node: name.parse().unwrap(),
-            incarnation: us,
+            incarnation: local,
             address: None,
             labels: Labels::new(),
             revision: 0,
         };
-        raw.say(&System::Hello(greeting));
+        raw.send_system(&System::Hello(greeting));
         loop {
             let envelope = raw.receive().await;
             assert_ne!(envelope.kind, Kind::Refuse, "{name}: {envelope:?}");
             if envelope.kind == Kind::Welcome {
-                raw.them = envelope.from;
+                raw.remote = envelope.from;
                 return raw;
             }
         }
     }
 
-    /// Asks and waits for the answer.
+    /// Sends a request and waits for the reply.
     pub async fn request(
         &mut self,
         subject: &str,
         payload: &[u8],
     ) -> Result<Bytes, (ErrorCode, String)> {
-        self.stay();
+        self.ping();
         self.requests += 1;
         let request = RequestId(self.requests);
         self.send(Kind::Request, request, subject, payload);
@@ -88,14 +87,14 @@ impl Raw {
 
     /// Sends a tick.
     pub fn tick(&mut self, subject: &str, payload: &[u8]) {
-        self.stay();
+        self.ping();
         self.send(Kind::Tick, RequestId::NONE, subject, payload);
     }
 
-    /// Waits until at least so many ticks have arrived.
+    /// Waits until at least `ticks` ticks have arrived.
     pub async fn hear(&mut self, ticks: usize) {
         while self.ticks.len() < ticks {
-            self.stay();
+            self.ping();
             let envelope = self.receive().await;
             if envelope.kind == Kind::Tick {
                 self.ticks.push(envelope.payload);
@@ -103,26 +102,32 @@ impl Raw {
         }
     }
 
-    /// A sign of life.
-    fn stay(&mut self) {
-        self.say(&System::Ping(Ping {
+    /// Sends a heartbeat.
+    fn ping(&mut self) {
+        self.send_system(&System::Ping(Ping {
             number: u64::from(self.sequence) + 1,
             revision: 0,
             ticks: 0,
         }));
     }
 
-    fn say(&mut self, message: &System) {
+    fn send_system(&mut self, message: &System) {
         let (kind, payload) = message.encode();
-        self.put(kind, Format::MessagePack, RequestId::NONE, Subject::default(), payload.into());
+        self.send_envelope(
+            kind,
+            Format::MessagePack,
+            RequestId::NONE,
+            Subject::default(),
+            payload.into(),
+        );
     }
 
     fn send(&mut self, kind: Kind, request: RequestId, subject: &str, payload: &[u8]) {
         let subject = Subject::new(subject).unwrap();
-        self.put(kind, Format::Raw, request, subject, Bytes::copy_from_slice(payload));
+        self.send_envelope(kind, Format::Raw, request, subject, Bytes::copy_from_slice(payload));
     }
 
-    fn put(
+    fn send_envelope(
         &mut self,
         kind: Kind,
         format: Format,
@@ -136,8 +141,8 @@ impl Raw {
             code: 0,
             sequence: self.sequence,
             request,
-            from: self.us,
-            to: self.them,
+            from: self.local,
+            to: self.remote,
             time_left: kind.is_addressed().then_some(DEADLINE),
             sent_ms: 0,
             subject,
@@ -160,11 +165,11 @@ impl Raw {
 
     async fn event(&mut self) -> Event {
         let event = poll_fn(|cx| self.transport.poll_event(cx));
-        tokio::time::timeout(DEADLINE, event).await.expect("the node says something")
+        tokio::time::timeout(DEADLINE, event).await.expect("a transport event arrives")
     }
 }
 
-/// Tells the peers of one process apart.
+/// A number that distinguishes the raw peers of one process.
 fn peer_number() -> u16 {
     use std::sync::atomic::{AtomicU16, Ordering};
     static PEERS: AtomicU16 = AtomicU16::new(1);

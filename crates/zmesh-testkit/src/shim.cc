@@ -1,17 +1,16 @@
-// Stands between a process and the C library, to make a disk slow, to forget what was not synced, to
-// step the clock on the wall, and to interrupt calls. Loaded with LD_PRELOAD; ZMESH_SHIM names a folder.
+// Interposes on the C library to slow down syncs, roll back unsynced writes, step the wall clock, and
+// interrupt system calls. Loaded with LD_PRELOAD; ZMESH_SHIM names a folder with two files:
 //
-//   FOLDER/control   numbers of 64 bits: milliseconds that a sync takes, seconds by which the clock on
-//                    the wall is wrong, whether a journal is written, and whether there is a storm of
-//                    signals; and what the shim counts, signals that were handled and calls that one
-//                    has interrupted
-//   FOLDER/journal   what a write or a cut has replaced, so that it can be undone, and every sync
+//   FOLDER/control   64-bit integers. Inputs: sync latency in milliseconds, wall clock offset in
+//                    seconds, journal enabled, signal storm enabled. Outputs: signals handled, calls
+//                    interrupted by them.
+//   FOLDER/journal   an undo log with the data that each write or truncation replaced, and every sync
 //
-// A record of the journal: kind (W, T or S), bytes of the path (32 bits), offset, length of the file
-// before (64 bits each), bytes replaced (32 bits), the path, the bytes. Everything in the byte order of
-// the machine. S has no more than the path: all before it of this file is safe.
+// A journal record has: kind (W, T or S), path length (32 bits), offset, previous file length (64 bits
+// each), replaced length (32 bits), the path, the replaced bytes. Integers are in native byte order.
+// S uses only the path, and means that all earlier writes to that file are durable.
 //
-// Names are taken to be on the disk at once: creating, renaming and removing files is not undone.
+// Directory changes count as immediately durable: creating, renaming and removing files is not undone.
 
 #include <dirent.h>
 #include <dlfcn.h>
@@ -58,8 +57,8 @@ void handle(int) {
   control->handled++;
 }
 
-// Signals one thread after the other, about a thousand times a second, as long as there is a storm: the
-// system would always choose the first that does not block the signal.
+// During a storm, signals each thread in turn, about a thousand times per second. A process-wide signal
+// would always go to the first thread that does not block it.
 void storm() {
   for (;;) {
     DIR *threads = control->storm != 0 ? opendir("/proc/self/task") : nullptr;
@@ -74,7 +73,7 @@ void storm() {
   }
 }
 
-// Without SA_RESTART, so that calls which wait end with EINTR.
+// Without SA_RESTART, so that blocking calls fail with EINTR.
 void expect_signals() {
   struct sigaction action = {};
   action.sa_handler = handle;
@@ -82,8 +81,8 @@ void expect_signals() {
   std::thread(storm).detach();
 }
 
-// Makes a call that waits, and counts it if a signal ends it; whoever is halted and goes on is
-// interrupted, too, and not counted.
+// Makes a blocking call, and counts it if the handler interrupted it. Suspending and resuming the
+// process also interrupts calls, but is not counted.
 template <typename... A>
 int wait_with(int (*call)(A...), A... arguments) {
   signalled = 0;
@@ -121,7 +120,7 @@ void put(std::string &record, const void *bytes, size_t count) {
   record.append(static_cast<const char *>(bytes), count);
 }
 
-// Writes down what is about to be replaced, from `offset` on, `count` bytes at most.
+// Journals the data that is about to be replaced: at most `count` bytes from `offset`.
 void note(char kind, int file, uint64_t offset, uint64_t count) {
   if (control == nullptr || control->journal == 0) return;
   std::string path = path_of(file);

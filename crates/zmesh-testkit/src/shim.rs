@@ -1,4 +1,4 @@
-//! The disk and the clock of one process, as `shim.cc` makes them.
+//! Controls the disk and clock faults that `shim.cc` injects into one process.
 
 use std::ffi::OsString;
 use std::fs;
@@ -8,48 +8,48 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The kind of a record that says that its file is synced.
+/// The kind of journal record that marks its file as synced.
 const SYNC: u8 = b'S';
 
-/// What is between one process and its disk and clock.
+/// The control handle for one process's shim.
 pub struct Shim {
     folder: PathBuf,
 }
 
 impl Shim {
-    /// Does nothing yet.
+    /// Creates a shim with all faults disabled.
     pub fn new(folder: PathBuf) -> Self {
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("control"), [0; 48]).unwrap();
         Self { folder }
     }
 
-    /// What the process needs in its environment.
+    /// The environment variables that load the shim into a process.
     pub fn environment(&self) -> [(&'static str, OsString); 2] {
         [("LD_PRELOAD", library().into()), ("ZMESH_SHIM", self.folder.clone().into())]
     }
 
-    /// From here on a sync takes so long.
+    /// Sets the latency of subsequent syncs.
     pub fn slow_syncs(&self, time: Duration) {
         self.control(0, i64::try_from(time.as_millis()).unwrap());
     }
 
-    /// From here on the clock on the wall is wrong by so many seconds.
+    /// Sets the offset of the wall clock.
     pub fn step_clock(&self, seconds: i64) {
         self.control(8, seconds);
     }
 
-    /// From here on everything is written down that a power cut could take back.
+    /// Starts journaling the writes that a power failure could lose.
     pub fn begin_journal(&self) {
         self.control(16, 1);
     }
 
-    /// From here on, or no more, each thread in turn gets a signal that interrupts what it waits for.
-    pub fn storm(&self, blows: bool) {
-        self.control(24, i64::from(blows));
+    /// Enables or disables the signal storm, which interrupts the blocking calls of each thread in turn.
+    pub fn storm(&self, enabled: bool) {
+        self.control(24, i64::from(enabled));
     }
 
-    /// Signals that were handled so far, and calls that were interrupted.
+    /// The numbers of handled signals and interrupted calls so far.
     pub fn interruptions(&self) -> (u64, u64) {
         let control = fs::read(self.folder.join("control")).unwrap();
         let number = |at: usize| u64::from_le_bytes(control[at..at + 8].try_into().unwrap());
@@ -61,14 +61,13 @@ impl Shim {
         control.write_all_at(&value.to_le_bytes(), offset).unwrap();
     }
 
-    /// Takes back every write since the last sync of its file, of a process that has ended. Returns
-    /// how many there were.
+    /// Rolls back every write since the last sync of its file, and returns their number. The process must have exited.
     pub fn lose_unsynced(&self) -> usize {
         let journal = self.folder.join("journal");
         let bytes = fs::read(&journal).unwrap();
         let mut records = records(&bytes);
         let mut lost = 0;
-        // From the last to the first, so that each finds what it has left.
+        // Undo in reverse order, so that each record sees the state that its write produced.
         while let Some(record) = records.pop() {
             if record.kind == SYNC {
                 records.retain(|earlier| earlier.path != record.path);
@@ -92,7 +91,7 @@ struct Record<'a> {
 
 impl Record<'_> {
     fn undo(&self) {
-        // It may have been removed since, or be no file of the disk.
+        // The file may have been removed since, or may not be a regular file.
         let Ok(file) = fs::File::options().write(true).open(self.path) else { return };
         if file.write_all_at(self.old, self.offset).is_ok() {
             drop(file.set_len(self.length));
@@ -100,7 +99,7 @@ impl Record<'_> {
     }
 }
 
-/// All whole records: the last may be torn.
+/// Parses all complete records. The last one may be torn.
 fn records(mut bytes: &[u8]) -> Vec<Record<'_>> {
     let mut records = Vec::new();
     while let Some((head, rest)) = bytes.split_at_checked(25) {
@@ -128,7 +127,7 @@ fn records(mut bytes: &[u8]) -> Vec<Record<'_>> {
     records
 }
 
-/// The library, compiled once per run of the tests.
+/// The shared library, compiled once per test process.
 fn library() -> PathBuf {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     let compile = || {
@@ -137,8 +136,8 @@ fn library() -> PathBuf {
         let mut compiler = Command::new("c++");
         compiler.args(["-std=c++17", "-O1", "-shared", "-fPIC", "-o"]).arg(&library).arg(&source);
         let compiled = compiler.arg("-ldl").output().expect("a C++ compiler");
-        let said = String::from_utf8_lossy(&compiled.stderr).into_owned();
-        assert!(compiled.status.success(), "{said}");
+        let stderr = String::from_utf8_lossy(&compiled.stderr).into_owned();
+        assert!(compiled.status.success(), "{stderr}");
         library
     };
     LIBRARY.get_or_init(compile).clone()

@@ -1,5 +1,4 @@
-//! What a run did: lines to read, a sum over everything that was sent to compare, and a counter
-//! that puts all that clients see in one order.
+//! The trace of a run: readable lines, a checksum of everything sent for comparing runs, and a logical clock that totally orders client events.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -8,10 +7,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use zmesh::Time;
 
-/// Lines that are kept; those before them are counted.
+/// The number of lines kept. Older lines are only counted.
 const LINES_MAX: usize = 200_000;
 
-/// Clones share it.
+/// The trace of one run. Clones share state.
 #[derive(Clone, Default)]
 pub struct Trace(Arc<Mutex<Inner>>);
 
@@ -19,7 +18,7 @@ pub struct Trace(Arc<Mutex<Inner>>);
 struct Inner {
     now: Time,
     lines: VecDeque<String>,
-    forgotten: usize,
+    dropped: usize,
     sum: u64,
     stamp: u64,
 }
@@ -30,7 +29,7 @@ impl Trace {
         self.0.lock().now = now;
     }
 
-    /// Something that happened.
+    /// Records an event.
     pub fn line(&self, text: impl Display) {
         let mut inner = self.0.lock();
         let line = format!("{} {text}", inner.now);
@@ -38,11 +37,11 @@ impl Trace {
         inner.lines.push_back(line);
         if inner.lines.len() > LINES_MAX {
             inner.lines.pop_front();
-            inner.forgotten += 1;
+            inner.dropped += 1;
         }
     }
 
-    /// A message that was sent; it is not a line, but has to be the same when the run is repeated.
+    /// Adds a sent message to the checksum. It becomes a line only if `ZMESH_MESSAGES` is set.
     pub fn message(&self, from: &str, bytes: &[u8]) {
         if std::env::var_os("ZMESH_MESSAGES").is_some() {
             self.line(format_args!("{from} sends {}", bytes.escape_ascii()));
@@ -52,28 +51,28 @@ impl Trace {
         inner.add(bytes);
     }
 
-    /// A number larger than all before it: when something began or ended.
+    /// The next logical timestamp, for the start or end of an operation.
     pub fn stamp(&self) -> u64 {
         let mut inner = self.0.lock();
         inner.stamp += 1;
         inner.stamp
     }
 
-    /// Everything so far in one number.
+    /// The checksum of everything recorded so far.
     pub fn sum(&self) -> u64 {
         self.0.lock().sum
     }
 
-    /// All lines that are kept.
+    /// All retained lines.
     pub fn text(&self) -> String {
         let inner = self.0.lock();
-        let forgotten = format!("({} lines before)\n", inner.forgotten);
+        let dropped = format!("({} earlier lines dropped)\n", inner.dropped);
         let lines = inner.lines.iter().map(|line| format!("{line}\n"));
-        std::iter::once(forgotten).chain(lines).collect()
+        std::iter::once(dropped).chain(lines).collect()
     }
 }
 
-/// For logs: each write is a line.
+/// A sink for log output. Each write becomes a line.
 impl std::io::Write for Trace {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.line(String::from_utf8_lossy(bytes).trim_end());
@@ -87,10 +86,10 @@ impl std::io::Write for Trace {
 
 impl Inner {
     fn add(&mut self, bytes: &[u8]) {
-        // The time makes the same message at another time another one.
+        // Include the time, so that the checksum also detects timing differences.
         let when = u64::try_from(self.now.since_start().as_nanos()).unwrap_or(u64::MAX);
         let sum = u64::from(crc32c::crc32c(bytes)) ^ when;
-        // Multiplying by an odd number keeps all of what was before.
+        // Multiplication by an odd number is invertible, so no earlier input is lost.
         self.sum = (self.sum.rotate_left(7) ^ sum).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }

@@ -1,27 +1,27 @@
-//! Waiting for what a test wants to see, with a deadline instead of a fixed time.
+//! Polls for a condition with a deadline, instead of sleeping for a fixed time.
 
-#![allow(clippy::disallowed_methods, reason = "measures how long something was waited for")]
+#![allow(clippy::disallowed_methods, reason = "measures the real waiting time")]
 
 use std::time::{Duration, Instant};
 
 use zmesh::replica::{ClientError, Progress, Replica, Status};
 
-/// What never takes so long unless it is broken.
+/// A timeout that expires only if something is broken.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Waits until `look` finds something.
-pub async fn until<R>(what: &str, mut look: impl AsyncFnMut() -> Option<R>) -> R {
+/// Calls `poll` until it returns a value.
+pub async fn until<R>(what: &str, mut poll: impl AsyncFnMut() -> Option<R>) -> R {
     let end = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
-        assert!(Instant::now() < end, "never {what}");
+        assert!(Instant::now() < end, "timed out waiting for the condition: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// How a replica is, if it takes part.
+/// The status of a replica, if it is running.
 pub async fn status(replica: &Replica) -> Option<Status> {
     match replica.status().await {
         Progress::Running(status) => Some(*status),
@@ -29,10 +29,9 @@ pub async fn status(replica: &Replica) -> Option<Status> {
     }
 }
 
-/// Repeats a change of the members until it is done: what is refused for the moment had no effect,
-/// and what was lost can be asked for again.
-pub async fn change(what: &str, mut ask: impl AsyncFnMut() -> Result<(), ClientError>) {
-    until(what, async || match ask().await {
+/// Retries a membership change until it succeeds. A temporary rejection had no effect, and a lost request is safe to repeat.
+pub async fn change(what: &str, mut request: impl AsyncFnMut() -> Result<(), ClientError>) {
+    until(what, async || match request().await {
         Ok(()) => Some(()),
         Err(error) => {
             assert!(error.is_retryable(), "{what}: {error}");

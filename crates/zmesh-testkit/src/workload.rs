@@ -1,5 +1,4 @@
-//! What one client does: it uses everything that the mesh offers, and tells the oracle what it was
-//! told.
+//! The workload of one client. It uses every feature of the mesh and reports each result to the oracle.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,18 +15,18 @@ use zmesh::{Effect, Node, NodeId};
 
 use crate::appender::Appender;
 use crate::lists::Transaction;
-use crate::oracle::{Oracle, Span, Told};
+use crate::oracle::{Oracle, Outcome, Span};
 use crate::plan::{Mutant, ms};
 
 mod recreated_topic;
 
 /// The number of clients.
 pub const CLIENTS: usize = 4;
-/// So many of them watch all keys.
+/// The number of clients that watch all keys.
 pub const WATCHES: usize = 2;
-/// The one who reads the topic from its beginning.
+/// The client that reads the topic from the start.
 pub const READER: usize = 1;
-/// Every client asks this, and every computer answers; and every client says this.
+/// The subject of the requests that clients send and every member answers.
 pub const ECHO: &str = "echo";
 /// The subject of the ticks that clients send.
 pub const NOTE: &str = "note";
@@ -39,20 +38,20 @@ pub const TOPIC: &str = "events";
 pub const GROUP: &str = "workers";
 /// The key that clients increment.
 pub const COUNTER: &str = "counter";
-/// Written when nothing else is: whoever has seen it has seen everything.
+/// The key of the final write. A watch that has seen it has seen all writes.
 pub const LAST: &str = "last";
-/// Written by whoever has the lock.
+/// The key that the lock holder writes.
 pub const FENCED: &str = "fenced";
-/// Two accounts, between which money moves and never gets more or less.
+/// Two accounts. Transfers between them must preserve the total.
 const ACCOUNTS: [&str; 2] = ["bank/a", "bank/b"];
 const MONEY: i64 = 1_000;
 
-/// Something that a client does.
+/// One concurrent task of a client.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What one task of a client has.
+/// The context of one client task.
 #[derive(Clone)]
-pub struct Desk {
+pub struct Workload {
     /// The index of the client.
     pub client: usize,
     /// The client's node.
@@ -65,18 +64,18 @@ pub struct Desk {
     pub stop: Arc<AtomicBool>,
     /// The planted mistake, if any.
     pub mutant: Option<Mutant>,
-    /// What a quorum has when it acknowledges, as writes are synced here.
+    /// The acknowledgement level that quorum writes must report, given the sync mode.
     pub level: AckLevel,
-    /// The nodes that answer an echo.
-    pub echoing: Vec<String>,
-    /// Makes values unique.
+    /// The nodes that answer echo requests.
+    pub echo_servers: Vec<String>,
+    /// The source of unique values.
     pub values: Arc<AtomicU64>,
-    /// The longest that an operation may take; each task draws its own.
+    /// The operation timeout. Each task chooses a random one.
     pub timeout: Duration,
 }
 
-impl Desk {
-    /// All that the client does: what ends when it is told to, and what goes on to the end.
+impl Workload {
+    /// The client's tasks: writers, which exit when `stop` is set, and readers, which run until dropped.
     pub fn tasks(&self, rng: &mut fastrand::Rng) -> (Vec<Task>, Vec<Task>) {
         let mut new = || Self { rng: rng.fork(), ..self.clone() };
         let mut writers: Vec<Task> = vec![
@@ -86,18 +85,18 @@ impl Desk {
             Box::pin(new().append()),
             Box::pin(new().move_money()),
             Box::pin(new().use_lists()),
-            Box::pin(new().ask()),
+            Box::pin(new().send_messages()),
         ];
         let mut readers: Vec<Task> = Vec::new();
         match self.client {
             0 => writers.push(Box::pin(new().write_under_lock())),
             READER => readers.push(Box::pin(new().tail())),
-            _ => readers.push(Box::pin(new().work())),
+            _ => readers.push(Box::pin(new().consume())),
         }
         match self.client {
-            0 => writers.push(Box::pin(new().remake())),
-            1 => readers.push(Box::pin(new().read_remade())),
-            2 => writers.push(Box::pin(new().lift())),
+            0 => writers.push(Box::pin(new().append_and_delete())),
+            1 => readers.push(Box::pin(new().read_recreated())),
+            2 => writers.push(Box::pin(new().raise_revision())),
             _ => {}
         }
         if self.client < WATCHES {
@@ -106,9 +105,9 @@ impl Desk {
         (writers, readers)
     }
 
-    /// Whether to begin something else. What is told of it is told of the present cluster.
-    pub(crate) fn is_open(&mut self) -> bool {
-        self.oracle = self.oracle.at_present();
+    /// Whether to start another operation. Also attributes subsequent results to the current cluster.
+    pub(crate) fn should_continue(&mut self) -> bool {
+        self.oracle = self.oracle.for_current_cluster();
         !self.stop.load(Ordering::Relaxed)
     }
 
@@ -116,7 +115,7 @@ impl Desk {
         self.values.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) async fn rest(&mut self, longest: u64) {
+    pub(crate) async fn pause(&mut self, longest: u64) {
         tokio::time::sleep(ms(self.rng.u64(0..longest))).await;
     }
 
@@ -131,53 +130,53 @@ impl Desk {
         Log::new(&self.node).with_timeout(self.timeout)
     }
 
-    /// Waits for one operation, and for no longer than was said.
-    pub(crate) async fn in_time<T>(&self, operation: impl IntoFuture<Output = T>) -> T {
+    /// Awaits one operation, and checks that it respected its timeout.
+    pub(crate) async fn within_timeout<T>(&self, operation: impl IntoFuture<Output = T>) -> T {
         let begun = Instant::now();
         let result = operation.await;
         self.oracle.took(begun.elapsed(), self.timeout);
         result
     }
 
-    /// Notes and counts what the store has answered.
-    fn note<T>(&self, what: &str, result: &Result<T, zmesh::kv::Error>) -> Told {
-        let told = self.note_outcome(what, result, zmesh::kv::Error::effect);
-        self.oracle.count(|counts| counts.stored += u64::from(told == Told::Done));
-        told
+    /// Records and counts the result of a store operation.
+    fn note<T>(&self, what: &str, result: &Result<T, zmesh::kv::Error>) -> Outcome {
+        let outcome = self.note_outcome(what, result, zmesh::kv::Error::effect);
+        self.oracle.count(|counts| counts.stored += u64::from(outcome == Outcome::Done));
+        outcome
     }
 
-    /// Notes and counts an outcome.
+    /// Records and counts an outcome.
     pub(crate) fn note_outcome<T, E: std::fmt::Display>(
         &self,
         what: &str,
         result: &Result<T, E>,
         effect: impl Fn(&E) -> Effect,
-    ) -> Told {
-        let told = match result {
-            Ok(_) => Told::Done,
-            Err(error) if effect(error) == Effect::None => Told::Nothing,
-            Err(_) => Told::Unknown,
+    ) -> Outcome {
+        let outcome = match result {
+            Ok(_) => Outcome::Done,
+            Err(error) if effect(error) == Effect::None => Outcome::NoEffect,
+            Err(_) => Outcome::Unknown,
         };
         if let Err(error) = result {
             self.oracle.trace.line(format_args!("c{}: {what}: {error}", self.client));
         }
-        self.oracle.told(told);
-        told
+        self.oracle.outcome(outcome);
+        outcome
     }
 
-    /// An acknowledgement says what has happened, no more and no less.
-    fn claimed(&self, level: AckLevel) {
+    /// Checks that an acknowledgement reports exactly the expected level.
+    fn check_level(&self, level: AckLevel) {
         let was_synced = level == AckLevel::Quorum && self.oracle.has_synced_leader();
         if level != self.level && !was_synced {
-            self.oracle.fail(format!("{level:?} is claimed, and it is {:?}", self.level));
+            self.oracle.fail(format!("acknowledged with {level:?}, expected {:?}", self.level));
         }
     }
 
-    /// Reads and writes a few keys that everybody writes.
+    /// Reads and writes a few keys that all clients share.
     async fn use_registers(mut self) {
         let kv = self.kv();
-        while self.is_open() {
-            self.rest(30).await;
+        while self.should_continue() {
+            self.pause(30).await;
             let key = self.rng.usize(..REGISTERS);
             let start = self.oracle.trace.stamp();
             let span = Span { client: self.client, key, start };
@@ -194,10 +193,12 @@ impl Desk {
     async fn read_register(&self, kv: &Kv, name: Bytes, span: Span) {
         let found = match self.mutant {
             Some(Mutant::StaleReads) => {
-                let anybody = NodeId::new(&format!("n{}", 1 + span.start % 3)).expect("a name");
-                self.in_time(kv.get_stale(&anybody, name.clone())).await.map(|stale| stale.entry)
+                let replica = NodeId::new(&format!("n{}", 1 + span.start % 3)).expect("a name");
+                self.within_timeout(kv.get_stale(&replica, name.clone()))
+                    .await
+                    .map(|stale| stale.entry)
             }
-            _ => self.in_time(kv.get(name.clone())).await,
+            _ => self.within_timeout(kv.get(name.clone())).await,
         };
         self.note("get", &found);
         let Ok(found) = found else { return };
@@ -210,72 +211,72 @@ impl Desk {
     async fn set_register(&self, kv: &Kv, name: Bytes, span: Span) {
         let number = self.value();
         let value = Bytes::from(number.to_string());
-        let written = self.in_time(kv.set(name.clone(), value.clone())).await;
+        let written = self.within_timeout(kv.set(name.clone(), value.clone())).await;
         span.write(&self.oracle, Some(number), self.note("set", &written));
         if let Ok(written) = written {
-            self.claimed(written.level);
+            self.check_level(written.level);
             self.oracle.written(&name, written.revision, Some(&value));
         }
     }
 
     async fn clear_register(&self, kv: &Kv, name: Bytes, span: Span) {
-        let cleared = self.in_time(kv.clear(name)).await;
+        let cleared = self.within_timeout(kv.clear(name)).await;
         span.write(&self.oracle, None, self.note("clear", &cleared));
     }
 
-    /// A write that the leader alone has acknowledged may yet be lost, or done.
+    /// A write that only the leader acknowledged may still be lost, so its outcome is unknown.
     async fn send_register(&self, kv: &Kv, name: Bytes, span: Span) {
         let number = self.value();
         let kv = kv.clone().acks(Acks::Leader);
-        let written = self.in_time(kv.set(name, number.to_string())).await;
-        let told = match self.note("send", &written) {
-            Told::Done => Told::Unknown,
-            told @ (Told::Nothing | Told::Unknown) => told,
+        let written = self.within_timeout(kv.set(name, number.to_string())).await;
+        let outcome = match self.note("send", &written) {
+            Outcome::Done => Outcome::Unknown,
+            outcome @ (Outcome::NoEffect | Outcome::Unknown) => outcome,
         };
-        span.write(&self.oracle, Some(number), told);
+        span.write(&self.oracle, Some(number), outcome);
     }
 
-    /// Adds to a number that everybody adds to.
+    /// Increments the shared counter.
     async fn add(mut self) {
         let kv = self.kv();
-        while self.is_open() {
-            self.rest(80).await;
-            let mut sum = self.in_time(kv.add(COUNTER, 1)).await;
-            while self.mutant == Some(Mutant::RetryAnew)
+        while self.should_continue() {
+            self.pause(80).await;
+            let mut sum = self.within_timeout(kv.add(COUNTER, 1)).await;
+            while self.mutant == Some(Mutant::RetryWithNewId)
                 && sum.as_ref().is_err_and(|error| error.effect() == Effect::Unknown)
             {
                 sum = kv.add(COUNTER, 1).await;
             }
             match self.note("add", &sum) {
-                Told::Nothing => {}
-                Told::Done | Told::Unknown => self.oracle.sum(sum.ok()),
+                Outcome::NoEffect => {}
+                Outcome::Done | Outcome::Unknown => self.oracle.sum(sum.ok()),
             }
         }
     }
 
-    /// The same as somebody who comes, adds and goes.
+    /// Increments the shared counter with a new store client each time, like a one-shot command.
     async fn add_once(mut self) {
-        while self.is_open() {
-            self.rest(400).await;
+        while self.should_continue() {
+            self.pause(400).await;
             self.timeout = ms(self.rng.u64(100..2_000));
             let kv = Kv::new(&self.node).with_timeout(self.timeout);
-            let sum = self.in_time(kv.add(COUNTER, 1)).await;
+            let sum = self.within_timeout(kv.add(COUNTER, 1)).await;
             match self.note("add once", &sum) {
-                Told::Nothing => {}
-                Told::Done | Told::Unknown => self.oracle.sum(sum.ok()),
+                Outcome::NoEffect => {}
+                Outcome::Done | Outcome::Unknown => self.oracle.sum(sum.ok()),
             }
         }
     }
 
-    /// Has revisions go on higher now and then, for which the members need the second feature level.
-    async fn lift(mut self) {
+    /// Occasionally raises the store's revision, which requires feature level 2.
+    async fn raise_revision(mut self) {
         let kv = self.kv();
-        while self.is_open() {
-            self.rest(2_000).await;
-            let Ok(state) = self.in_time(kv.state()).await else { continue };
+        while self.should_continue() {
+            self.pause(2_000).await;
+            let Ok(state) = self.within_timeout(kv.state()).await else { continue };
             let above = state.revision + self.rng.u64(..1_000);
-            let lifted = self.in_time(kv.client().number_above(above)).await;
-            self.note_outcome("lift", &lifted, zmesh::replica::ClientError::effect);
+            let raised = self.within_timeout(kv.client().number_above(above)).await;
+            self.note_outcome("raise revision", &raised, zmesh::replica::ClientError::effect);
         }
     }
 
@@ -283,22 +284,22 @@ impl Desk {
     async fn append(mut self) {
         let log = self.log();
         let topic = log.topic(TOPIC);
-        while self.is_open() {
-            self.rest(60).await;
+        while self.should_continue() {
+            self.pause(60).await;
             let count = self.rng.usize(1..4);
             let values: Vec<Bytes> =
                 (0..count).map(|_| Bytes::from(self.value().to_string())).collect();
-            let appended = self.in_time(topic.append_batch(records(&values))).await;
-            let told = self.note_outcome("append", &appended, zmesh::log::Error::effect);
-            match (appended, told) {
+            let appended = self.within_timeout(topic.append_batch(records(&values))).await;
+            let outcome = self.note_outcome("append", &appended, zmesh::log::Error::effect);
+            match (appended, outcome) {
                 (Ok(appended), _) => {
                     self.oracle.count(|counts| counts.appended += 1);
-                    self.claimed(appended.level);
+                    self.check_level(appended.level);
                     for (offset, value) in (appended.first..).zip(&values) {
                         self.oracle.appended(offset, value);
                     }
                 }
-                (Err(_), Told::Nothing) => {
+                (Err(_), Outcome::NoEffect) => {
                     values.iter().for_each(|it| self.oracle.not_appended(it))
                 }
                 (Err(_), _) => {}
@@ -306,19 +307,19 @@ impl Desk {
         }
     }
 
-    /// Moves money between two accounts, and looks whether it is all there.
+    /// Transfers money between two accounts, and checks the total.
     async fn move_money(mut self) {
         let kv = self.kv();
-        while self.is_open() {
-            self.rest(150).await;
-            let page = self.in_time(kv.list(KeyRange::prefix("bank/"))).await;
+        while self.should_continue() {
+            self.pause(150).await;
+            let page = self.within_timeout(kv.list(KeyRange::prefix("bank/"))).await;
             self.note("list", &page);
             let Ok(page) = page else { continue };
             let amounts: Vec<i64> = page.entries.iter().map(|it| signed(&it.value)).collect();
             match amounts[..] {
                 [] => self.open_accounts(&kv).await,
                 [one, other] if one + other == MONEY => self.transfer(&kv, one, other).await,
-                _ => self.oracle.fail(format!("the accounts have {amounts:?}")),
+                _ => self.oracle.fail(format!("invalid account balances: {amounts:?}")),
             }
         }
     }
@@ -330,7 +331,7 @@ impl Desk {
             .when(Condition::absent(one))
             .then(Operation::set(one, MONEY.to_string()))
             .then(Operation::set(other, "0"));
-        let opened = self.in_time(opening).await;
+        let opened = self.within_timeout(opening).await;
         self.note("open", &opened);
     }
 
@@ -342,42 +343,42 @@ impl Desk {
             .when(Condition::value(other, to.to_string()))
             .then(Operation::set(one, (from - amount).to_string()))
             .then(Operation::set(other, (to + amount).to_string()));
-        let moved = self.in_time(moving).await;
+        let moved = self.within_timeout(moving).await;
         self.note("move", &moved);
     }
 
-    /// Sees several lists at one moment, and appends to some of them.
+    /// Reads several lists atomically, and appends to some of them.
     async fn use_lists(mut self) {
         let (kv, mut appender) = (self.kv(), Appender::default());
-        while self.is_open() {
-            self.rest(200).await;
+        while self.should_continue() {
+            self.pause(200).await;
             if self.rng.u8(..4) == 0 {
                 self.read_lists(&kv, &mut appender).await;
                 continue;
             }
             let element = self.value();
             let appends = Appender::draw(&mut self.rng, element);
-            let told = self.append_to_lists(&kv, &mut appender, &appends).await;
-            if self.mutant == Some(Mutant::TransactionsAnew) && told == Told::Unknown {
+            let outcome = self.append_to_lists(&kv, &mut appender, &appends).await;
+            if self.mutant == Some(Mutant::RepeatedTransactions) && outcome == Outcome::Unknown {
                 self.read_lists(&kv, &mut appender).await;
                 self.append_to_lists(&kv, &mut appender, &appends).await;
             }
         }
-        // Nobody appends after this client's last append without having seen it.
+        // End with a successful read, so that this client's last append is observed.
         while !self.read_lists(&kv, &mut appender).await {
-            self.oracle = self.oracle.at_present();
+            self.oracle = self.oracle.for_current_cluster();
         }
     }
 
-    /// Whether there was an answer.
+    /// Reads all lists, and returns whether the read succeeded.
     async fn read_lists(&self, kv: &Kv, appender: &mut Appender) -> bool {
         let start = self.oracle.trace.stamp();
-        let page = self.in_time(kv.list(Appender::range())).await;
+        let page = self.within_timeout(kv.list(Appender::range())).await;
         self.note("read lists", &page);
         let Ok(page) = page else { return false };
         let remembered = appender.remembered();
         let mut reads = appender.read(page.entries.iter());
-        if self.mutant == Some(Mutant::RememberedLists) {
+        if self.mutant == Some(Mutant::CachedLists) {
             reads = remembered;
         }
         let (client, end) = (self.client, Some(self.oracle.trace.stamp()));
@@ -390,79 +391,84 @@ impl Desk {
         kv: &Kv,
         appender: &mut Appender,
         appends: &[(usize, u64)],
-    ) -> Told {
+    ) -> Outcome {
         let (client, appends, start) = (self.client, appends.to_vec(), self.oracle.trace.stamp());
         let half = self.mutant == Some(Mutant::HalfTransactions) && appends.len() == 2;
         let sent = if half { &appends[..1] } else { &appends };
-        let settled = self.in_time(appender.transaction(kv, sent)).await;
+        let settled = self.within_timeout(appender.transaction(kv, sent)).await;
         let mut transaction = Transaction { client, reads: vec![], appends, start, end: None };
-        let told = self.note("append to lists", &settled);
+        let outcome = self.note("append to lists", &settled);
         if let Ok(settled) = settled {
             appender.settled(&settled, &mut transaction);
             transaction.end = Some(self.oracle.trace.stamp());
         }
-        if told != Told::Nothing {
+        if outcome != Outcome::NoEffect {
             self.oracle.transaction(transaction);
         }
-        told
+        outcome
     }
 
-    /// Tells computers something, and asks them for an echo; only the right one counts.
-    async fn ask(mut self) {
-        while self.is_open() && !self.echoing.is_empty() {
-            self.rest(60).await;
+    /// Sends ticks and echo requests to members, and checks the replies.
+    async fn send_messages(mut self) {
+        while self.should_continue() && !self.echo_servers.is_empty() {
+            self.pause(60).await;
             let number = self.value();
             self.timeout = ms(self.rng.u64(50..500));
-            let to = self.echoing[self.rng.usize(..self.echoing.len())].clone();
-            // Whether it arrives nobody is told.
+            let to = self.echo_servers[self.rng.usize(..self.echo_servers.len())].clone();
+            // Ticks are not acknowledged.
             drop(self.node.tick(&to, NOTE, &number));
             let echo = self.node.request::<u64, u64>(&to, ECHO, &number).timeout(self.timeout);
-            let echo = self.in_time(echo).await;
+            let echo = self.within_timeout(echo).await;
             match echo {
                 Ok(echo) if echo == number => self.oracle.count(|counts| counts.echoes += 1),
-                Ok(echo) => self.oracle.fail(format!("{number} was asked and {echo} answered")),
+                Ok(echo) => self.oracle.fail(format!("the echo of {number} was {echo}")),
                 Err(_) => {}
             }
         }
     }
 
-    /// Writes its token whenever it has the lock. Whoever had it before writes in vain.
+    /// Writes its fencing token whenever it holds the lock. Writes of earlier holders must fail.
     async fn write_under_lock(mut self) {
         let kv = self.kv();
-        while self.is_open() {
-            self.rest(300).await;
+        while self.should_continue() {
+            self.pause(300).await;
             let Ok(Some(guard)) = kv.try_lock("lock", Duration::from_secs(1)).await else {
                 continue;
             };
-            self.rest(500).await;
+            self.pause(500).await;
             let (token, fence) = (guard.token(), guard.fence().clone());
-            let written = self.in_time(kv.set(FENCED, token.to_string()).fenced_by(&fence)).await;
+            let written =
+                self.within_timeout(kv.set(FENCED, token.to_string()).fenced_by(&fence)).await;
             self.note("write under lock", &written);
             self.oracle.count(|counts| counts.locks += 1);
             drop(guard.release().await);
         }
     }
 
-    /// Follows every change, from the first to the last, of one cluster after the other.
+    /// Watches all changes from the start, in each successive cluster.
     async fn watch(mut self) {
         let mut seen = 0;
         loop {
-            self.oracle = self.oracle.at_present();
+            self.oracle = self.oracle.for_current_cluster();
             if self.mutant != Some(Mutant::RevisionOfAnyCluster) {
                 seen = 0;
             }
             let error = self.watch_cluster(&mut seen).await;
-            if !self.oracle.is_over() {
-                return self.oracle.fail(format!("a watch has ended: {error}"));
+            if !self.oracle.is_replaced() {
+                return self.oracle.fail(format!("a watch failed: {error}"));
             }
-            self.oracle.trace.line(format_args!("c{}: watch ends: {error}", self.client));
+            self.oracle.trace.line(format_args!("c{}: watch ended: {error}", self.client));
         }
     }
 
-    /// Watches what comes after a revision, and returns with the error that ends the watch.
+    /// Watches the changes after revision `seen`, and returns the error that ends the watch.
     async fn watch_cluster(&mut self, seen: &mut u64) -> zmesh::kv::Error {
         let kv = Kv::new(&self.node).with_timeout(Duration::from_secs(1));
-        let mut watch = kv.watch(KeyRange::all()).after(*seen).await.expect("it is not asked");
+        let mut watch = kv
+            .watch(KeyRange::all())
+            .after(*seen)
+            .await
+            .expect("starting at a revision sends no request");
         loop {
             match watch.next().await {
                 Ok(event) => {
@@ -475,17 +481,17 @@ impl Desk {
                 Err(error) => return error,
             }
             let forgets = self.mutant == Some(Mutant::WatchFromNow) && self.rng.u8(..20) == 0;
-            if forgets && let Ok(anew) = kv.watch(KeyRange::all()).await {
-                watch = anew;
+            if forgets && let Ok(restarted) = kv.watch(KeyRange::all()).await {
+                watch = restarted;
             }
         }
     }
 
-    /// Reads the topic from its first record on, of one cluster after the other.
+    /// Reads the topic from its first record, in each successive cluster.
     async fn tail(mut self) {
         let log = self.log();
         loop {
-            self.oracle = self.oracle.at_present();
+            self.oracle = self.oracle.for_current_cluster();
             let mut tail = log.topic(TOPIC).tail(Start::First);
             let mut has_ended = false;
             while !has_ended {
@@ -493,31 +499,31 @@ impl Desk {
                     Ok(stored) => {
                         self.oracle.read(self.client, stored.offset, &stored.record.value);
                     }
-                    // Nobody has made the topic yet, or nobody answers.
+                    // The topic does not exist yet, or no member responds.
                     Err(error) => {
                         self.oracle.trace.line(format_args!("c{}: tail: {error}", self.client));
-                        has_ended = !error.is_retryable() && self.oracle.is_over();
-                        self.rest(100).await;
+                        has_ended = !error.is_retryable() && self.oracle.is_replaced();
+                        self.pause(100).await;
                     }
                 }
             }
         }
     }
 
-    /// Works on records as a member of a group, not always with success, and comes and goes.
-    async fn work(mut self) {
+    /// Processes records as a consumer that sometimes fails, and repeatedly leaves and rejoins the consumer group.
+    async fn consume(mut self) {
         let log = self.log();
         let group = log.topic(TOPIC).group(GROUP);
         loop {
-            self.oracle = self.oracle.at_present();
-            if let Err(error) = self.work_for_a_time(&group).await {
-                self.oracle.trace.line(format_args!("c{}: work: {error}", self.client));
+            self.oracle = self.oracle.for_current_cluster();
+            if let Err(error) = self.consume_for_a_while(&group).await {
+                self.oracle.trace.line(format_args!("c{}: consume: {error}", self.client));
             }
-            self.rest(200).await;
+            self.pause(200).await;
         }
     }
 
-    async fn work_for_a_time(
+    async fn consume_for_a_while(
         &mut self,
         group: &Group,
     ) -> Result<(), zmesh::log::groups::GroupError> {
@@ -529,26 +535,26 @@ impl Desk {
         };
         group.create(Start::First, options).await?;
         let mut member = group.member(format!("w{}", self.client)).prefetch(4).join().await?;
-        if self.oracle.is_over() {
-            // It may be of either cluster. Others get what it has been given.
+        if self.oracle.is_replaced() {
+            // It may have joined either cluster. Its records are redelivered to other consumers.
             return member.leave().await;
         }
         for _ in 0..self.rng.u8(10..100) {
             let delivery = member.next().await?;
             let offset = delivery.offset;
             let (client, tries) = (self.client, delivery.tries);
-            self.oracle.trace.line(format_args!("c{client}: gets {offset}, try {tries}"));
+            self.oracle.trace.line(format_args!("c{client}: received {offset}, attempt {tries}"));
             self.oracle.delivered(offset, &delivery.record.value);
-            // In the end all that is left is to come to the end.
+            // After the writers stop, drain the topic without pausing.
             if !self.stop.load(Ordering::Relaxed) {
-                self.rest(20).await;
+                self.pause(20).await;
             }
             match self.rng.u8(..10) {
                 0 => drop(delivery),
                 1 => delivery.nack(ms(self.rng.u64(0..50))).await?,
                 _ => {
                     delivery.ack().await?;
-                    self.oracle.trace.line(format_args!("c{client}: is done with {offset}"));
+                    self.oracle.trace.line(format_args!("c{client}: acknowledged {offset}"));
                     self.oracle.settled(offset);
                 }
             }
@@ -561,7 +567,7 @@ fn records(values: &[Bytes]) -> Vec<Record> {
     values.iter().cloned().map(Record::new).collect()
 }
 
-/// The number of the register with this key, if it is one.
+/// The index of the register with this key, if any.
 pub(crate) fn register_of(key: &[u8]) -> Option<usize> {
     std::str::from_utf8(key).ok()?.strip_prefix(REGISTER)?.parse().ok()
 }

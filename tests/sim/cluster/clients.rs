@@ -1,4 +1,4 @@
-//! All clients of a simulated world, each a node of its own, on one runtime.
+//! The simulated clients. Each is a separate node, and all share one runtime.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,21 +8,21 @@ use tokio::task::JoinHandle;
 use zmesh::replica::{AckLevel, SyncMode};
 use zmesh::transport::memory::Station;
 use zmesh::{Node, Time, Wall};
-use zmesh_testkit::workload::{CLIENTS, Desk};
+use zmesh_testkit::workload::{CLIENTS, Workload};
 
-use crate::cluster::server::{Clockwork, Site, wire};
+use crate::cluster::server::{Site, VirtualRuntime, wire};
 
-/// What all clocks on the wall say in the beginning, counted from the start of 1970.
+/// The initial time of all wall clocks, since the Unix epoch.
 pub(crate) const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
 
 /// All clients, on one runtime.
 pub(crate) struct Clients {
-    clockwork: Clockwork,
+    virtual_runtime: VirtualRuntime,
     pub(crate) nodes: Vec<Node>,
     pub(crate) stations: Vec<Station>,
-    /// By which each of them says when it has appended something.
+    /// The wall clock of each client, which timestamps the records it appends.
     pub(crate) walls: Vec<Wall>,
-    /// Those that end when they are told to, and those that go on to the end.
+    /// Writers exit when `stop` is set. Readers run until the simulation ends.
     writers: Vec<JoinHandle<()>>,
     readers: Vec<JoinHandle<()>>,
     stop: Arc<AtomicBool>,
@@ -30,11 +30,11 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn new(now: Time, site: &Site, rng: &mut fastrand::Rng) -> Self {
-        let clockwork = Clockwork::new(now, 1.0);
+        let virtual_runtime = VirtualRuntime::new(now, 1.0);
         let wires: Vec<_> =
             (0..CLIENTS).map(|number| wire(site, &format!("c{number}"), rng)).collect();
         let stations = wires.iter().map(|wire| wire.inner.station()).collect();
-        let (walls, nodes) = clockwork.enter(|| {
+        let (walls, nodes) = virtual_runtime.enter(|| {
             let walls: Vec<Wall> = wires.iter().map(|_| Wall::set_by_hand(START_OF_2020)).collect();
             let nodes = wires.into_iter().zip(&walls);
             let nodes = nodes.map(|(wire, wall)| node(site, wire, wall.clone(), rng.u64(..)));
@@ -42,10 +42,17 @@ impl Clients {
             (walls, nodes)
         });
         let (stop, values) = (Arc::<AtomicBool>::default(), Arc::new(AtomicU64::new(1)));
-        let mut clients =
-            Self { clockwork, nodes, stations, walls, writers: vec![], readers: vec![], stop };
+        let mut clients = Self {
+            virtual_runtime,
+            nodes,
+            stations,
+            walls,
+            writers: vec![],
+            readers: vec![],
+            stop,
+        };
         for client in 0..CLIENTS {
-            let desk = Desk {
+            let workload = Workload {
                 client,
                 node: clients.nodes[client].clone(),
                 oracle: site.oracle.clone(),
@@ -56,29 +63,33 @@ impl Clients {
                     SyncMode::Always => AckLevel::Quorum,
                     SyncMode::Interval(_) | SyncMode::Never => AckLevel::QuorumUnsynced,
                 },
-                echoing: site.members.iter().map(ToString::to_string).collect(),
+                echo_servers: site.members.iter().map(ToString::to_string).collect(),
                 values: Arc::clone(&values),
                 timeout: Duration::ZERO,
             };
-            let (writers, readers) = desk.tasks(rng);
-            clients.writers.extend(writers.into_iter().map(|task| clients.clockwork.spawn(task)));
-            clients.readers.extend(readers.into_iter().map(|task| clients.clockwork.spawn(task)));
+            let (writers, readers) = workload.tasks(rng);
+            clients
+                .writers
+                .extend(writers.into_iter().map(|task| clients.virtual_runtime.spawn(task)));
+            clients
+                .readers
+                .extend(readers.into_iter().map(|task| clients.virtual_runtime.spawn(task)));
         }
         clients
     }
 
     pub(crate) fn run(&self, now: Time) {
-        self.clockwork.run(now);
+        self.virtual_runtime.run(now);
     }
 
     pub(crate) fn spawn<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.clockwork.spawn(future)
+        self.virtual_runtime.spawn(future)
     }
 
-    /// Nothing new is begun from here on.
+    /// Stops the writers from starting new operations.
     pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -87,7 +98,7 @@ impl Clients {
         self.writers.is_empty()
     }
 
-    /// Whether a task has panicked, or a reader given up.
+    /// Whether a writer has panicked or a reader has exited.
     pub(crate) fn is_broken(&mut self) -> bool {
         let mut panicked = false;
         self.writers.retain_mut(|task| {

@@ -1,7 +1,6 @@
-//! A member whose files come from an older copy.
+//! A member whose files are restored from an older copy.
 //!
-//! It has confirmed more than it has, so it must not vote as itself. The error texts and the README say
-//! what to do: have it take its place again by itself, as `zmesh repair --rejoin --even-if-sound` does.
+//! It has acknowledged entries that it no longer has, so it must not vote under its old identity. The simulation follows the advice of the error messages and the documentation: the member rejoins, as with `zmesh repair --rejoin --even-if-sound`.
 
 use std::io;
 use std::path::Path;
@@ -9,26 +8,26 @@ use std::sync::Arc;
 
 use zmesh::replica::{may_rejoin, prepare_rejoin};
 use zmesh::wal::{Disk, MemoryDisk, OpenMode};
-use zmesh_testkit::ending::SERVICES;
+use zmesh_testkit::final_state::SERVICES;
 use zmesh_testkit::plan::Mutant;
 
 use crate::cluster::nemesis::restart;
 use crate::cluster::world::World;
 
-/// Copies the files of a computer; the next time they are replaced by the copy.
+/// Copies the files of a computer. The next call replaces its files with that copy.
 pub(crate) fn copy_or_restore(world: &mut World, number: usize) {
     let computer = &mut world.computers[number];
-    if computer.spoilt {
+    if computer.needs_repair {
         return;
     }
     computer.kill();
     match computer.copy.take() {
         None => {
             let copy = copy(&computer.disk, &computer.data_dir);
-            computer.copy = Some(copy.expect("a disk in memory that is not full"));
+            computer.copy = Some(copy.expect("the in-memory disk has free space"));
         }
         Some(copy) => {
-            world.site.trace.line("its files are those of a copy");
+            world.site.trace.line("its files are restored from the copy");
             if world.site.plan.mutant == Some(Mutant::CopyVotes) {
                 computer.disk = copy;
                 return restart(world, number);
@@ -36,17 +35,17 @@ pub(crate) fn copy_or_restore(world: &mut World, number: usize) {
             let dir = computer.data_dir.clone();
             computer.data_dir = dir.join("again");
             let disk: Arc<dyn Disk> = Arc::new(copy.clone());
-            let names_itself = |service| may_rejoin(&disk, &dir.join(service));
-            if !SERVICES.into_iter().all(names_itself) {
-                // It begins with nothing: where the cluster has begun as well, it has to be replaced.
+            let can_rejoin = |service| may_rejoin(&disk, &dir.join(service));
+            if !SERVICES.into_iter().all(can_rejoin) {
+                // It starts empty, and must be replaced if the cluster has already formed.
                 computer.disk = MemoryDisk::new();
                 restart(world, number);
-                world.computers[number].spoilt = true;
+                world.computers[number].needs_repair = true;
                 return;
             }
             for service in SERVICES {
                 let (from, to) = (dir.join(service), computer.data_dir.join(service));
-                prepare_rejoin(&disk, (&from, &to)).expect("a disk in memory that is not full");
+                prepare_rejoin(&disk, (&from, &to)).expect("the in-memory disk has free space");
             }
             computer.disk = copy;
         }
@@ -54,18 +53,17 @@ pub(crate) fn copy_or_restore(world: &mut World, number: usize) {
     restart(world, number);
 }
 
-/// Of three computers, the first goes back in time. The second is cut off until then, and the third from then on:
-/// the two that hear each other both lack what was written meanwhile.
+/// Rolls back the first of three computers. The second is isolated until then and the third afterwards, so the two connected members both lack the writes made in between.
 pub(crate) fn among_laggards(world: &mut World) {
-    let alone = if world.computers[0].copy.is_none() { 1 } else { 2 };
+    let isolated = if world.computers[0].copy.is_none() { 1 } else { 2 };
     copy_or_restore(world, 0);
-    let others = (0..3).filter(|other| *other != alone);
-    world.cuts = others.flat_map(|other| [(alone, other), (other, alone)]).collect();
+    let others = (0..3).filter(|other| *other != isolated);
+    world.cuts = others.flat_map(|other| [(isolated, other), (other, isolated)]).collect();
     world.site.network.heal();
     world.apply_cuts();
 }
 
-/// What a computer has in its directory and in those of its replicas.
+/// Copies a computer's data directory and the directories of its replicas.
 fn copy(disk: &MemoryDisk, dir: &Path) -> io::Result<MemoryDisk> {
     let copy = MemoryDisk::new();
     let dirs = SERVICES.map(|service| dir.join(service));

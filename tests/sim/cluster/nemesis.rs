@@ -1,4 +1,4 @@
-//! What goes wrong, one thing after the other and some at the same time.
+//! Fault injection: starts random faults, which may overlap, and ends them later.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use zmesh::replica::{Admin, SyncMode};
 use zmesh::transport::memory::Faults;
 use zmesh::wal::{Disk, Fault, Keep, Operation};
 use zmesh::{NodeId, Time};
-use zmesh_testkit::ending::SERVICES;
+use zmesh_testkit::final_state::SERVICES;
 use zmesh_testkit::plan::{Kind, ms};
 
 use crate::cluster::copies;
@@ -14,27 +14,27 @@ use crate::cluster::world::World;
 
 pub(crate) struct Nemesis {
     next: Time,
-    /// What ends when.
+    /// The active faults and their end times.
     ends: Vec<(Time, End)>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum End {
     Cuts,
-    /// A line that comes and goes: which, and how often it changes yet.
+    /// A flapping link, and the number of remaining state changes.
     Flaps((usize, usize), u8),
     Full(usize),
     Slow(usize),
-    Weather,
+    DegradedNetwork,
 }
 
 impl Nemesis {
     pub(crate) fn new() -> Self {
-        // The first leaders are found without trouble in most runs.
+        // Most runs elect their first leaders before the first fault.
         Self { next: Time::from_start(ms(600)), ends: Vec::new() }
     }
 
-    /// Does what is due.
+    /// Starts and ends the faults that are due.
     pub(crate) fn act(&mut self, world: &mut World) {
         while let Some(at) = self.ends.iter().position(|(when, _)| *when <= world.now) {
             let (_, end) = self.ends.swap_remove(at);
@@ -43,7 +43,7 @@ impl Nemesis {
         if world.now < self.next || world.site.plan.kinds.is_empty() {
             return;
         }
-        self.next = world.now + world.rng.u32(..1_000) * world.site.plan.calm / 1_000;
+        self.next = world.now + world.rng.u32(..1_000) * world.site.plan.fault_interval_max / 1_000;
         let kinds = &world.site.plan.kinds;
         let kind = kinds[world.rng.usize(..kinds.len())];
         world.report.faults += 1;
@@ -53,7 +53,7 @@ impl Nemesis {
     fn begin(&mut self, world: &mut World, kind: Kind) {
         let mut one = world.rng.usize(..world.site.plan.computers);
         if matches!(kind, Kind::SlowDisk | Kind::DiskFull) && world.rng.bool() {
-            // The disk of a leader is in everybody's way.
+            // Prefer the leader, whose disk affects all clients.
             one = world.leader().unwrap_or(one);
         }
         let id = world.computers[one].id.clone();
@@ -68,7 +68,7 @@ impl Nemesis {
                 world.computers[one].frozen_until = world.now + pause;
             }
             Kind::Partition => self.cut(world, one),
-            Kind::Weather => self.storm(world),
+            Kind::DegradedNetwork => self.degrade_network(world),
             Kind::SlowDisk => {
                 let sync = Duration::from_micros(world.rng.u64(200..60_000));
                 world.computers[one].slowness.set(sync);
@@ -76,15 +76,15 @@ impl Nemesis {
             }
             Kind::DiskError => fail(world, one, Fault::Broken),
             Kind::DiskFull => {
-                let room = world.rng.u64(..40_000);
+                let free_bytes = world.rng.u64(..40_000);
                 let used = used(world, one);
-                world.computers[one].disk.set_capacity(Some(used + room));
+                world.computers[one].disk.set_capacity(Some(used + free_bytes));
                 self.ends.push((later(world, 2_000), End::Full(one)));
             }
             Kind::Members => change_members(world, &id),
             Kind::ClockJump => jump(world),
             Kind::FlippedBit | Kind::Wiped => {
-                spoil(world, world.site.plan.victim, kind);
+                damage_files(world, world.site.plan.victim, kind);
             }
             Kind::OldCopy => copies::copy_or_restore(world, world.site.plan.victim),
             Kind::OldCopyAmongLaggards => copies::among_laggards(world),
@@ -92,7 +92,7 @@ impl Nemesis {
     }
 
     fn end(&mut self, world: &mut World, end: End) {
-        world.site.trace.line(format_args!("no more {end:?}"));
+        world.site.trace.line(format_args!("end of {end:?}"));
         match end {
             End::Cuts => {
                 world.cuts.clear();
@@ -101,11 +101,11 @@ impl Nemesis {
             End::Flaps(line, left) => self.flap(world, line, left),
             End::Full(one) => world.computers[one].disk.set_capacity(None),
             End::Slow(one) => world.computers[one].slowness.set(Duration::ZERO),
-            End::Weather => world.site.network.set_faults(world.site.plan.fair),
+            End::DegradedNetwork => world.site.network.set_faults(world.site.plan.normal_network),
         }
     }
 
-    /// Cuts a line that is there, or mends one that is not. In the end it is there.
+    /// Toggles a link between cut and connected. The last step leaves it connected.
     fn flap(&mut self, world: &mut World, line: (usize, usize), left: u8) {
         if world.cuts.remove(&line) || left == 0 {
             world.site.network.heal();
@@ -118,7 +118,7 @@ impl Nemesis {
         }
     }
 
-    /// Cuts lines in one of several shapes.
+    /// Partitions the network in one of several patterns.
     fn cut(&mut self, world: &mut World, one: usize) {
         let (servers, all) =
             (world.site.plan.computers, world.computers.len() + world.clients.nodes.len());
@@ -127,27 +127,27 @@ impl Nemesis {
         let all_pairs = (0..all).flat_map(|from| (0..all).map(move |to| (from, to)));
         let between_servers = |(from, to): &(usize, usize)| *from < servers && *to < servers;
         let cuts: Vec<(usize, usize)> = match world.rng.u8(..7) {
-            // One line, in one direction.
+            // One link, in one direction.
             0 => vec![(one, other)],
-            // One line, in both.
+            // One link, in both directions.
             1 => vec![(one, other), (other, one)],
-            // One computer from the others, while clients reach it.
+            // One computer is isolated from the other computers, but not from clients.
             2 => all_pairs
                 .filter(between_servers)
                 .filter(|(a, b)| (*a == one) != (*b == one))
                 .collect(),
-            // One computer from everybody.
+            // One computer is fully isolated.
             3 => all_pairs.filter(|(a, b)| (*a == one) != (*b == one)).collect(),
-            // One hears nobody, and everybody hears it.
+            // One computer can send to the others, but receives nothing from them.
             4 => {
                 all_pairs.filter(between_servers).filter(|(a, b)| *a != one && *b == one).collect()
             }
-            // One line that comes and goes.
+            // One flapping link.
             5 => {
                 let changes = world.rng.u8(2..20);
                 return self.flap(world, (one, other), changes);
             }
-            // Two halves, with one computer that hears both.
+            // Two halves, bridged by one computer.
             _ => all_pairs
                 .filter(between_servers)
                 .filter(|(a, b)| *a != one && *b != one && half(*a) != half(*b))
@@ -155,17 +155,17 @@ impl Nemesis {
         };
         world.cuts.extend(cuts);
         world.apply_cuts();
-        // Some last no longer than a leader needs to be heard of again.
+        // Some partitions are so short that the leader can survive them.
         let longest = [150, 3_000][world.rng.usize(..2)];
         self.ends.push((later(world, longest), End::Cuts));
     }
 
-    fn storm(&mut self, world: &mut World) {
+    fn degrade_network(&mut self, world: &mut World) {
         let delay_min = ms(world.rng.u64(..30));
         let delay_max = delay_min + ms(world.rng.u64(1..150));
         let loss = world.rng.f64() * 0.15;
         world.site.network.set_faults(Faults { delay_min, delay_max, loss });
-        self.ends.push((later(world, 2_000), End::Weather));
+        self.ends.push((later(world, 2_000), End::DegradedNetwork));
     }
 }
 
@@ -178,7 +178,7 @@ pub(crate) fn kill(world: &mut World, one: usize) {
     restart(world, one);
 }
 
-/// Where writes are not synced one computer may lose some, and the others must have them.
+/// If writes are not synced, only one computer may lose them, so that the others still have them.
 fn may_lose_writes(world: &World, one: usize) -> bool {
     world.site.plan.sync == SyncMode::Always || one == world.site.plan.victim
 }
@@ -189,7 +189,7 @@ fn cut_power(world: &mut World, one: usize) {
     }
     let keep = [Keep::Nothing, Keep::Torn, Keep::All][world.rng.usize(..3)];
     let computer = &mut world.computers[one];
-    if computer.life.is_none() && computer.restart_at.is_none() {
+    if computer.process.is_none() && computer.restart_at.is_none() {
         return;
     }
     computer.cut_power(&mut world.rng, keep);
@@ -198,22 +198,22 @@ fn cut_power(world: &mut World, one: usize) {
 
 pub(crate) fn restart(world: &mut World, one: usize) {
     let computer = &mut world.computers[one];
-    // Whoever waits for an operator goes on waiting.
-    if !computer.spoilt {
+    // A computer that needs an operator stays down.
+    if !computer.needs_repair {
         computer.restart_at = Some(world.now + ms(world.rng.u64(10..1_500)));
     }
 }
 
-/// Lets one of the next operations fail.
+/// Fails one of the next disk operations.
 fn fail(world: &mut World, one: usize, fault: Fault) {
     use Operation::{Allocate, Open, Read, Remove, Rename, Sync, SyncDir, Write};
-    // Whoever stops for that does not trust what was not synced, and waits for a leader of the others.
+    // A replica that stops on a disk error distrusts its unsynced entries, and waits for the others to elect a leader.
     if !may_lose_writes(world, one) {
         return kill(world, one);
     }
     let operations = [Sync, Sync, Write, Write, Read, Allocate, Open, Remove, Rename, SyncDir];
     let operation = operations[world.rng.usize(..operations.len())];
-    world.site.trace.line(format_args!("the next {operation:?} or so fails"));
+    world.site.trace.line(format_args!("an upcoming {operation:?} will fail"));
     world.computers[one].disk.fail(operation, world.rng.u64(..10), fault);
 }
 
@@ -230,9 +230,9 @@ fn used(world: &World, one: usize) -> u64 {
     files(world, one).iter().map(bytes).sum()
 }
 
-/// Stops a computer, and does something to its files before it comes back.
-fn spoil(world: &mut World, one: usize, kind: Kind) {
-    if world.computers[one].spoilt {
+/// Kills a computer, and corrupts or wipes its files before it restarts.
+fn damage_files(world: &mut World, one: usize, kind: Kind) {
+    if world.computers[one].needs_repair {
         return;
     }
     world.computers[one].kill();
@@ -248,14 +248,14 @@ fn spoil(world: &mut World, one: usize, kind: Kind) {
         };
         let bits = disk.contents(path).map_or(0, |bytes| bytes.len() * 8);
         let bit = world.rng.usize(..bits);
-        world.site.trace.line(format_args!("bit {bit} of {} turns over", path.display()));
+        world.site.trace.line(format_args!("bit {bit} of {} is flipped", path.display()));
         disk.flip_bit(path, bit);
     }
     restart(world, one);
-    world.computers[one].spoilt = true;
+    world.computers[one].needs_repair = true;
 }
 
-/// Sets the clock on the wall of one client. No other has one: nobody who decides looks at it.
+/// Steps the wall clock of one client. Only clients need one: no decision of a member depends on it.
 fn jump(world: &mut World) {
     let one = world.rng.usize(..world.clients.walls.len());
     let longest = [10, 3_600_000, 86_400_000][world.rng.usize(..3)];
@@ -264,10 +264,10 @@ fn jump(world: &mut World) {
     world.clients.walls[one].jump(by);
 }
 
-/// Adds, promotes, removes or transfers to a member of one service, whatever comes of it.
+/// Attempts one membership change or leadership transfer in one service, and ignores failures.
 fn change_members(world: &mut World, id: &NodeId) {
     let joiner = world.computers.len() - 1;
-    if world.computers[joiner].life.is_none() && world.computers[joiner].restart_at.is_none() {
+    if world.computers[joiner].process.is_none() && world.computers[joiner].restart_at.is_none() {
         world.start(joiner);
     }
     let (id, joiner) = (id.clone(), world.computers[joiner].id.clone());
@@ -276,16 +276,16 @@ fn change_members(world: &mut World, id: &NodeId) {
     let trace = world.site.trace.clone();
     let (what, within) = (world.rng.u8(..4), ms(1_000));
     drop(world.clients.spawn(async move {
-        // Here, where time is that of the world.
+        // Created inside the task, so that it uses virtual time.
         let admin = Admin::new(&node, service);
         let changed = match what {
             0 => admin.add_learner(&joiner, within).await,
             1 => admin.promote(&joiner, within).await,
             2 => admin.transfer(&id, within).await,
-            // One at a time, so that those that are left can decide.
+            // One member at a time, so that the rest keep a quorum.
             _ => admin.remove(&joiner, within).await,
         };
         let changed = changed.map(|applied| applied.index).map_err(|error| error.to_string());
-        trace.line(format_args!("change {what} of the members of {service}: {changed:?}"));
+        trace.line(format_args!("membership change {what} of {service}: {changed:?}"));
     }));
 }

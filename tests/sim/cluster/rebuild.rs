@@ -1,7 +1,6 @@
-//! The cluster is lost, and another one takes its place while its clients go on.
+//! Loss of the whole cluster, which is rebuilt while its clients keep running.
 //!
-//! Whoever does that stops all processes first, so from one moment on every answer has to be of the
-//! new cluster. As long as he has not put everything back, clients do not reach it.
+//! The operator stops all processes first, so every later response must come from the new cluster. Clients cannot reach that cluster until its data is restored.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,33 +11,33 @@ use zmesh::kv::{self, Entry, KeyRange, Kv, KvMachine};
 use zmesh::log::LogMachine;
 use zmesh::replica::{Recovered, Sessions, recover, verify};
 use zmesh::wal::{Disk, MemoryDisk};
-use zmesh_testkit::ending::SERVICES;
+use zmesh_testkit::final_state::SERVICES;
 use zmesh_testkit::plan::{Rebuild, ms};
 
 use crate::cluster::world::World;
 
 const RECOVERED_DIR: &str = "/recovered";
 
-/// Ends the present cluster, and begins another one in this way, or with nothing if it cannot be done.
+/// Replaces the current cluster as `kind` specifies, or with an empty cluster if that is impossible.
 pub(crate) fn rebuild(world: &mut World, kind: Rebuild) -> Result<(), String> {
     world.site.trace.line(format_args!("the cluster is lost: {kind:?}"));
     match kind {
-        Rebuild::Anew => begin_anew(world, None),
+        Rebuild::Empty => start_fresh(world, None),
         Rebuild::Recovered => {
             stop_all(world);
             match recover_best(world) {
-                Some(number) => go_on_with(world, number),
-                None => begin_anew(world, None),
+                Some(number) => continue_with(world, number),
+                None => start_fresh(world, None),
             }
         }
         Rebuild::Restored => {
             let dump = dump(world)?;
-            begin_anew(world, dump)
+            start_fresh(world, dump)
         }
     }
 }
 
-/// Stops all processes. What is told of from here on is told of another cluster.
+/// Stops all processes. The oracle attributes later results to a new cluster.
 fn stop_all(world: &mut World) {
     for computer in &mut world.computers {
         computer.kill();
@@ -48,7 +47,7 @@ fn stop_all(world: &mut World) {
         computer.disk.set_capacity(None);
         computer.copy = None;
     }
-    // Whoever joined the former cluster is no member of the next.
+    // The node that joined the old cluster is not a member of the new one.
     let joiner = world.site.plan.computers;
     world.computers[joiner].disk = MemoryDisk::new();
     world.leaders.clear();
@@ -56,33 +55,33 @@ fn stop_all(world: &mut World) {
     world.report.rebuilt += 1;
 }
 
-/// Empties all directories, and has the processes begin a cluster that gets what a dump has.
-fn begin_anew(world: &mut World, dump: Option<Vec<u8>>) -> Result<(), String> {
+/// Wipes all data directories, starts a new cluster, and restores `dump` into it.
+fn start_fresh(world: &mut World, dump: Option<Vec<u8>>) -> Result<(), String> {
     stop_all(world);
     for number in 0..world.site.plan.computers {
         let computer = &mut world.computers[number];
         computer.disk = MemoryDisk::new();
-        (computer.joins, computer.spoilt) = (false, false);
+        (computer.joins, computer.needs_repair) = (false, false);
         computer.restart_at = Some(world.now + ms(world.rng.u64(10..1_500)));
     }
     let Some(dump) = dump else { return Ok(()) };
-    let found = world.operate(0, "the dump is put back", move |node, kv| async move {
+    let found = world.operate(0, "the dump is restored", move |node, kv| async move {
         while let Err(error) = restore(&node, &dump).await {
-            tracing::warn!(%error, "the dump is put back once more");
+            tracing::warn!(%error, "retrying the restore");
         }
-        everything(kv).await
+        all_entries(kv).await
     })?;
-    world.site.oracle.begins_with(&found);
+    world.site.oracle.set_initial_state(&found);
     Ok(())
 }
 
-/// Everything that is stored; none if it is not answered in time.
+/// Dumps all data. Returns `None` if the dump fails or times out.
 fn dump(world: &mut World) -> Result<Option<Vec<u8>>, String> {
     let export = Export::new(&world.clients.nodes[0], "whole");
     let task = world.clients.spawn(async move {
         let mut dump = Vec::new();
-        let nobody = &mut |_: &str, _, _| {};
-        let written = tokio::time::timeout(ms(3_000), export.write(&mut dump, nobody)).await;
+        let no_progress = &mut |_: &str, _, _| {};
+        let written = tokio::time::timeout(ms(3_000), export.write(&mut dump, no_progress)).await;
         matches!(written, Ok(Ok(_))).then_some(dump)
     });
     world.finish_task(task, "a dump")
@@ -94,7 +93,7 @@ async fn restore(node: &Node, dump: &[u8]) -> Result<(), ImportError> {
     import.run(Reader::new(dump)?, counts, &mut |_, _, _| {}).await
 }
 
-async fn everything(kv: Kv) -> Vec<Entry> {
+async fn all_entries(kv: Kv) -> Vec<Entry> {
     loop {
         if let Ok(page) = kv.list(KeyRange::all()).await {
             break page.entries;
@@ -102,9 +101,9 @@ async fn everything(kv: Kv) -> Vec<Entry> {
     }
 }
 
-/// Makes another cluster of the directory that has most, and says whose it is.
+/// Force-recovers a cluster from the most up-to-date data directory, and returns its computer.
 fn recover_best(world: &mut World) -> Option<usize> {
-    let members = (0..world.site.plan.computers).filter(|it| !world.computers[*it].spoilt);
+    let members = (0..world.site.plan.computers).filter(|it| !world.computers[*it].needs_repair);
     let last = |number: usize, service: &str| {
         let disk: Arc<dyn Disk> = Arc::new(world.computers[number].disk.clone());
         let report = verify(&disk, &world.computers[number].data_dir.join(service)).ok()?;
@@ -114,7 +113,7 @@ fn recover_best(world: &mut World) -> Option<usize> {
     for service in SERVICES {
         let raft_id = world.rng.u64(1..);
         let recovered = recover_service(world, best, service, raft_id)?;
-        world.site.trace.line(format_args!("{service} of {best} begins anew: {recovered:?}"));
+        world.site.trace.line(format_args!("{service} of {best} is recovered: {recovered:?}"));
     }
     Some(best)
 }
@@ -131,19 +130,19 @@ fn recover_service(world: &World, number: usize, service: &str, raft_id: u64) ->
     recovered.ok()
 }
 
-/// Starts a recovered member alone. The others have their old directories and come back later.
-fn go_on_with(world: &mut World, number: usize) -> Result<(), String> {
+/// Starts only the recovered member. The others keep their old directories and return later.
+fn continue_with(world: &mut World, number: usize) -> Result<(), String> {
     for other in 0..world.site.plan.computers {
         let is_other = other != number;
         let computer = &mut world.computers[other];
-        (computer.spoilt, computer.is_superseded) = (is_other, is_other);
+        (computer.needs_repair, computer.is_superseded) = (is_other, is_other);
     }
-    // Nothing more may happen to the files of the only one that is left.
+    // The files of the only remaining member must not be damaged.
     world.site.plan.victim = (number + 1) % world.site.plan.computers;
     world.computers[number].data_dir = PathBuf::from(RECOVERED_DIR);
     world.start(number);
-    let found = world.operate(number, "the recovered store is read", |_, kv| everything(kv))?;
-    world.site.oracle.begins_with(&found);
+    let found = world.operate(number, "the recovered store is read", |_, kv| all_entries(kv))?;
+    world.site.oracle.set_initial_state(&found);
     world.site.oracle.keeps_deliveries();
     Ok(())
 }

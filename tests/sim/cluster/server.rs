@@ -1,8 +1,6 @@
-//! A computer: a disk, a clock, and the process that runs on it, which is a whole node with its
-//! replicas on a runtime of its own.
+//! A simulated computer: a disk, a clock, and a process. The process is a complete node with its replicas, on a dedicated runtime.
 //!
-//! Its clock is virtual and goes at its own pace. To kill the process is to drop its runtime, in the
-//! middle of whatever its tasks do.
+//! Each clock is virtual and runs at its own rate. Dropping the runtime kills the process, wherever its tasks are suspended.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -33,19 +31,19 @@ use crate::cluster::wire::Wire;
 
 const DATA_DIR: &str = "/data";
 const LOG_GROUPS: u16 = 1;
-/// As `zmesh serve` does.
+/// The shutdown timeout, as in `zmesh serve`.
 const CLOSING_MAX: Duration = Duration::from_secs(5);
 
-/// A runtime whose clock only goes when it is told to.
-pub(crate) struct Clockwork {
+/// A runtime whose clock advances only in `run`.
+pub(crate) struct VirtualRuntime {
     runtime: Runtime,
     start: tokio::time::Instant,
-    /// The time of the world when it began.
+    /// The simulation time at which it was created.
     began: Time,
     rate: f64,
 }
 
-impl Clockwork {
+impl VirtualRuntime {
     pub(crate) fn new(now: Time, rate: f64) -> Self {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");
@@ -53,8 +51,7 @@ impl Clockwork {
         Self { runtime, start, began: now, rate }
     }
 
-    /// Lets everything happen that happens until the world has come to `now`. After a pause the
-    /// clock jumps: nobody ran in between.
+    /// Runs all tasks up to simulation time `now`. After a pause the clock jumps, because no task ran in between.
     pub(crate) fn run(&self, now: Time) {
         let goal = self.start + now.saturating_since(self.began).mul_f64(self.rate);
         self.runtime.block_on(async {
@@ -79,48 +76,47 @@ impl Clockwork {
     }
 }
 
-/// One start of a process. The fields go in this order: first the runtime, so that nothing is said
-/// any more when the handles go.
-pub(crate) struct Life {
-    clockwork: Clockwork,
+/// One incarnation of a process. Field order matters: the runtime is dropped first, so that dropping the handles sends no messages.
+pub(crate) struct Process {
+    virtual_runtime: VirtualRuntime,
     node: Node,
     host: Host,
-    /// Done when it has stopped in order, if it was told to.
+    /// The graceful shutdown task, if a shutdown was requested.
     stopping: Option<JoinHandle<()>>,
     pub(crate) station: Station,
     stopped: Arc<Mutex<Option<(&'static str, Stopped)>>>,
     pub(crate) leaderships: Vec<(&'static str, watch::Receiver<Leadership>)>,
 }
 
-impl Life {
-    /// Whether it was told to stop in order, which takes the mark away.
+impl Process {
+    /// Whether a graceful shutdown is in progress, which removes the `unsynced` marker file.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.is_some()
     }
 }
 
-/// How a process has ended.
+/// How a process exited.
 pub(crate) enum End {
-    InOrder,
-    ByItself(&'static str, Stopped),
+    Graceful,
+    Unexpected(&'static str, Stopped),
 }
 
 pub(crate) struct Computer {
     pub(crate) id: NodeId,
     pub(crate) address: Address,
     pub(crate) disk: MemoryDisk,
-    /// A copy of all files that was made before.
+    /// An earlier copy of all files.
     pub(crate) copy: Option<MemoryDisk>,
     pub(crate) slowness: Arc<Slowness>,
-    pub(crate) life: Option<Life>,
-    /// Whether its directory, as long as it is empty, becomes that of a new member.
+    pub(crate) process: Option<Process>,
+    /// Whether it joins as a new member when its data directory is empty.
     pub(crate) joins: bool,
-    /// Whether its files are not as it left them, or are not to be used any more.
-    pub(crate) spoilt: bool,
-    /// Whether its files are of a cluster that another one took the place of.
+    /// Whether its files were tampered with, or must no longer be used.
+    pub(crate) needs_repair: bool,
+    /// Whether its files belong to a cluster that has been replaced.
     pub(crate) is_superseded: bool,
     pub(crate) data_dir: PathBuf,
-    /// The feature level that its build understands, and when another one is there for the next start.
+    /// The feature level that its build supports, and the time from which a restart upgrades it.
     pub(crate) level: u32,
     pub(crate) upgraded_from: Time,
     pub(crate) frozen_until: Time,
@@ -128,7 +124,7 @@ pub(crate) struct Computer {
     rate: f64,
 }
 
-/// What is the same for all computers.
+/// The state shared by all computers.
 pub(crate) struct Site {
     pub(crate) plan: Plan,
     pub(crate) network: Network,
@@ -138,16 +134,16 @@ pub(crate) struct Site {
     pub(crate) oracle: Oracle,
 }
 
-/// Answers and takes notes. Nothing may come twice, or after what was said later.
-fn listen(node: &Node, oracle: &Oracle) {
+/// Registers the request and tick handlers. The oracle checks for duplicates and reordering.
+fn register_handlers(node: &Node, oracle: &Oracle) {
     let (of_requests, of_ticks) = (oracle.clone(), oracle.clone());
-    let (asked, told) = (node.id().clone(), node.id().clone());
+    let (request_receiver, tick_receiver) = (node.id().clone(), node.id().clone());
     let echo = move |from: Peer, number: u64| {
-        of_requests.heard(ECHO, from.id(), &asked, number);
+        of_requests.received(ECHO, from.id(), &request_receiver, number);
         async move { Ok::<_, zmesh::HandlerError>(number) }
     };
     let note = move |from: Peer, number: u64| {
-        of_ticks.heard(NOTE, from.id(), &told, number);
+        of_ticks.received(NOTE, from.id(), &tick_receiver, number);
         std::future::ready(())
     };
     node.on_request(ECHO, echo).expect("one handler");
@@ -162,9 +158,9 @@ impl Computer {
             disk: MemoryDisk::new(),
             copy: None,
             slowness: Arc::default(),
-            life: None,
+            process: None,
             joins,
-            spoilt: false,
+            needs_repair: false,
             is_superseded: false,
             data_dir: PathBuf::from(DATA_DIR),
             level: FEATURE_LEVEL,
@@ -179,12 +175,12 @@ impl Computer {
         if now >= self.upgraded_from {
             self.level = FEATURE_LEVEL;
         }
-        let clockwork = Clockwork::new(now, self.rate);
+        let virtual_runtime = VirtualRuntime::new(now, self.rate);
         let others = site.addresses.iter().filter(|other| **other != self.address);
         let wire = wire(site, self.id.as_str(), rng);
         let station = wire.inner.station();
         let stopped = Arc::new(Mutex::new(None));
-        let (node, host) = clockwork.enter(|| {
+        let (node, host) = virtual_runtime.enter(|| {
             let mut builder = Node::builder(self.id.as_str())
                 .heartbeat(site.plan.heartbeat)
                 .bind(self.address.clone())
@@ -195,13 +191,13 @@ impl Computer {
                 builder = builder.connect(other.clone());
             }
             let node = builder.start().expect("the address is free");
-            listen(&node, &site.oracle);
+            register_handlers(&node, &site.oracle);
             let host = self.host(&node, site);
             (node, host)
         });
         if let Ok(host) = &host {
             let (host, flag) = (host.clone(), Arc::clone(&stopped));
-            clockwork.spawn(async move { *flag.lock() = Some(host.stopped().await) });
+            virtual_runtime.spawn(async move { *flag.lock() = Some(host.stopped().await) });
         }
         site.trace.line(format_args!("{} starts with level {}", self.id, self.level));
         match host {
@@ -209,13 +205,20 @@ impl Computer {
                 let leaderships = host.replicas().map(|(name, of)| (name, of.leadership()));
                 let leaderships = leaderships.collect();
                 let stopping = None;
-                self.life =
-                    Some(Life { clockwork, node, host, stopping, station, stopped, leaderships });
+                self.process = Some(Process {
+                    virtual_runtime,
+                    node,
+                    host,
+                    stopping,
+                    station,
+                    stopped,
+                    leaderships,
+                });
             }
-            // As a process that ends at once; whoever started it tries again.
+            // Like a process that exits immediately and is restarted by its supervisor.
             Err(error) => {
-                site.trace.line(format_args!("{} does not start: {error}", self.id));
-                drop((clockwork, node));
+                site.trace.line(format_args!("{} failed to start: {error}", self.id));
+                drop((virtual_runtime, node));
                 self.restart_at = Some(now + Duration::from_millis(200));
             }
         }
@@ -235,59 +238,59 @@ impl Computer {
         Host::start_on(disk, node, &settings, LOG_GROUPS)
     }
 
-    /// One step of time; how the process has ended, if it has.
+    /// Advances the process to `now`. Returns how it exited, if it did.
     pub(crate) fn step(&mut self, now: Time) -> Option<End> {
         if now < self.frozen_until {
             return None;
         }
-        let life = self.life.as_ref()?;
+        let process = self.process.as_ref()?;
         understand_only(self.level);
-        life.clockwork.run(now);
+        process.virtual_runtime.run(now);
         understand_only(FEATURE_LEVEL);
         self.frozen_until = now + self.slowness.take();
-        if let Some(stopping) = &life.stopping {
-            return stopping.is_finished().then_some(End::InOrder);
+        if let Some(stopping) = &process.stopping {
+            return stopping.is_finished().then_some(End::Graceful);
         }
-        if life.node.is_stopped() {
-            let reason = "the driver of the node has ended".to_owned();
-            return Some(End::ByItself("node", Stopped { cause: StopCause::Failed, reason }));
+        if process.node.is_stopped() {
+            let reason = "the node driver exited".to_owned();
+            return Some(End::Unexpected("node", Stopped { cause: StopCause::Failed, reason }));
         }
-        life.stopped.lock().take().map(|(service, stopped)| End::ByItself(service, stopped))
+        process.stopped.lock().take().map(|(service, stopped)| End::Unexpected(service, stopped))
     }
 
-    /// Has somebody who sits at it use its store; none if it does not run.
+    /// Runs `work` against the local store, as an operator would. Returns `None` if the process is down.
     pub(crate) fn operate<F: Future<Output: Send> + Send + 'static>(
         &self,
         work: impl FnOnce(Node, Kv) -> F,
     ) -> Option<JoinHandle<F::Output>> {
-        let life = self.life.as_ref()?;
-        let (_, replica) = life.host.replicas().find(|(service, _)| *service == kv::SERVICE)?;
-        let kv = life.clockwork.enter(|| Kv::local(&life.node, replica));
-        Some(life.clockwork.spawn(work(life.node.clone(), kv)))
+        let process = self.process.as_ref()?;
+        let (_, replica) = process.host.replicas().find(|(service, _)| *service == kv::SERVICE)?;
+        let kv = process.virtual_runtime.enter(|| Kv::local(&process.node, replica));
+        Some(process.virtual_runtime.spawn(work(process.node.clone(), kv)))
     }
 
-    /// Tells the process to stop in order.
+    /// Requests a graceful shutdown.
     pub(crate) fn stop(&mut self) {
-        if let Some(life) = self.life.as_mut().filter(|life| life.stopping.is_none()) {
-            let (host, node) = (life.host.clone(), life.node.clone());
-            life.stopping = Some(life.clockwork.spawn(async move {
+        if let Some(process) = self.process.as_mut().filter(|process| process.stopping.is_none()) {
+            let (host, node) = (process.host.clone(), process.node.clone());
+            process.stopping = Some(process.virtual_runtime.spawn(async move {
                 drop(tokio::time::timeout(CLOSING_MAX, host.close()).await);
                 node.stop().await;
             }));
         }
     }
 
-    /// Whether a replica has left the mark of whoever does not sync every write.
-    pub(crate) fn has_mark(&self, service: &str) -> bool {
+    /// Whether the replica has the marker file which records that it does not sync every write.
+    pub(crate) fn has_unsynced_marker(&self, service: &str) -> bool {
         self.disk.contents(&self.data_dir.join(service).join("unsynced")).is_some()
     }
 
-    /// Ends the process; what it wrote stays.
+    /// Kills the process. Its writes are kept.
     pub(crate) fn kill(&mut self) {
-        self.life = None;
+        self.process = None;
     }
 
-    /// Takes the power away.
+    /// Simulates a power failure.
     pub(crate) fn cut_power(&mut self, rng: &mut fastrand::Rng, keep: Keep) {
         self.kill();
         self.disk.heal();
@@ -295,15 +298,15 @@ impl Computer {
     }
 }
 
-/// The way of a node into the network.
+/// Creates the transport of a node.
 pub(crate) fn wire(site: &Site, name: &str, rng: &mut fastrand::Rng) -> Wire {
     Wire {
         inner: site.network.transport(transport::Options::default()),
         name: name.to_owned(),
         trace: site.trace.clone(),
         rng: rng.fork(),
-        doubled: site.plan.doubled,
-        overtaken: site.plan.overtaken,
+        duplicate_rate: site.plan.duplicate_rate,
+        reorder_rate: site.plan.reorder_rate,
         ready: VecDeque::new(),
         held: None,
     }

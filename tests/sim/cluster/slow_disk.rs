@@ -1,4 +1,4 @@
-//! A disk in memory whose syncs take time: whoever syncs stands still meanwhile.
+//! An in-memory disk whose syncs take time, during which the process is frozen.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use zmesh::wal::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
 use zmesh_testkit::plan::Mutant;
 
-/// How slow it is, and what the computer has to stand still for.
+/// The sync latency, and the accumulated time for which the computer must freeze.
 #[derive(Debug, Default)]
 pub(crate) struct Slowness {
     micros_per_sync: AtomicU64,
@@ -17,13 +17,13 @@ pub(crate) struct Slowness {
 }
 
 impl Slowness {
-    /// From here on a sync takes so long.
+    /// Sets the latency of subsequent syncs.
     pub(crate) fn set(&self, sync: Duration) {
         let micros = u64::try_from(sync.as_micros()).expect("a short time");
         self.micros_per_sync.store(micros, Ordering::Relaxed);
     }
 
-    /// The time that was spent on syncs since the last call.
+    /// Returns the time spent in syncs since the last call.
     pub(crate) fn take(&self) -> Duration {
         Duration::from_micros(self.owed_micros.swap(0, Ordering::Relaxed))
     }

@@ -1,7 +1,6 @@
-//! A transport in memory that shows the trace what is sent, and that doubles and swaps messages of
-//! the consensus, which must not mind.
+//! An in-memory transport that records sent messages in the trace, and duplicates and reorders consensus messages, which Raft must tolerate.
 //!
-//! What users send is neither doubled nor swapped: no transport does that to them.
+//! User messages are never duplicated or reordered, because no real transport does that.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use zmesh::transport::{
 };
 use zmesh_testkit::trace::Trace;
 
-/// The end of the subject of all messages of the consensus, and the beginning of any message.
+/// The subject suffix of consensus messages, and the magic prefix of every message.
 const CONSENSUS: &[u8] = b".raft";
 const MESSAGE: &[u8] = b"ZM\x01";
 
@@ -25,32 +24,32 @@ pub(crate) struct Wire {
     pub(crate) name: String,
     pub(crate) trace: Trace,
     pub(crate) rng: fastrand::Rng,
-    /// The probability that a message is doubled, and that it is overtaken by the next.
-    pub(crate) doubled: f64,
-    pub(crate) overtaken: f64,
-    /// What comes before anything else.
+    /// The probabilities that a message is duplicated, and that it is swapped with the next one.
+    pub(crate) duplicate_rate: f64,
+    pub(crate) reorder_rate: f64,
+    /// Events to deliver first.
     pub(crate) ready: VecDeque<Event>,
-    /// What waits to be overtaken.
+    /// The event that is delayed until after the next one.
     pub(crate) held: Option<Event>,
 }
 
 impl Wire {
-    /// What becomes of an event that has arrived; none if it is held back.
+    /// Applies the faults to a received event. Returns `None` if the event is delayed.
     fn pass(&mut self, event: Event) -> Option<Event> {
         let Event::Message { message, .. } = &event else {
-            // The connection of what is held may be gone.
+            // The connection of the delayed message may be gone.
             self.held = None;
             return Some(event);
         };
         self.ready.extend(self.held.take());
-        // Several of them travel together.
+        // A frame can hold several messages, and all must be consensus messages.
         if count(message, CONSENSUS) != count(message, MESSAGE) {
             return Some(event);
         }
-        if self.rng.f64() < self.doubled {
+        if self.rng.f64() < self.duplicate_rate {
             self.ready.push_back(event.clone());
         }
-        if self.ready.is_empty() && self.rng.f64() < self.overtaken {
+        if self.ready.is_empty() && self.rng.f64() < self.reorder_rate {
             self.held = Some(event);
             return None;
         }

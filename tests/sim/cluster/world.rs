@@ -1,7 +1,6 @@
-//! A world: computers, the network between them, clients, and what goes wrong.
+//! The simulated world: computers, the network, clients and faults.
 //!
-//! First things go wrong, and only safety is asked. Then all of it is healed, and in bounded time
-//! everybody has to agree and to serve again.
+//! While faults are injected, only safety is checked. Then all faults are healed, and the members must converge and serve again within a bounded time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +12,7 @@ use zmesh::replica::{Admin, Client, FEATURE_LEVEL, StopCause, Stopped, SyncMode}
 use zmesh::transport::memory::{Faults, Network, Station};
 use zmesh::wal::{Keep, MemoryDisk};
 use zmesh::{Node, NodeId, Time};
-use zmesh_testkit::ending::{Ending, SERVICES, agree, ending, report};
+use zmesh_testkit::final_state::{FinalState, SERVICES, agree, final_state, report};
 use zmesh_testkit::oracle::{Counts, Oracle};
 use zmesh_testkit::plan::{Kind, Mutant, Plan, ms};
 use zmesh_testkit::trace::Trace;
@@ -23,15 +22,14 @@ use crate::cluster::nemesis::{self, Nemesis};
 use crate::cluster::rebuild::rebuild;
 use crate::cluster::server::{Computer, End, Site};
 
-/// How far time goes at once.
+/// The simulation time step.
 const STEP: Duration = Duration::from_millis(1);
-/// By how much an operation may take longer than its client said: timers go in milliseconds.
+/// By how much an operation may exceed its timeout. Timers have millisecond resolution.
 const SLACK: Duration = Duration::from_millis(20);
-/// In which time everything has to happen that is asked of a healed world. An election timeout is
-/// 400 ms at most.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The time limit for recovery after healing. The election timeout is at most 400 ms.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a run came to.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Report {
     pub(crate) sum: u64,
@@ -39,12 +37,12 @@ pub(crate) struct Report {
     pub(crate) faults: u64,
     pub(crate) starts: u64,
     pub(crate) terms: u64,
-    /// Milliseconds of the world, and how many of them it took to heal.
+    /// The simulated milliseconds in total, and those spent on recovery.
     pub(crate) millis: u64,
     pub(crate) healing: u64,
     /// Computers that an operator had to replace.
     pub(crate) replaced: u64,
-    /// Clusters that were begun in the place of another.
+    /// Clusters that were rebuilt.
     pub(crate) rebuilt: u64,
 }
 
@@ -54,35 +52,35 @@ pub(crate) struct World {
     pub(crate) site: Site,
     pub(crate) computers: Vec<Computer>,
     pub(crate) clients: Clients,
-    /// Who cannot be heard by whom, by number; clients come after the computers.
+    /// The cut links as (sender, receiver). Clients are numbered after the computers.
     pub(crate) cuts: BTreeSet<(usize, usize)>,
     pub(crate) leaders: BTreeMap<(&'static str, u64), NodeId>,
     pub(crate) report: Report,
 }
 
 impl World {
-    /// Lives through what `seed` draws and `change` makes of it, and says in `trace` what happens.
+    /// Runs the plan that `seed` generates and `change` modifies, and records events in `trace`.
     pub(crate) fn run(
         seed: u64,
         change: impl FnOnce(Plan) -> Plan,
         trace: Trace,
     ) -> Result<Report, String> {
-        // What the crate draws without caring how: where it begins to ask, and how long it pauses.
+        // The library uses the thread-local generator to choose the first member to contact, and for backoff.
         fastrand::seed(seed);
         let mut rng = fastrand::Rng::with_seed(seed);
         let plan = change(Plan::draw(&mut rng));
         trace.line(format_args!("{plan:?}"));
         let mut world = Self::new(plan, trace.clone(), rng);
-        let lived = world.live();
+        let result = world.simulate();
         world.report.sum = trace.sum();
         world.report.millis = millis(world.now.since_start());
         world.report.counts = world.site.oracle.counts();
-        lived.map(|()| world.report)
+        result.map(|()| world.report)
     }
 
     fn new(plan: Plan, trace: Trace, mut rng: fastrand::Rng) -> Self {
         let number = plan.computers;
-        // One more than the cluster begins with, which may be added.
+        // One spare computer, which may join the cluster later.
         let computers = (0..=number).map(|at| {
             let rate = 1.0 + plan.drift * (rng.f64() * 2.0 - 1.0);
             Computer::new(at, at == number, rate)
@@ -90,10 +88,10 @@ impl World {
         let mut computers: Vec<Computer> = computers.collect();
         for computer in &mut computers[..plan.older] {
             computer.level = 1;
-            computer.upgraded_from = Time::from_start(plan.faults_for / 10 * rng.u32(1..10));
+            computer.upgraded_from = Time::from_start(plan.fault_duration / 10 * rng.u32(1..10));
         }
         let network = Network::by_hand(rng.u64(..));
-        network.set_faults(plan.fair);
+        network.set_faults(plan.normal_network);
         let site = Site {
             members: computers[..number].iter().map(|it| it.id.clone()).collect(),
             addresses: computers.iter().map(|it| it.address.clone()).collect(),
@@ -107,17 +105,19 @@ impl World {
         Self { rng, now: Time::ZERO, site, computers, clients, cuts, leaders, report }
     }
 
-    fn live(&mut self) -> Result<(), String> {
-        let says_too_much = self.site.plan.mutant == Some(Mutant::LevelTooHigh);
+    fn simulate(&mut self) -> Result<(), String> {
+        let overstates_level = self.site.plan.mutant == Some(Mutant::LevelTooHigh);
         (0..self.site.plan.computers).for_each(|number| self.start(number));
         let mut nemesis = Nemesis::new();
-        let end = self.now + self.site.plan.faults_for;
+        let end = self.now + self.site.plan.fault_duration;
         while self.now < end {
             nemesis.act(self);
             let older = &mut self.computers[..self.site.plan.older];
-            if says_too_much && !older.is_empty() {
-                let is_told = self.now > Time::from_start(ms(2_000));
-                older.iter_mut().for_each(|it| it.level = if is_told { 1 } else { FEATURE_LEVEL });
+            if overstates_level && !older.is_empty() {
+                let is_revealed = self.now > Time::from_start(ms(2_000));
+                older
+                    .iter_mut()
+                    .for_each(|it| it.level = if is_revealed { 1 } else { FEATURE_LEVEL });
             }
             let is_due = |(_, at): &mut (_, Duration)| self.now >= Time::from_start(*at);
             if let Some((kind, _)) = self.site.plan.rebuild.take_if(is_due) {
@@ -132,7 +132,7 @@ impl World {
         self.finish()?;
         let took = self.now.saturating_since(healing);
         self.report.healing = millis(took);
-        if took > PATIENCE { Err(format!("it took {took:?} to heal")) } else { Ok(()) }
+        if took > RECOVERY_TIMEOUT { Err(format!("recovery took {took:?}")) } else { Ok(()) }
     }
 
     pub(crate) fn start(&mut self, number: usize) {
@@ -140,14 +140,14 @@ impl World {
         let computer = &mut self.computers[number];
         computer.start(self.now, &self.site, &mut self.rng);
         computer.restart_at = None;
-        // Whoever starts behind a broken cable is behind it still.
+        // Partitions also apply to the restarted process.
         self.apply_cuts();
     }
 
     fn station(&self, number: usize) -> Option<Station> {
         match number.checked_sub(self.computers.len()) {
             Some(client) => self.clients.stations.get(client).copied(),
-            None => self.computers[number].life.as_ref().map(|life| life.station),
+            None => self.computers[number].process.as_ref().map(|process| process.station),
         }
     }
 
@@ -159,62 +159,62 @@ impl World {
         }
     }
 
-    /// Lets the next millisecond happen.
+    /// Simulates the next millisecond.
     pub(crate) fn step(&mut self) -> Result<(), String> {
         self.now = self.now + STEP;
         self.site.trace.set_now(self.now);
         self.site.network.advance(self.now);
         for number in 0..self.computers.len() {
             match self.computers[number].step(self.now) {
-                Some(End::ByItself(service, stopped)) => {
+                Some(End::Unexpected(service, stopped)) => {
                     self.supervise(number, service, stopped)?
                 }
-                Some(End::InOrder) => nemesis::kill(self, number),
+                Some(End::Graceful) => nemesis::kill(self, number),
                 None => {}
             }
             let computer = &self.computers[number];
-            if computer.life.is_none() && computer.restart_at.is_some_and(|at| at <= self.now) {
+            if computer.process.is_none() && computer.restart_at.is_some_and(|at| at <= self.now) {
                 self.start(number);
             }
         }
         self.clients.run(self.now);
-        self.look_at_leaders()?;
+        self.check_leaders()?;
         if self.clients.is_broken() {
-            self.site.oracle.fail("a task of a client has ended".to_owned());
+            self.site.oracle.fail("a client task exited unexpectedly".to_owned());
         }
         self.site.oracle.failure().map_or(Ok(()), Err)
     }
 
-    /// What whoever started the process does when it has ended by itself.
+    /// Acts as the supervisor of a process that exited by itself.
     fn supervise(&mut self, number: usize, service: &str, why: Stopped) -> Result<(), String> {
         let Stopped { cause, reason } = why;
         let computer = &mut self.computers[number];
         let id = computer.id.clone();
-        self.site.trace.line(format_args!("{service} of {id} has stopped, {cause:?}: {reason}"));
+        self.site.trace.line(format_args!("{service} of {id} stopped, {cause:?}: {reason}"));
         let fine = match cause {
             StopCause::Failed => !reason.contains("panicked") && !reason.contains("driver"),
-            StopCause::Corrupt | StopCause::Configuration => computer.spoilt,
+            StopCause::Corrupt | StopCause::Configuration => computer.needs_repair,
             StopCause::Asked => false,
         };
         if !fine {
-            return Err(format!("{service} of {id} has stopped, {cause:?}: {reason}"));
+            return Err(format!("{service} of {id} stopped, {cause:?}: {reason}"));
         }
         if cause == StopCause::Failed {
-            // What a failed disk has forgotten nobody knows before it was started anew.
+            // The writes that a failed disk has lost become visible only after a reboot.
             match self.site.plan.sync {
                 SyncMode::Always => computer.cut_power(&mut self.rng, Keep::Torn),
                 SyncMode::Interval(_) | SyncMode::Never => computer.kill(),
             }
             computer.restart_at = Some(self.now + ms(self.rng.u64(50..1_000)));
         } else {
-            // Somebody has to look at it.
+            // It needs an operator.
             computer.kill();
             computer.restart_at = None;
         }
         Ok(())
     }
 
-    /// The computer that has led one of the services last, if it is one of the first members.
+    /// The most recent leader of a random service, if it is one of the initial members.
     pub(crate) fn leader(&mut self) -> Option<usize> {
         let service = SERVICES[self.rng.usize(..SERVICES.len())];
         let of_it = self.leaders.iter().rev().find(|((led, _), _)| *led == service);
@@ -222,22 +222,25 @@ impl World {
         self.computers[..self.site.plan.computers].iter().position(|it| it.id == *id)
     }
 
-    /// No term has two leaders.
-    fn look_at_leaders(&mut self) -> Result<(), String> {
+    /// Checks that no term has two leaders.
+    fn check_leaders(&mut self) -> Result<(), String> {
         for computer in &self.computers {
-            // Those of a former cluster have terms of their own.
-            let Some(life) = computer.life.as_ref().filter(|_| !computer.is_superseded) else {
+            // The terms of a replaced cluster are unrelated.
+            let Some(process) = computer.process.as_ref().filter(|_| !computer.is_superseded)
+            else {
                 continue;
             };
-            for (service, leadership) in &life.leaderships {
+            for (service, leadership) in &process.leaderships {
                 let now = leadership.borrow();
                 if now.role != Some(Role::Leader) {
                     continue;
                 }
-                // Who starts on a full disk has no room for the mark of writes that are not synced, so
-                // he syncs them, and says so.
-                let was_told_to = self.site.plan.sync == SyncMode::Always;
-                if !was_told_to && !life.is_stopping() && !computer.has_mark(service) {
+                // A replica that starts on a full disk cannot write the `unsynced` marker, so it syncs every write and reports that level.
+                let is_sync_configured = self.site.plan.sync == SyncMode::Always;
+                if !is_sync_configured
+                    && !process.is_stopping()
+                    && !computer.has_unsynced_marker(service)
+                {
                     self.site.oracle.leader_syncs(&computer.id);
                 }
                 let known = self.leaders.entry((service, now.term)).or_insert_with(|| {
@@ -248,25 +251,25 @@ impl World {
                 self.report.terms = self.report.terms.max(now.term);
                 if *known != computer.id {
                     let (one, other, term) = (&known, &computer.id, now.term);
-                    return Err(format!("{one} and {other} lead {service} in term {term}"));
+                    return Err(format!("{one} and {other} both lead {service} in term {term}"));
                 }
             }
         }
         Ok(())
     }
 
-    /// Ends everything that goes wrong. Whoever is down starts, unless somebody has to see to it.
+    /// Ends all faults, and starts the stopped computers that need no operator.
     fn heal(&mut self) {
-        self.site.trace.line("everything is healed");
+        self.site.trace.line("all faults are healed");
         self.cuts.clear();
         self.site.network.heal();
         self.site.network.set_faults(Faults { delay_max: ms(2), ..Faults::default() });
-        // A cluster that nobody has led waits for its first members, whatever has become of their files.
+        // A cluster that never had a leader waits for all initial members, even those with damaged files.
         let is_led = |service| self.leaders.keys().any(|(led, _)| *led == service);
-        let has_begun = SERVICES.into_iter().all(is_led);
+        let has_formed = SERVICES.into_iter().all(is_led);
         for number in 0..self.computers.len() {
             let computer = &mut self.computers[number];
-            if computer.spoilt && computer.life.is_none() && !has_begun {
+            if computer.needs_repair && computer.process.is_none() && !has_formed {
                 computer.disk = MemoryDisk::new();
                 computer.restart_at = Some(self.now);
             }
@@ -275,19 +278,19 @@ impl World {
             computer.slowness.set(Duration::ZERO);
             computer.frozen_until = self.now;
             let joined = !computer.joins || self.site.plan.kinds.contains(&Kind::Members);
-            if computer.life.is_none() && !computer.spoilt && joined {
+            if computer.process.is_none() && !computer.needs_repair && joined {
                 self.start(number);
             }
         }
     }
 
-    /// Starts all that still have the older build with the newer one, one after the other.
+    /// Performs a rolling upgrade of all computers that still run the older build.
     fn upgrade(&mut self) -> Result<(), String> {
         for number in 0..self.computers.len() {
-            // Who is down and waits for an operator gets the newer one from him. One whose damage nobody
-            // has found yet goes on for as long as it is not stopped.
-            let is_old =
-                |it: &Computer| it.level < FEATURE_LEVEL && (!it.spoilt || it.life.is_some());
+            // The operator upgrades a computer that is down and awaits repair. One with undetected damage keeps running until it is stopped.
+            let is_old = |it: &Computer| {
+                it.level < FEATURE_LEVEL && (!it.needs_repair || it.process.is_some())
+            };
             while is_old(&self.computers[number]) {
                 self.computers[number].stop();
                 self.pass(ms(1_000))?;
@@ -296,15 +299,14 @@ impl World {
         Ok(())
     }
 
-    /// Members that were thought to be gone for good come back with what they had, and are a majority
-    /// of their old cluster. Clients must not fall for it. Then somebody takes their directories away.
+    /// Restarts the members that were presumed lost. They have their old data and form a majority of the old cluster, which clients must ignore. Afterwards they are stopped for replacement.
     fn bring_back_superseded(&mut self) -> Result<(), String> {
         let computers = 0..self.computers.len();
         let back: Vec<usize> = computers.filter(|it| self.computers[*it].is_superseded).collect();
         if back.is_empty() {
             return Ok(());
         }
-        // Who has not heard of the new cluster yet cannot know that it is there.
+        // Give clients time to discover the new cluster.
         self.pass(ms(1_000))?;
         back.iter().for_each(|number| self.start(*number));
         self.pass(ms(2_000))?;
@@ -323,7 +325,7 @@ impl World {
         Ok(())
     }
 
-    /// Has somebody at a computer use its store, while clients do not reach any.
+    /// Runs `work` against one computer's local store, while clients are cut off from all computers.
     pub(crate) fn operate<F: Future<Output: Send> + Send + 'static>(
         &mut self,
         number: usize,
@@ -334,72 +336,71 @@ impl World {
         let clients = computers..computers + self.clients.nodes.len();
         let pairs = clients.flat_map(|client| (0..computers).map(move |it| (client, it)));
         self.cuts = pairs.flat_map(|(one, other)| [(one, other), (other, one)]).collect();
-        // A storm would last as long as this, and it waits long for an answer that was lost.
-        self.site.network.set_faults(self.site.plan.fair);
-        while self.computers[number].life.is_none() {
+        // Otherwise a degraded network would persist for the whole operation, which has long timeouts for lost responses.
+        self.site.network.set_faults(self.site.plan.normal_network);
+        while self.computers[number].process.is_none() {
             self.step()?;
         }
         self.apply_cuts();
-        let task = self.computers[number].operate(work).ok_or("it has ended again")?;
+        let task = self.computers[number].operate(work).ok_or("the process exited again")?;
         let done = self.finish_task(task, what);
         self.cuts.clear();
         self.site.network.heal();
         done
     }
 
-    /// Lets time go until a task has ended, and nothing else happen.
+    /// Advances time until `task` finishes, without injecting faults.
     pub(crate) fn finish_task<T>(&mut self, task: JoinHandle<T>, what: &str) -> Result<T, String> {
-        let end = self.now + PATIENCE;
+        let end = self.now + RECOVERY_TIMEOUT;
         while !task.is_finished() {
             if self.now >= end {
-                return Err(format!("not within {PATIENCE:?}: {what}"));
+                return Err(format!("timed out after {RECOVERY_TIMEOUT:?}: {what}"));
             }
             self.step()?;
         }
-        futures_now(task).ok_or_else(|| format!("it panicked: {what}"))
+        finished_result(task).ok_or_else(|| format!("task panicked: {what}"))
     }
 
-    /// Lets time go until the future has come to its end.
+    /// Advances time until `future` completes.
     fn until<T: Send + 'static>(
         &mut self,
         what: &str,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, String> {
-        self.site.trace.line(format_args!("until {what}"));
+        self.site.trace.line(format_args!("waiting until {what}"));
         let task = self.clients.spawn(future);
-        if !self.wait_for(&task, PATIENCE)? {
+        if !self.wait_for(&task, RECOVERY_TIMEOUT)? {
             let node = self.clients.nodes[0].clone();
             let report = self.clients.spawn(report(node, self.site.trace.clone()));
-            self.wait_for(&report, PATIENCE)?;
-            return Err(format!("not within {PATIENCE:?}: {what}"));
+            self.wait_for(&report, RECOVERY_TIMEOUT)?;
+            return Err(format!("timed out after {RECOVERY_TIMEOUT:?}: {what}"));
         }
-        futures_now(task).ok_or_else(|| format!("it panicked: {what}"))
+        finished_result(task).ok_or_else(|| format!("task panicked: {what}"))
     }
 
-    /// Lets time go until the task has ended; false if it has not in time. Members find their damage
-    /// as late as this, and somebody looks at them.
-    fn wait_for<T>(&mut self, task: &JoinHandle<T>, patience: Duration) -> Result<bool, String> {
-        let end = self.now + patience;
+    /// Advances time until `task` finishes, and returns false on timeout. Members can detect corruption this late, so they are replaced here too.
+    fn wait_for<T>(&mut self, task: &JoinHandle<T>, timeout: Duration) -> Result<bool, String> {
+        let end = self.now + timeout;
         while !task.is_finished() && self.now < end {
-            self.replace_spoilt()?;
+            self.replace_damaged()?;
             self.step()?;
         }
         Ok(task.is_finished())
     }
 
-    /// Everybody has to serve, to agree, and to have everything that was acknowledged.
+    /// Checks that all members serve, have the same state, and have every acknowledged write.
     fn finish(&mut self) -> Result<(), String> {
         let node = self.clients.nodes[0].clone();
         self.clients.stop();
-        let end = self.now + PATIENCE;
+        let end = self.now + RECOVERY_TIMEOUT;
         while !self.clients.are_done() {
             if self.now >= end {
-                return Err("a client still waits for an answer".to_owned());
+                return Err("a client is still waiting for a response".to_owned());
             }
             self.step()?;
         }
         let trace = self.site.trace.clone();
-        let ended = self.until("everything is served", ending(node.clone(), trace))?;
+        let ended = self.until("all services respond", final_state(node.clone(), trace))?;
         for service in SERVICES {
             let client = Client::new(&node, service);
             let what = format!("the members of {service} agree on the newest feature level");
@@ -411,13 +412,13 @@ impl World {
             let what = format!("the members of {service} can be compared");
             self.until(&what, agree(node.clone(), service))??;
         }
-        self.see_everything(ended)?;
-        self.site.oracle.judge(ended)
+        self.wait_for_readers(ended)?;
+        self.site.oracle.check_final(ended)
     }
 
-    /// Watches and readers have to come to the end.
-    fn see_everything(&mut self, ended: Ending) -> Result<(), String> {
-        let limit = self.now + PATIENCE;
+    /// Waits until all watches and readers have caught up.
+    fn wait_for_readers(&mut self, ended: FinalState) -> Result<(), String> {
+        let limit = self.now + RECOVERY_TIMEOUT;
         while let Some(who) = self.site.oracle.is_behind(ended) {
             if self.now >= limit {
                 return Err(who);
@@ -427,29 +428,29 @@ impl World {
         Ok(())
     }
 
-    /// What an operator does about a member whose directory is damaged or lost: removes it, and adds
-    /// it again with an empty one.
-    fn replace_spoilt(&mut self) -> Result<(), String> {
+    /// Replaces members whose data directory is damaged or lost, as an operator would: removes each, and adds it again with an empty directory.
+    fn replace_damaged(&mut self) -> Result<(), String> {
         let node = self.clients.nodes[0].clone();
         for number in 0..self.computers.len() {
             let computer = &self.computers[number];
-            // Who is about to start has still to find out.
-            if !computer.spoilt || computer.life.is_some() || computer.restart_at.is_some() {
+            // A computer that is about to restart has not detected the damage yet.
+            if !computer.needs_repair || computer.process.is_some() || computer.restart_at.is_some()
+            {
                 continue;
             }
             self.report.replaced += 1;
             let id = computer.id.clone();
             let computer = &mut self.computers[number];
             computer.disk = MemoryDisk::new();
-            (computer.joins, computer.spoilt) = (true, false);
-            let others = ms(5_000);
+            (computer.joins, computer.needs_repair) = (true, false);
+            let timeout = ms(5_000);
             for service in SERVICES {
                 let (node, id) = (node.clone(), id.clone());
                 let what = format!("{id} is removed from {service}");
                 self.until(&what, async move {
-                    // Here, where time is that of the world.
+                    // Created inside the task, so that it uses virtual time.
                     let admin = Admin::new(&node, service);
-                    while let Err(error) = admin.remove(&id, others).await {
+                    while let Err(error) = admin.remove(&id, timeout).await {
                         if error.code() == zmesh::ErrorCode::MemberUnknown {
                             break;
                         }
@@ -462,10 +463,10 @@ impl World {
                 let what = format!("{id} votes again in {service}");
                 self.until(&what, async move {
                     let admin = Admin::new(&node, service);
-                    while !admin.runs(&id) || admin.add_learner(&id, others).await.is_err() {
+                    while !admin.runs(&id) || admin.add_learner(&id, timeout).await.is_err() {
                         tokio::time::sleep(ms(50)).await;
                     }
-                    while admin.promote(&id, others).await.is_err() {}
+                    while admin.promote(&id, timeout).await.is_err() {}
                 })?;
             }
         }
@@ -473,8 +474,8 @@ impl World {
     }
 }
 
-/// The result of a task that has ended.
-fn futures_now<T>(task: JoinHandle<T>) -> Option<T> {
+/// The result of a finished task.
+fn finished_result<T>(task: JoinHandle<T>) -> Option<T> {
     let mut task = std::pin::pin!(task);
     let waker = std::task::Waker::noop();
     match task.as_mut().poll(&mut std::task::Context::from_waker(waker)) {

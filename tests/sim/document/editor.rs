@@ -1,4 +1,4 @@
-//! Somebody who changes the document in every way there is, and somebody who only applies patches.
+//! Two kinds of clients: an editor that uses every way to change a document, and a mirror that only applies patches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ pub(crate) struct Editor {
 }
 
 impl Editor {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
@@ -29,30 +29,30 @@ impl Editor {
         sleep(Duration::from_millis(self.rng.u64(1..=millis_max))).await;
     }
 
-    /// Opens the document again and again, as programs do that are restarted.
+    /// Edits the document and reopens it repeatedly, like a program that restarts.
     pub(crate) async fn edit(mut self) {
-        for life in 0.. {
-            if !self.goes_on() {
+        for incarnation in 0.. {
+            if !self.is_running() {
                 return;
             }
             let Ok(document) = self.documents.open(DOCUMENT).await else { continue };
-            let own = format!("{}.{life}.", self.name);
+            let own = format!("{}.{incarnation}.", self.name);
             let mut others = document.changes();
             for number in 0..self.rng.usize(1..40) {
-                if !self.goes_on() {
+                if !self.is_running() {
                     break;
                 }
                 let item = format!("{own}{number}");
-                let made = self.change(&document, &item).await;
-                self.journal.tried(&item, &made, Error::effect);
+                let result = self.change(&document, &item).await;
+                self.journal.tried(&item, &result, Error::effect);
                 self.pause(30).await;
             }
-            // Whatever has come by now is of others.
+            // All changes received so far must come from other editors.
             while let Ok(change) = timeout(Duration::ZERO, others.next()).await {
                 let is_echo =
                     |patch: &Value| patch[0]["path"] != "" && patch.to_string().contains(&own);
                 if change.as_ref().is_ok_and(|change| is_echo(&change.patch)) {
-                    self.journal.fail(format!("a change came back to {own}: {change:?}"));
+                    self.journal.fail(format!("{own} received its own change: {change:?}"));
                 }
             }
         }
@@ -69,7 +69,7 @@ impl Editor {
                 };
                 document.change(insert).await
             }
-            // Two that think about the same title for some time: the second is refused.
+            // A slow conditional edit of the title: of two concurrent ones, the second is refused.
             _ => {
                 let seen = document.view()?.version;
                 self.pause(60).await;
@@ -80,7 +80,7 @@ impl Editor {
     }
 }
 
-/// Applies every patch to a copy of its own, until that is at the last version.
+/// Applies every patch to a local copy, until the copy has the latest version.
 pub(crate) async fn mirror(document: Document, stop: Arc<AtomicBool>) -> Result<Value, String> {
     let mut changes = document.changes().from_start().with_own();
     let (mut copy, mut version) = (Value::Null, 0);

@@ -1,4 +1,4 @@
-//! A client that knows nothing but docs/guide/documents.md and the store, as one in another language.
+//! A third-party client, which uses only the store and the format in docs/guide/documents.md, as a client in another language would.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use crate::document::journal::Journal;
 
 const ORIGIN: &str = "0123456789abcdef";
 
-/// Appends to the list, until it is told to stop.
+/// Appends to the list until `stop` is set.
 pub(crate) async fn edit(kv: Kv, journal: Journal, stop: Arc<AtomicBool>, forgets_condition: bool) {
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -21,10 +21,10 @@ pub(crate) async fn edit(kv: Kv, journal: Journal, stop: Arc<AtomicBool>, forget
         }
         let item = format!("foreign.{number}");
         loop {
-            let made = append(&kv, &item, forgets_condition).await;
-            // Somebody was faster.
-            if !matches!(made, Ok(false)) {
-                journal.tried(&item, &made, |error| {
+            let result = append(&kv, &item, forgets_condition).await;
+            // Retry if another client wrote first.
+            if !matches!(result, Ok(false)) {
+                journal.tried(&item, &result, |error| {
                     error.as_ref().map_or(Effect::None, Error::effect)
                 });
                 break;
@@ -34,7 +34,7 @@ pub(crate) async fn edit(kv: Kv, journal: Journal, stop: Arc<AtomicBool>, forget
     }
 }
 
-/// What went wrong; none if there is no document yet.
+/// The error of the write. `None` if a read failed or the document does not exist yet.
 struct Failed(Option<Error>);
 
 impl Failed {
@@ -60,9 +60,9 @@ async fn append(kv: &Kv, item: &str, forgets_condition: bool) -> Result<bool, Fa
     let (version, life) = last.split_once('@').unwrap();
     let version = version.parse::<u64>().unwrap() + 1;
     let prefix = format!("_document.changes/{DOCUMENT}/");
-    // What it would look at before it changes anything.
+    // A real client would read the changes before it edits.
     let listed = kv.list(KeyRange::prefix(prefix.clone())).keys_only().await.map_err(read)?;
-    assert!(!listed.entries.is_empty(), "there is a version, and no change");
+    assert!(!listed.entries.is_empty(), "the document has a version but no changes");
     let patch = json!([{ "op": "add", "path": "/items/-", "value": item }]);
     let change: Value =
         json!({ "from": "foreign", "origin": ORIGIN, "life": life, "patch": patch });

@@ -1,4 +1,4 @@
-//! What happened in a world, and what must be true in the end.
+//! The record of a run, and the checks on the final document.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,15 +8,15 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use zmesh::Effect;
 
-/// What became of a change.
+/// The outcome of a change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Outcome {
-    Made,
+    Applied,
     Refused,
     Unknown,
 }
 
-/// Shared by everybody in the world.
+/// The record of a run. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Journal(Arc<Mutex<Entries>>);
 
@@ -24,7 +24,7 @@ pub(crate) struct Journal(Arc<Mutex<Entries>>);
 struct Entries {
     text: String,
     items: BTreeMap<String, Outcome>,
-    deaths: u64,
+    kills: u64,
     failure: Option<String>,
 }
 
@@ -37,11 +37,11 @@ impl Journal {
         self.0.lock().text.clone()
     }
 
-    pub(crate) fn death(&self) {
-        self.0.lock().deaths += 1;
+    pub(crate) fn record_kill(&self) {
+        self.0.lock().kills += 1;
     }
 
-    /// The first thing that was wrong.
+    /// Records a violation. Only the first is kept.
     pub(crate) fn fail(&self, what: String) {
         self.0.lock().failure.get_or_insert(what);
     }
@@ -50,7 +50,7 @@ impl Journal {
         self.0.lock().failure.clone()
     }
 
-    /// Somebody tried to add this item to the document.
+    /// Records an attempt to add `item` to the document.
     pub(crate) fn tried<T, E: std::fmt::Display>(
         &self,
         item: &str,
@@ -58,7 +58,7 @@ impl Journal {
         effect: impl Fn(&E) -> Effect,
     ) {
         let outcome = match result {
-            Ok(_) => Outcome::Made,
+            Ok(_) => Outcome::Applied,
             Err(error) if effect(error) == Effect::None => Outcome::Refused,
             Err(_) => Outcome::Unknown,
         };
@@ -67,7 +67,7 @@ impl Journal {
         self.0.lock().items.insert(item.to_owned(), outcome);
     }
 
-    /// Whether a document has what it has to have.
+    /// Checks that the items of `document` match the recorded outcomes.
     pub(crate) fn check(&self, document: &Value) -> Result<(), String> {
         let items = document["items"].as_array().ok_or_else(|| format!("no items: {document}"))?;
         let mut found: BTreeMap<&str, usize> = BTreeMap::new();
@@ -77,21 +77,21 @@ impl Journal {
         for (item, outcome) in &self.0.lock().items {
             let times = found.remove(item.as_str()).unwrap_or(0);
             let fits = match outcome {
-                Outcome::Made => times == 1,
+                Outcome::Applied => times == 1,
                 Outcome::Refused => times == 0,
                 Outcome::Unknown => times <= 1,
             };
             if !fits {
-                return Err(format!("{item} was {outcome:?}, and is there {times} times"));
+                return Err(format!("{item} was {outcome:?}, but occurs {times} times"));
             }
         }
-        if found.is_empty() { Ok(()) } else { Err(format!("nobody has added {found:?}")) }
+        if found.is_empty() { Ok(()) } else { Err(format!("no client added {found:?}")) }
     }
 
-    /// Changes that were made, refused, and of unknown outcome; and deaths of hosts.
+    /// The numbers of applied, refused and unknown changes, and of killed hosts.
     pub(crate) fn counts(&self) -> (usize, usize, usize, u64) {
         let entries = self.0.lock();
         let of = |outcome| entries.items.values().filter(|it| **it == outcome).count();
-        (of(Outcome::Made), of(Outcome::Refused), of(Outcome::Unknown), entries.deaths)
+        (of(Outcome::Applied), of(Outcome::Refused), of(Outcome::Unknown), entries.kills)
     }
 }

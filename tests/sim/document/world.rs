@@ -1,4 +1,4 @@
-//! Three members with disks, four clients, the network between them, and what goes wrong.
+//! The simulated world: three members with disks, four clients, the network and faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,9 +24,9 @@ use crate::document::journal::Journal;
 
 const MEMBERS: u16 = 3;
 const CLIENTS: usize = 4;
-/// How long things go wrong, and how long everything may take that has to happen afterwards.
+/// The duration of the fault phase, and the time limit for each step after it.
 const FAULTS_FOR: Duration = ms(4_000);
-const PATIENCE: Duration = ms(30_000);
+const RECOVERY_TIMEOUT: Duration = ms(30_000);
 const HEARTBEAT: Heartbeat = Heartbeat {
     ping_interval: ms(100),
     health_check_interval: ms(100),
@@ -38,14 +38,14 @@ const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A runtime whose clock only goes when it is told to.
-struct Clockwork {
+/// A runtime whose clock advances only in `run`.
+struct VirtualRuntime {
     runtime: Runtime,
     start: tokio::time::Instant,
     began: Time,
 }
 
-impl Clockwork {
+impl VirtualRuntime {
     fn new(now: Time) -> Self {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build().unwrap();
@@ -63,8 +63,8 @@ struct Member {
     id: NodeId,
     address: Address,
     disk: MemoryDisk,
-    /// Dropping the runtime first kills it in the middle of what it does.
-    life: Option<(Clockwork, Host, Node)>,
+    /// The runtime is dropped first, which kills the process wherever its tasks are suspended.
+    process: Option<(VirtualRuntime, Host, Node)>,
     restart_at: Time,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct World {
     now: Time,
     network: Network,
     members: Vec<Member>,
-    clients: Clockwork,
+    clients: VirtualRuntime,
     nodes: Vec<Node>,
     journal: Journal,
     forgets_condition: bool,
@@ -81,7 +81,7 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(seed: u64, journal: Journal, forgets_condition: bool) -> Self {
-        // What the crate draws without caring how.
+        // The library also uses the thread-local generator.
         fastrand::seed(seed);
         let mut rng = fastrand::Rng::with_seed(seed);
         let network = Network::by_hand(rng.u64(..));
@@ -89,11 +89,11 @@ impl World {
             id: NodeId::new(&format!("n{number}")).unwrap(),
             address: Address::tcp("memory", 7_000 + number),
             disk: MemoryDisk::new(),
-            life: None,
+            process: None,
             restart_at: Time::ZERO,
         });
         let members: Vec<_> = members.collect();
-        let clients = Clockwork::new(Time::ZERO);
+        let clients = VirtualRuntime::new(Time::ZERO);
         let inside = clients.runtime.enter();
         let client = |number| node(&format!("c{number}"), None, &members, &network, &mut rng);
         let nodes = (0..CLIENTS).map(client).collect();
@@ -102,16 +102,17 @@ impl World {
         Self { rng, now, network, members, clients, nodes, journal, forgets_condition }
     }
 
-    /// Lets the next millisecond happen.
+    /// Simulates the next millisecond.
     fn step(&mut self) -> Result<(), String> {
         self.now = self.now + ms(1);
         self.network.advance(self.now);
         for number in 0..self.members.len() {
-            if self.members[number].life.is_none() && self.members[number].restart_at <= self.now {
+            if self.members[number].process.is_none() && self.members[number].restart_at <= self.now
+            {
                 self.start(number);
             }
-            if let Some((clockwork, ..)) = &self.members[number].life {
-                clockwork.run(self.now);
+            if let Some((virtual_runtime, ..)) = &self.members[number].process {
+                virtual_runtime.run(self.now);
             }
         }
         self.clients.run(self.now);
@@ -119,8 +120,8 @@ impl World {
     }
 
     fn start(&mut self, number: usize) {
-        let clockwork = Clockwork::new(self.now);
-        let inside = clockwork.runtime.enter();
+        let virtual_runtime = VirtualRuntime::new(self.now);
+        let inside = virtual_runtime.runtime.enter();
         let member = &self.members[number];
         let id = member.id.as_str().to_owned();
         let at = Some(member.address.clone());
@@ -147,13 +148,13 @@ impl World {
         };
         let host = Host::start_on(Arc::new(member.disk.clone()), &node, &settings, 0).unwrap();
         drop(inside);
-        self.members[number].life = Some((clockwork, host, node));
+        self.members[number].process = Some((virtual_runtime, host, node));
     }
 
-    /// Kills the member that leads the store, or takes its power away. Another one comes to lead.
+    /// Kills the store's leader or cuts its power, which forces an election.
     fn kill_host(&mut self) {
         let leads = |member: &Member| {
-            let (_, host, _) = member.life.as_ref()?;
+            let (_, host, _) = member.process.as_ref()?;
             let leadership = host.store().leadership();
             let leadership = leadership.borrow();
             (leadership.role == Some(Role::Leader)).then_some(leadership.term)
@@ -162,15 +163,15 @@ impl World {
         let leader = leaders.filter_map(|(number, member)| Some((leads(member)?, number))).max();
         let Some((term, number)) = leader else { return };
         let member = &mut self.members[number];
-        self.journal.line(format_args!("{:?}: {} dies in term {term}", self.now, member.id));
-        self.journal.death();
-        member.life = None;
+        self.journal.line(format_args!("{:?}: {} is killed in term {term}", self.now, member.id));
+        self.journal.record_kill();
+        member.process = None;
         let keep = if self.rng.bool() { Keep::All } else { Keep::Torn };
         member.disk.crash(&mut self.rng, keep);
         member.restart_at = self.now + ms(self.rng.u64(100..1_500));
     }
 
-    fn disturb(&mut self) {
+    fn inject_faults(&mut self) {
         let loss = if self.rng.bool() { self.rng.f64() * 0.1 } else { 0.0 };
         let delay_max = ms(self.rng.u64(0..20));
         self.network.set_faults(Faults { delay_min: ms(0), delay_max, loss });
@@ -179,29 +180,29 @@ impl World {
         }
     }
 
-    /// Lets time go until a task of a client has ended.
+    /// Advances time until a client task finishes.
     fn finish<T>(&mut self, task: JoinHandle<T>, what: &str) -> Result<T, String> {
-        let end = self.now + PATIENCE;
+        let end = self.now + RECOVERY_TIMEOUT;
         while !task.is_finished() {
             if self.now >= end {
-                return Err(format!("not within {PATIENCE:?}: {what}"));
+                return Err(format!("timed out after {RECOVERY_TIMEOUT:?}: {what}"));
             }
             self.step()?;
         }
         self.clients.runtime.block_on(task).map_err(|error| format!("{what}: {error}"))
     }
 
-    pub(crate) fn live(mut self) -> Result<(), String> {
-        // Their clocks are those of the runtime.
+    pub(crate) fn run(mut self) -> Result<(), String> {
+        // Enter the runtime, so that the clients use its clock.
         let inside = self.clients.runtime.enter();
         let all: Vec<_> = self.nodes.iter().map(Documents::new).collect();
         let kv = Kv::new(&self.nodes[0]).with_timeout(ms(400));
         drop(inside);
-        let first = all[0].clone().with_timeout(PATIENCE);
+        let first = all[0].clone().with_timeout(RECOVERY_TIMEOUT);
         let begin = self.clients.runtime.spawn(async move {
             first.open(DOCUMENT).await?.set(&json!({ "title": "", "items": [] })).await
         });
-        self.finish(begin, "the document is made")?.map_err(|error| error.to_string())?;
+        self.finish(begin, "the document is created")?.map_err(|error| error.to_string())?;
 
         let stop = Arc::<AtomicBool>::default();
         let mut editors = Vec::new();
@@ -219,7 +220,7 @@ impl World {
             foreign::edit(kv, self.journal.clone(), Arc::clone(&stop), self.forgets_condition);
         editors.push(self.clients.runtime.spawn(foreign));
         let healed = Arc::<AtomicBool>::default();
-        let held = all[1].clone().with_timeout(PATIENCE);
+        let held = all[1].clone().with_timeout(RECOVERY_TIMEOUT);
         let is_healed = Arc::clone(&healed);
         let mirror = self.clients.runtime.spawn(async move {
             let document = held.open(DOCUMENT).await.map_err(|error| error.to_string())?;
@@ -230,7 +231,7 @@ impl World {
         let mut next = self.now;
         while self.now < end {
             if self.now >= next {
-                self.disturb();
+                self.inject_faults();
                 next = self.now + ms(self.rng.u64(100..900));
             }
             self.step()?;
@@ -238,20 +239,20 @@ impl World {
         self.network.set_faults(Faults::default());
         stop.store(true, Ordering::Relaxed);
         for editor in editors {
-            self.finish(editor, "an editor ends")?;
+            self.finish(editor, "an editor exits")?;
         }
         healed.store(true, Ordering::Relaxed);
         let mirrored = self.finish(mirror, "a reader has all patches")??;
 
         for documents in all {
-            let documents = documents.with_timeout(PATIENCE);
+            let documents = documents.with_timeout(RECOVERY_TIMEOUT);
             let view =
                 self.clients.runtime.spawn(async move { documents.open(DOCUMENT).await?.view() });
             let view =
                 self.finish(view, "the document is read")?.map_err(|error| error.to_string())?;
             self.journal.check(&view.value)?;
             if *view.value != mirrored {
-                return Err(format!("{} is not {mirrored}", view.value));
+                return Err(format!("{} differs from the mirror {mirrored}", view.value));
             }
         }
         Ok(())

@@ -1,8 +1,6 @@
-//! The schedule of figure 8 of the Raft paper (Ongaro and Ousterhout, 2014), step by step: why a
-//! leader must not commit an entry of an earlier term because a quorum has it.
+//! The schedule of figure 8 in the Raft paper (Ongaro and Ousterhout, 2014), step by step. It shows why a leader must not commit an entry of an earlier term just because a quorum has it.
 //!
-//! Random faults hardly ever come to it, since a new leader's first entry travels with the old ones;
-//! here entries travel one at a time, and to one replica none.
+//! Random faults rarely produce it, because a new leader's first entry is sent together with the older ones. Here entries are sent one at a time, and one replica receives none.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +24,7 @@ struct Replica {
 }
 
 impl Replica {
-    /// The term of what it has applied at an index.
+    /// The term of the entry at `index`, if it has been applied.
     fn applied(&self, index: u64) -> Option<u64> {
         let term = self.store.log().term(index);
         term.filter(|_| self.core.applied() >= index)
@@ -37,16 +35,16 @@ impl Replica {
     }
 }
 
-/// Five replicas, numbered from 1, between which messages pass where they are let.
+/// Five replicas, numbered from 1, that communicate only over the `open` links.
 struct Five {
     bootstrap: Bootstrap,
     replicas: Vec<Replica>,
     open: BTreeSet<(u64, u64)>,
     sent: Vec<(u64, u64, Bytes)>,
     now: Time,
-    /// Gets no entries, and is only asked what it has.
-    asked: u64,
-    /// Leaders commit what a quorum has, of whatever term.
+    /// The replica that receives only empty append messages, which probe its log.
+    probed: u64,
+    /// The planted mistake: leaders commit any entry that a quorum has, regardless of its term.
     counts: bool,
 }
 
@@ -60,20 +58,28 @@ impl Five {
             Replica { core, store, unwritten: None }
         };
         let replicas = (1..=5).map(replica).collect();
-        Self { bootstrap, replicas, open: BTreeSet::new(), sent: Vec::new(), now, asked: 0, counts }
+        Self {
+            bootstrap,
+            replicas,
+            open: BTreeSet::new(),
+            sent: Vec::new(),
+            now,
+            probed: 0,
+            counts,
+        }
     }
 
     fn get(&mut self, raft_id: u64) -> &mut Replica {
         &mut self.replicas[usize::try_from(raft_id).unwrap() - 1]
     }
 
-    /// Lets messages pass between these and no others; what was under way is lost.
+    /// Connects `hub` with `others` and cuts all other links. In-flight messages are lost.
     fn connect(&mut self, hub: u64, others: &[u64]) {
         self.open = others.iter().flat_map(|other| [(hub, *other), (*other, hub)]).collect();
         self.sent.clear();
     }
 
-    /// Lets a little time pass, and then whatever follows.
+    /// Advances time by one step and delivers the pending messages.
     fn step(&mut self) {
         self.now = self.now + STEP;
         self.run();
@@ -93,14 +99,14 @@ impl Five {
             drop(settle(core, store, unwritten, |to, frame| frames.push((to, frame))));
             frames.extend(core.take_frames());
             for (to, frame) in frames {
-                let frame = self.mistaken(raft_id, to, frame);
+                let frame = self.tamper(raft_id, to, frame);
                 self.sent.push((raft_id, to, frame));
             }
         }
     }
 
-    /// The frame as a leader sends it that counts, or as it is.
-    fn mistaken(&mut self, from: u64, to: u64, frame: Bytes) -> Bytes {
+    /// Limits appends to one entry, and raises their commit index if the mistake is planted.
+    fn tamper(&mut self, from: u64, to: u64, frame: Bytes) -> Bytes {
         let envelope = Envelope { cluster: self.bootstrap.cluster_id(), from, to };
         let Ok(mut messages) = wire::decode(&frame, envelope) else { return frame };
         let consensus = self.get(from).core.consensus();
@@ -110,7 +116,7 @@ impl Five {
         let counted = copies[(copies.len() - 1) / 2];
         for message in messages.iter_mut() {
             if message.get_msg_type() == MessageType::MsgAppend {
-                message.mut_entries().truncate(usize::from(to != self.asked));
+                message.mut_entries().truncate(usize::from(to != self.probed));
                 if self.counts {
                     message.commit = message.commit.max(counted);
                 }
@@ -119,7 +125,7 @@ impl Five {
         wire::encode(envelope, &messages).pop().unwrap_or(frame)
     }
 
-    /// Lets a replica win an election with the votes of these; what it sends then is lost.
+    /// Elects a replica with the votes of `voters`. Its first messages as leader are lost.
     fn elect(&mut self, raft_id: u64, voters: &[u64]) {
         self.connect(raft_id, voters);
         for _ in 0..500 {
@@ -129,7 +135,7 @@ impl Five {
                 return;
             }
         }
-        panic!("{raft_id} is not elected");
+        panic!("{raft_id} was not elected");
     }
 
     fn steps(&mut self, count: u32) {
@@ -137,7 +143,7 @@ impl Five {
     }
 }
 
-/// Whether nothing is applied that the last leader does not have, and what it has is.
+/// Runs the schedule. Returns whether the last leader has every applied entry, and asserts that it commits its own.
 fn is_safe(counts: bool) -> bool {
     let mut five = Five::new(counts);
     five.elect(1, &[2, 3, 4, 5]);
@@ -150,20 +156,20 @@ fn is_safe(counts: bool) -> bool {
     five.get(1).core.propose(command.encode().unwrap(), deadline, ());
     five.steps(3);
     assert_eq!(five.get(2).core.consensus().last_index(), index);
-    // (b) The fifth leads and has another entry there, alone.
+    // (b) The fifth replica is elected, and is the only one with a different entry at that index.
     five.elect(5, &[3, 4]);
     assert_eq!(five.get(5).core.consensus().last_index(), index);
-    // (c) The first leads again, and the entry comes to be on three: a quorum.
+    // (c) The first is re-elected and replicates its entry to a quorum of three.
     five.elect(1, &[2, 3]);
-    five.asked = 2;
+    five.probed = 2;
     five.steps(12);
-    five.asked = 0;
+    five.probed = 0;
     assert!(five.get(3).core.consensus().last_index() >= index);
     let applied = |five: &Five| -> BTreeSet<u64> {
         five.replicas.iter().filter_map(|replica| replica.applied(index)).collect()
     };
     let before = applied(&five);
-    // (d) The fifth leads again with the votes of those who have not seen what came after.
+    // (d) The fifth is re-elected by replicas that have no entry of the newer term.
     five.elect(5, &[2, 4]);
     let leads = five.get(5).store.log().term(index).unwrap();
     five.steps(20);
@@ -175,5 +181,5 @@ fn is_safe(counts: bool) -> bool {
 #[test]
 fn entries_of_earlier_terms_are_not_committed_by_counting() {
     assert!(is_safe(false));
-    assert!(!is_safe(true), "a leader that counts is not caught");
+    assert!(!is_safe(true), "committing by replica count was not detected");
 }

@@ -1,4 +1,4 @@
-//! What the simulated clients and replicas did, and whether it was allowed.
+//! The history of the simulated clients and replicas, and the safety checks on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,31 +10,31 @@ use zmesh::replica::session::Submission;
 use zmesh::replica::{Acks, Effects, Machine, ReplicaError, Reply};
 use zmesh::wal::{Entry, EntryKind, Point};
 
-/// Knows everything that was promised. Every method fails when a promise is broken.
+/// Records everything that was acknowledged. Its methods fail when an invariant is violated.
 #[derive(Default)]
 pub(crate) struct History {
-    /// Who led each term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
     /// Term and data of each committed entry, by index.
     committed: BTreeMap<u64, (u64, Bytes)>,
-    /// Data of each committed entry that is no change of the members.
+    /// Data of each committed entry that is not a membership change.
     normal: BTreeMap<u64, Bytes>,
     /// The feature levels that the members have agreed on, by the index of the agreement.
     levels: BTreeMap<u64, u32>,
-    /// What the writes at these indexes were answered.
+    /// The response to the write at each index.
     answers: BTreeMap<u64, Bytes>,
     /// Index of each committed command. Commands are unique, but those of a session are submitted
     /// more than once.
     commands: BTreeMap<Bytes, u64>,
     /// Newest acknowledged index of each key.
     acknowledged: BTreeMap<Bytes, u64>,
-    /// Commands of which we were told that they took no effect.
+    /// Commands that were reported to have had no effect.
     refused: BTreeSet<Bytes>,
     pending: BTreeMap<u64, Operation>,
     /// State and members of each snapshot, by its index.
     snapshots: BTreeMap<u64, (Point, Bytes, Vec<u8>)>,
     pub(crate) acks: u64,
-    /// Answers below the level of the quorum.
+    /// Acknowledgements below the quorum level.
     pub(crate) accepted: u64,
     pub(crate) reads: u64,
 }
@@ -48,23 +48,23 @@ enum Operation {
 type Checked = Result<(), String>;
 
 impl History {
-    /// A client asks for a write.
+    /// Records the start of a write.
     pub(crate) fn writes(&mut self, ticket: u64, node: usize, key: Bytes, command: Bytes) {
         self.pending.insert(ticket, Operation::Write { key, node, command });
     }
 
-    /// A client asks for a read; what is acknowledged by now it has to see.
-    pub(crate) fn asks(&mut self, ticket: u64, node: usize, key: Bytes) {
+    /// Records the start of a read, which must observe all writes acknowledged so far.
+    pub(crate) fn begin_read(&mut self, ticket: u64, node: usize, key: Bytes) {
         let at_least = self.acknowledged.get(&key).copied().unwrap_or(0);
         self.pending.insert(ticket, Operation::Read { key, node, at_least });
     }
 
-    /// Somebody asks for a change of the members.
+    /// Records the start of a membership change.
     pub(crate) fn changes(&mut self, ticket: u64, node: usize) {
         self.pending.insert(ticket, Operation::Change { node });
     }
 
-    /// A crash takes the operations of a node with it.
+    /// Drops the pending operations of a crashed node.
     pub(crate) fn forget(&mut self, lost: usize) {
         self.pending.retain(|_, operation| match operation {
             Operation::Change { node }
@@ -73,18 +73,18 @@ impl History {
         });
     }
 
-    /// Nothing may wait for ever.
-    pub(crate) fn nothing_waits(&self) -> Checked {
+    /// Checks that every operation has completed.
+    pub(crate) fn check_none_pending(&self) -> Checked {
         ensure(self.pending.is_empty(), || format!("{} operations unanswered", self.pending.len()))
     }
 
-    /// A replica says that it leads.
+    /// Records that a replica claims leadership of a term.
     pub(crate) fn leads(&mut self, term: u64, raft_id: u64) -> Checked {
         let leader = *self.leaders.entry(term).or_insert(raft_id);
         ensure(leader == raft_id, || format!("{leader} and {raft_id} both lead term {term}"))
     }
 
-    /// A replica has applied an entry.
+    /// Records that a replica applied an entry.
     pub(crate) fn applied(&mut self, entry: &Entry) -> Checked {
         let found = self.committed.entry(entry.index);
         let (term, data) = found.or_insert_with(|| (entry.term, entry.data.clone()));
@@ -114,12 +114,12 @@ impl History {
                 self.commands.entry(command).or_insert(entry.index);
                 Ok(())
             }
-            // Words about sessions, and a leader's first entry.
+            // Session management, or a leader's first entry.
             _ => Ok(()),
         }
     }
 
-    /// A replica takes a snapshot. Whoever takes one at the same index takes the same.
+    /// Records a snapshot. All snapshots at the same index must be identical.
     pub(crate) fn snapshot(
         &mut self,
         point: Point,
@@ -131,12 +131,12 @@ impl History {
         ensure(*first == taken, || format!("two snapshots differ at index {}", point.index))
     }
 
-    /// A replica answers an operation.
+    /// Records and checks the reply to an operation.
     pub(crate) fn answered(&mut self, ticket: u64, reply: &Reply) -> Checked {
         let operation = self.pending.remove(&ticket);
         let operation = operation.ok_or_else(|| format!("ticket {ticket} was answered twice"))?;
         match (operation, reply) {
-            // What is not committed may be lost yet; whether it was where it should be has been seen.
+            // An uncommitted write may still be lost. `check_level` has verified its copies.
             (Operation::Write { .. }, Ok(applied)) if !applied.level.reaches(Acks::Quorum) => {
                 self.accepted += 1;
             }
@@ -166,8 +166,7 @@ impl History {
         Ok(())
     }
 
-    /// Every answer to a write is what a machine says that is given the log, one entry after the
-    /// other: so conditions were decided at the place of the command and nowhere else.
+    /// Checks each write's response against a state machine that replays the log. This shows that conditions were evaluated at the command's log position.
     fn check_answers(&self) -> Checked {
         let mut machine = super::ledger::in_sessions(super::ledger::store());
         let mut answers = BTreeMap::new();
@@ -184,7 +183,7 @@ impl History {
         Ok(())
     }
 
-    /// What was said to have had no effect has had none, and nothing acknowledged is missing.
+    /// Checks that no refused write was applied and no acknowledged write is missing.
     pub(crate) fn check_end(&self) -> Checked {
         self.check_answers()?;
         for command in &self.refused {
@@ -202,7 +201,7 @@ impl History {
         self.leaders.len() as u64
     }
 
-    /// Whether this command is committed.
+    /// The index of `command`, if it is committed.
     pub(crate) fn index_of(&self, command: &Bytes) -> Option<u64> {
         self.commands.get(command).copied()
     }
@@ -213,7 +212,7 @@ impl History {
         if let Response::Value { revision, value } = response {
             ensure(revision >= at_least, || format!("read {revision}, acked {at_least}"))?;
             return ensure(self.index_of(&write(key, &value)) == Some(revision), || {
-                format!("read at {revision} what was not written there")
+                format!("read a value that was not written at revision {revision}")
             });
         }
         // No client clears these keys.
@@ -222,8 +221,7 @@ impl History {
     }
 }
 
-/// The command that gives a key a value, which is another for each. Some look at the state first, so
-/// that what they answer depends on everything before them; they write in any case.
+/// The command that sets `key` to a unique value. Some are conditional transactions, so that their response depends on all earlier commands. Both branches write.
 pub(crate) fn write(key: &Bytes, value: &Bytes) -> Bytes {
     let set = Step::set(key.clone(), value.clone());
     let command = match value.last() {

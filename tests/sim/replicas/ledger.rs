@@ -1,5 +1,4 @@
-//! The key-value machine with a memory: how often each command was applied, and which of the last
-//! ones the log must still have.
+//! An instrumented key-value state machine. It tracks how often each command was applied, and which recent commands the log must retain.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -10,42 +9,42 @@ use zmesh::replica::session::{SessionLimits, Sessions};
 use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot, Machine, image_bytes};
 use zmesh_testkit::journal::{CLEAR, Journal};
 
-/// Asks whether the log has everything that the machine refers to.
+/// The query that checks that the log has every entry the state machine refers to.
 pub(crate) const READ_JOURNAL: &[u8] = b"journal";
-/// One command of so many lets go all before it.
+/// About one command in this many releases all earlier entries.
 const CLEARS: u32 = 50;
 
-/// A key-value machine that counts. The count is part of its state.
+/// A key-value state machine that counts its commands. The counts are part of its state.
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// Whether it counts at all: the count makes snapshots large, and so rare.
+    /// Whether counting is enabled. The counts make snapshots large, and therefore rare.
     counts_commands: bool,
     kv: KvMachine,
     counts: BTreeMap<Bytes, u32>,
     twice: Option<Bytes>,
-    /// Whether it does at times what no other replica does.
-    is_astray: bool,
-    /// If it refers to the log at all.
+    /// Whether it occasionally diverges from the other replicas.
+    is_divergent: bool,
+    /// The log entries that it refers to, if enabled.
     journal: Option<Journal>,
-    /// Whether it hides that from the replica.
-    hides_floor: bool,
+    /// Whether it hides its low-water mark from the replica.
+    hides_low_water_mark: bool,
 }
 
 impl Ledger {
-    /// `retained`: commands that the log must keep.
-    pub(crate) fn new(counts_commands: bool, retained: usize, hides_floor: bool) -> Self {
+    /// Creates a ledger. `retained` is the number of commands that the log must keep.
+    pub(crate) fn new(counts_commands: bool, retained: usize, hides_low_water_mark: bool) -> Self {
         let journal = (retained > 0).then(|| Journal::new(retained));
-        Self { counts_commands, journal, hides_floor, kv: store(), ..Self::default() }
+        Self { counts_commands, journal, hides_low_water_mark, kv: store(), ..Self::default() }
     }
 
-    /// What it refers to, if it refers to the log at all.
+    /// The log entries that it refers to, if enabled.
     pub(crate) fn journal(&self) -> Option<&Journal> {
         self.journal.as_ref()
     }
 
-    /// One that is not deterministic.
-    pub(crate) fn astray(self) -> Self {
-        Self { is_astray: true, ..self }
+    /// Makes the state machine non-deterministic.
+    pub(crate) fn divergent(self) -> Self {
+        Self { is_divergent: true, ..self }
     }
 
     /// How often a command was applied.
@@ -53,18 +52,18 @@ impl Ledger {
         self.counts.get(command).copied().unwrap_or(0)
     }
 
-    /// A command that was applied more than once. All commands of a run are different.
+    /// A command that was applied more than once. All commands of a run are distinct.
     pub(crate) fn twice(&self) -> Option<&Bytes> {
         self.twice.as_ref()
     }
 }
 
-/// A store with so little history that it is forgotten in every run, and that snapshots stay small.
+/// A store with a very short history, so that every run compacts it and snapshots stay small.
 pub(crate) fn store() -> KvMachine {
     KvMachine::with_limits(Limits { history_changes_max: 2, ..Limits::default() })
 }
 
-/// A machine whose clients may submit again, with room for so few names that they are forgotten in every run.
+/// Wraps `machine` in a session layer whose limits are so low that every run evicts command ids.
 pub(crate) fn in_sessions<M: Machine>(machine: M) -> Sessions<M> {
     let limits = SessionLimits { sessions: 64, result_bytes: 20, ..SessionLimits::default() };
     Sessions::with_limits(machine, limits)
@@ -79,7 +78,7 @@ impl Machine for Ledger {
                 self.twice = Some(command.clone());
             }
         }
-        if self.is_astray && index.is_multiple_of(20) {
+        if self.is_divergent && index.is_multiple_of(20) {
             self.counts.insert(Bytes::from_static(b"astray"), 1);
         }
         if let Some(journal) = &mut self.journal {
@@ -97,7 +96,7 @@ impl Machine for Ledger {
     }
 
     fn log_floor(&self) -> Option<u64> {
-        self.journal.as_ref().filter(|_| !self.hides_floor)?.floor()
+        self.journal.as_ref().filter(|_| !self.hides_low_water_mark)?.floor()
     }
 
     fn snapshot(&self) -> Image {

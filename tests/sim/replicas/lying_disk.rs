@@ -1,11 +1,11 @@
-//! A disk that promises too much, to prove that the simulation notices.
+//! A disk that ignores syncs, to prove that the simulation detects lost writes.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use zmesh::wal::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
 
-/// A disk that says of entries that they are synced when they are not. The rest it does well.
+/// A disk that reports WAL entries as synced without syncing them. Everything else works correctly.
 #[derive(Debug)]
 pub(crate) struct LyingDisk(pub(crate) MemoryDisk);
 
@@ -23,7 +23,7 @@ impl Disk for LyingDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let file = self.0.open(path, mode)?;
-        // A new segment is created honestly, with its header; lies begin with the entries.
+        // The header of a new segment is really synced, but its entries are not.
         let log = path.extension().is_some_and(|extension| extension == "wal");
         Ok(if log { Box::new(LyingFile(file)) } else { file })
     }

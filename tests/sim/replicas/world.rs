@@ -1,4 +1,4 @@
-//! The simulated machines and what lies between them.
+//! The simulated nodes and the network between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -30,20 +30,20 @@ mod names;
 mod sessions;
 mod unsynced;
 
-/// What kind of run.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     pub(crate) nodes: usize,
     pub(crate) voters: usize,
     pub(crate) changes: bool,
-    /// Whether clients take part that submit again what was not answered.
+    /// Whether to run clients that retry unanswered commands.
     pub(crate) sessions: bool,
-    /// Whether no entry is synced.
+    /// Whether syncing of entries is disabled.
     pub(crate) unsynced: bool,
     pub(crate) mutant: Option<Mutant>,
-    /// After how many entries a snapshot is taken.
+    /// The number of entries between snapshots.
     pub(crate) snapshot_entries: u64,
-    /// How many commands the log must keep, besides what the replica itself needs.
+    /// How many commands the log must keep, in addition to those the replica needs.
     pub(crate) retained: usize,
 }
 
@@ -61,22 +61,22 @@ impl Plan {
         }
     }
 
-    /// Three of five replicas begin; the others come and go.
+    /// Three of five replicas are the initial voters, and the membership changes randomly.
     pub(crate) fn changing() -> Self {
         Self { changes: true, voters: 3, ..Self::voters(5) }
     }
 
-    /// The machine refers to its last commands in the log.
+    /// The state machine refers to its most recent commands in the log.
     pub(crate) fn journal(plan: Self) -> Self {
         Self { retained: 60, ..plan }
     }
 
-    /// No entry is synced, and machines lose power.
+    /// No entry is synced, and nodes lose power.
     pub(crate) fn unsynced(nodes: usize) -> Self {
         Self { unsynced: true, ..Self::voters(nodes) }
     }
 
-    /// Clients retry through sessions while leaders come and go.
+    /// Clients retry through sessions across leader changes.
     pub(crate) fn sessions() -> Self {
         Self { sessions: true, ..Self::voters(3) }
     }
@@ -85,68 +85,68 @@ impl Plan {
 /// A mistake that a driver could make.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Mutant {
-    /// Does not say when a command with a name was begun, so that it is done again once it is forgotten.
-    BeganAnyTime,
-    /// Says that entries are on disk before they are.
+    /// Omits the start index of a sessionless command, so a retry is applied again once its id is evicted.
+    OmitStartIndex,
+    /// Acknowledges entries before they are on disk.
     AcknowledgeBeforeSync,
     /// Commits what only the leader has.
-    CommitAlone,
-    /// Forgets entries as soon as they are applied, before a snapshot has them.
+    CommitWithoutQuorum,
+    /// Compacts entries as soon as they are applied, before a snapshot covers them.
     CompactTooMuch,
-    /// Runs a machine on one node that is not deterministic.
+    /// Runs a non-deterministic state machine on one node.
     Diverge,
-    /// Does not say what the machine refers to.
-    ForgetFloor,
-    /// Writes the first members into every snapshot.
+    /// Does not report the state machine's low-water mark.
+    ForgetLowWaterMark,
+    /// Writes the initial membership into every snapshot.
     ForgetMembership,
-    /// Writes snapshots that know no sessions.
+    /// Writes snapshots without sessions.
     ForgetSessions,
-    /// Does not write the term and the vote.
+    /// Does not persist the term and the vote.
     ForgetVote,
-    /// Gives a retry a serial of its own, so that nobody recognizes it.
-    NumberAnew,
+    /// Gives a retry a new sequence number, which defeats deduplication.
+    RenumberRetries,
     /// Answers reads from the leader's own state.
     ReadWithoutQuorum,
-    /// Goes on as itself with what a power cut has left of unsynced entries.
-    TrustWhatIsLeft,
-    /// Lets leaders trust clocks that go at an eighth of their pace.
+    /// Keeps its identity after a power failure that may have lost unsynced entries.
+    TrustUnsyncedLog,
+    /// Lets leaders trust clocks that run at one eighth of real speed.
     SlowClocks,
 }
 
-/// What a run came to.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Report {
     pub(crate) trace: u64,
     pub(crate) commits: u64,
     pub(crate) acks: u64,
-    /// Writes that were answered below the level of the quorum.
+    /// Writes acknowledged below the quorum level.
     pub(crate) accepted: u64,
     pub(crate) reads: u64,
     pub(crate) crashes: u64,
     pub(crate) terms: u64,
-    /// Snapshots that were written, and that replicas continued from.
+    /// Snapshots written, and snapshots installed.
     pub(crate) snapshots: u64,
     pub(crate) installs: u64,
-    /// Comparisons of states.
+    /// State hash comparisons.
     pub(crate) compared: u64,
-    /// How often somebody read everything that the log must keep.
+    /// How often a replica read all entries that the log must keep.
     pub(crate) journals: u64,
-    /// Of clients with sessions: commands done, submissions after the first, sessions that ended.
+    /// For clients with sessions: completed commands, retries, and expired sessions.
     pub(crate) done: u64,
     pub(crate) retries: u64,
     pub(crate) expired: u64,
-    /// Of clients without sessions: commands done, and commands that were forgotten.
+    /// For sessionless clients: completed commands, and commands whose id was evicted.
     pub(crate) named: u64,
     pub(crate) forgotten: u64,
 }
 
-/// How long everything may go wrong, and how long healing may take.
+/// The duration of the fault phase, and the time limit for recovery.
 const FAULTS: Duration = Duration::from_secs(6);
 const HEALING: Duration = Duration::from_secs(6);
 const KEYS: u64 = 4;
-/// Time between two comparisons of the states.
+/// The interval between state hash comparisons.
 const HASH_INTERVAL: Duration = Duration::from_millis(150);
-/// What a client may ask for; mostly what it gets unasked.
+/// The acknowledgement levels that clients request, weighted towards the default.
 const LEVELS: [Acks; 8] = [
     Acks::None,
     Acks::Leader,
@@ -167,13 +167,13 @@ pub(crate) struct World {
     step: u64,
     queue: BTreeMap<(Time, u64), Event>,
     nodes: Vec<Node>,
-    /// Whether leaders answer reads alone.
+    /// Whether leaders serve reads locally under a read lease.
     read_leases: bool,
     net: Net,
     history: History,
     invariants: invariants::Invariants,
-    /// Machines that lost power and have not their place back, with the raft ids that they had.
-    anew: BTreeMap<usize, Vec<u64>>,
+    /// Nodes that lost power and have not rejoined yet, with their former Raft ids.
+    rejoining: BTreeMap<usize, Vec<u64>>,
     sessions: sessions::Sessions,
     names: names::Names,
     tickets: u64,
@@ -190,14 +190,14 @@ struct Node {
     raft_id: u64,
     disk: MemoryDisk,
     running: Option<Running>,
-    /// Frames that have arrived and wait for the next turn.
+    /// Received frames, to be handled in the next turn.
     inbox: Vec<(u64, Bytes)>,
-    /// The process is stopped until then; frames wait.
+    /// The process is paused until then, and frames are queued.
     paused_until: Time,
-    /// The one wake-up that counts.
+    /// The time of the next wake-up. Wake events before it are ignored.
     wake: Time,
     starts: u64,
-    /// The newest term and vote that were written.
+    /// The latest persisted term and vote.
     written: HardState,
 }
 
@@ -205,14 +205,14 @@ struct Running {
     clock: mistakes::Clock,
     core: Core<Sessions<Ledger>, u64>,
     store: Store,
-    /// Highest index the history has seen of this start.
+    /// The highest index that the history has checked in this incarnation.
     checked: u64,
     progress: invariants::Progress,
-    /// What the core had counted of snapshots when it was looked at last.
+    /// The core's snapshot counters at the last check.
     counted: Snapshots,
-    /// Likewise, of states that were equal.
+    /// The core's count of equal state hashes at the last check.
     compared: u64,
-    /// Work that goes on beside the turns, until its event comes.
+    /// Background work, which completes when its event fires.
     job: Option<Job>,
 }
 
@@ -230,7 +230,7 @@ enum Event {
 #[derive(Default)]
 struct Net {
     loss: f64,
-    doubles: f64,
+    duplicate_rate: f64,
     delay_max: u64,
     /// Directed links that are cut.
     cut: BTreeSet<(usize, usize)>,
@@ -239,7 +239,7 @@ struct Net {
 type Checked = Result<(), String>;
 
 impl World {
-    /// Runs one seed. The error says what went wrong, and when.
+    /// Runs one seed. The error describes the violation and when it occurred.
     pub(crate) fn run(seed: u64, plan: Plan) -> Result<Report, String> {
         let mut world = Self::new(seed, plan);
         let result = world.phases();
@@ -291,7 +291,7 @@ impl World {
             net: Net { delay_max: 2_000, ..Net::default() },
             history: History::default(),
             invariants: invariants::Invariants::default(),
-            anew: BTreeMap::new(),
+            rejoining: BTreeMap::new(),
             sessions: sessions::Sessions::new(),
             names: names::Names::default(),
             tickets: 0,
@@ -321,14 +321,14 @@ impl World {
         self.heal()?;
         let last = self.last_write(faults_end + HEALING)?;
         self.run_until(self.now + HEALING, |world| world.all_applied(last))?;
-        check(self.all_applied(last), || "not everybody caught up after healing".into())?;
-        // Whatever was asked before is answered by now, or its deadline has passed.
+        check(self.all_applied(last), || "not all members caught up after healing".into())?;
+        // After this, every earlier operation must have completed or timed out.
         let is_client = |event: &Event| {
             matches!(event, Event::Client | Event::NamedClient | Event::SessionClient)
         };
         self.queue.retain(|_, event| !is_client(event));
         self.run_until(self.now + Duration::from_secs(2), |_| false)?;
-        self.history.nothing_waits()?;
+        self.history.check_none_pending()?;
         self.history.check_end()?;
         self.done_once()?;
         self.same_state()?;
@@ -357,13 +357,13 @@ impl World {
         match event {
             Event::Client => {
                 self.after_ms(0..40, Event::Client);
-                self.take_places()?;
+                self.rejoin_members()?;
                 self.client()
             }
             Event::Deliver { from, to, frame } => {
                 let sender = self.nodes[from].raft_id;
                 self.nodes[to].inbox.push((sender, frame));
-                // The turn follows a little later, with everything that arrives until then.
+                // The turn is delayed slightly, so that it batches the frames that arrive until then.
                 let delay = Duration::from_micros(self.rng.u64(0..200));
                 self.wake_at(to, self.now + delay);
                 Ok(())
@@ -384,7 +384,7 @@ impl World {
         }
     }
 
-    /// One turn of a driver, with a crash between any two of its steps.
+    /// Runs one turn of a driver, which may crash between any two steps.
     fn turn(&mut self, at: usize) -> Checked {
         let node = &mut self.nodes[at];
         if node.wake > self.now || node.running.is_none() {
@@ -401,20 +401,20 @@ impl World {
                 running.core.admit(known.raft_id);
             }
             let refused = running.core.handle_frame(from, &frame);
-            // What was on its way from or to a former self is for nobody.
+            // Frames in flight from or to a former Raft id are rejected.
             check(refused.is_ok() || self.plan.unsynced, || {
-                format!("honest frame refused: {refused:?}")
+                format!("valid frame rejected: {refused:?}")
             })?;
         }
         let trusts = self.plan.mutant == Some(Mutant::SlowClocks) && !self.healed;
-        running.clock.look(self.now, trusts && running.core.is_leader());
+        running.clock.update(self.now, trusts && running.core.is_leader());
         self.raise_level(&mut running);
         running.core.turn(running.clock.now);
         let mut survived = self.settle(at, &mut running)?;
         if survived && do_file_work(&mut running.core, &mut running.store) {
             survived = !self.dies() && self.settle(at, &mut running)?;
         }
-        self.look_at(&mut running)?;
+        self.inspect(&mut running)?;
         if survived {
             self.begin_job(at, &mut running)?;
         }
@@ -440,12 +440,12 @@ impl World {
         }
     }
 
-    /// Sends, writes and delivers. Returns whether the machine is still running.
+    /// Sends, persists and delivers. Returns whether the node is still running.
     fn settle(&mut self, at: usize, running: &mut Running) -> Result<bool, String> {
         loop {
             for (to, frame) in running.core.take_frames() {
                 let envelope = self.envelope(at, to);
-                if self.plan.mutant == Some(Mutant::CommitAlone)
+                if self.plan.mutant == Some(Mutant::CommitWithoutQuorum)
                     && let Some(forged) = mistakes::acknowledge(envelope, &frame)
                 {
                     self.forge(at, to, forged);
@@ -482,7 +482,7 @@ impl World {
         }
     }
 
-    /// Begins work on snapshots, which is done some time later.
+    /// Starts a snapshot job, which completes later.
     fn begin_job(&mut self, at: usize, running: &mut Running) -> Checked {
         if self.plan.mutant == Some(Mutant::CompactTooMuch) {
             running.store.compact(running.core.applied()).map_err(|error| error.to_string())?;
@@ -493,7 +493,7 @@ impl World {
                     membership = Membership::new(&self.bootstrap);
                 }
                 let image = image_bytes(image);
-                // Here the replicas themselves have to find it.
+                // With this mutant, the replicas must detect the divergence themselves.
                 if self.plan.mutant != Some(Mutant::Diverge) {
                     self.history.snapshot(point, &membership, &image)?;
                 }
@@ -516,7 +516,7 @@ impl World {
         Ok(())
     }
 
-    /// Does the work that was begun, if the process that began it still runs.
+    /// Runs the pending job, if the incarnation that started it is still running.
     fn job(&mut self, at: usize, start: u64) -> Checked {
         let node = &mut self.nodes[at];
         let running = node.running.as_mut().filter(|_| node.starts == start);
@@ -535,7 +535,7 @@ impl World {
     }
 
     fn deliver(&mut self, running: &mut Running) -> Checked {
-        self.look_at_log(running)?;
+        self.inspect_log(running)?;
         for done in running.core.take_done() {
             self.note(&[done.ticket, u64::from(done.result.is_ok())]);
             if let Ok(applied) = &done.result {
@@ -553,18 +553,18 @@ impl World {
         check(twice.is_none(), || format!("{twice:?} was applied twice"))
     }
 
-    /// An answer claims no more copies than there are. Machines without power are not looked at.
+    /// Checks that a response claims no more copies than exist. Nodes that are down are skipped.
     fn check_level(&self, running: &Running, applied: &Applied) -> Checked {
         let Applied { index, term, level, .. } = *applied;
         let has = |running: &Running| {
             let log = running.store.log();
-            // What the log has forgotten is in a snapshot.
+            // Compacted entries are covered by a snapshot.
             log.term(index) == Some(term) || index < log.first_index()
         };
         let unsynced = [AckLevel::LeaderUnsynced, AckLevel::QuorumUnsynced, AckLevel::AllUnsynced];
         check(
             unsynced.contains(&level) == (self.plan.unsynced && level != AckLevel::None),
-            || format!("{level} is not what the replicas do"),
+            || format!("level {level} does not match the sync mode"),
         )?;
         match level {
             AckLevel::Leader | AckLevel::LeaderUnsynced => {
@@ -576,25 +576,27 @@ impl World {
                     self.nodes.iter().enumerate().filter(|(at, node)| {
                         in_sync.contains(&member(*at, node.raft_id, true).node)
                     });
-                // A power cut may have taken the copy that counted.
-                let others = others.filter(|(at, _)| !self.anew.contains_key(at));
+                // A power failure may have destroyed a copy after it was counted.
+                let others = others.filter(|(at, _)| !self.rejoining.contains_key(at));
                 let mut others = others.filter_map(|(_, node)| node.running.as_ref());
-                check(has(running) && others.all(has), || format!("not all have {index}"))
+                check(has(running) && others.all(has), || {
+                    format!("an in-sync member lacks {index}")
+                })
             }
             AckLevel::None | AckLevel::Quorum | AckLevel::QuorumUnsynced => Ok(()),
         }
     }
 
-    /// Whether the power fails at this very point.
+    /// Randomly decides whether the power fails at this point.
     fn dies(&mut self) -> bool {
         let odds = if self.plan.mutant.is_some() { 100 } else { 600 };
         !self.healed && self.rng.u32(0..odds) == 0
     }
 
-    fn look_at(&mut self, running: &mut Running) -> Checked {
+    fn inspect(&mut self, running: &mut Running) -> Checked {
         self.deliver(running)?;
         let mut progress = running.progress;
-        progress.goes_on(running)?;
+        progress.check_monotonic(running)?;
         running.progress = progress;
         for event in running.core.take_events() {
             self.note(&[event.term, event.role as u64]);
@@ -603,10 +605,10 @@ impl World {
                 self.invariants.leads(event.term, &running.store.log())?;
             }
         }
-        self.read_at_times(running)
+        self.maybe_read_journal(running)
     }
 
-    fn look_at_log(&mut self, running: &mut Running) -> Checked {
+    fn inspect_log(&mut self, running: &mut Running) -> Checked {
         let applied = running.core.applied();
         let counted = running.core.status().snapshots;
         self.snapshots += counted.taken - running.counted.taken;
@@ -619,7 +621,9 @@ impl World {
             let (low, high) = (running.checked + 1, applied + 1);
             let entries = running.store.log().entries(low, high, u64::MAX);
             let entries = entries.map_err(|error| error.to_string())?;
-            check(entries.len() as u64 == applied - running.checked, || "log is short".into())?;
+            check(entries.len() as u64 == applied - running.checked, || {
+                "the log lacks applied entries".into()
+            })?;
             for entry in &entries {
                 self.history.applied(entry)?;
             }
@@ -636,7 +640,7 @@ impl World {
         wire::Envelope { cluster, from: self.nodes[from].raft_id, to }
     }
 
-    /// Lets a replica hear something that the replica `from` has never said.
+    /// Delivers a forged frame that appears to come from the replica `from`.
     fn forge(&mut self, at: usize, from: u64, frame: Bytes) {
         if let Some(from) = self.nodes.iter().position(|node| node.raft_id == from) {
             self.schedule(self.now, Event::Deliver { from, to: at, frame });
@@ -652,35 +656,35 @@ impl World {
         let copies = if self.rng.f64() < self.net.loss {
             0
         } else {
-            1 + usize::from(self.rng.f64() < self.net.doubles)
+            1 + usize::from(self.rng.f64() < self.net.duplicate_rate)
         };
         for _ in 0..copies {
-            // Every copy has its own delay, so that frames overtake each other.
+            // Each copy has an independent delay, so that frames are reordered.
             let delay = Duration::from_micros(self.rng.u64(50..=self.net.delay_max));
             self.schedule(self.now + delay, Event::Deliver { from, to, frame: frame.clone() });
         }
     }
 
     fn client(&mut self) -> Checked {
-        let node = self.asked();
+        let node = self.contact();
         if self.nodes[node].paused_until > self.now {
             return Ok(());
         }
         self.tickets += 1;
         let ticket = self.tickets;
-        let patience = Duration::from_millis(self.rng.u64(30..1_500));
+        let timeout = Duration::from_millis(self.rng.u64(30..1_500));
         let key = Bytes::from(format!("key-{}", self.rng.u64(0..KEYS)));
         let write = self.rng.bool();
         let mutant = self.plan.mutant;
         let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
-        let deadline = running.clock.read(self.now) + patience;
+        let deadline = running.clock.read(self.now) + timeout;
         if write {
             let command = set(&key, ticket);
             self.history.writes(ticket, node, key, command.clone());
             let acks = LEVELS[self.rng.usize(..LEVELS.len())];
             running.core.propose_with(once(command), acks, deadline, ticket);
         } else {
-            self.history.asks(ticket, node, key.clone());
+            self.history.begin_read(ticket, node, key.clone());
             let query = Query::Get { key }.encode().expect("within the limits");
             let leads = running.core.consensus().role() == Role::Leader;
             if mutant == Some(Mutant::ReadWithoutQuorum) && leads {
@@ -695,8 +699,8 @@ impl World {
         Ok(())
     }
 
-    /// Whom a client asks: mostly somebody who thinks that it leads, sometimes anybody.
-    fn asked(&mut self) -> usize {
+    /// Picks the node that a client contacts: usually one that believes it is the leader, sometimes a random one.
+    fn contact(&mut self) -> usize {
         let leads = |node: &Node| {
             let running = node.running.as_ref();
             running.is_some_and(|running| running.core.consensus().role() == Role::Leader)
@@ -721,7 +725,7 @@ impl World {
         let store = Store::open(Arc::clone(&disk), Path::new(DIR), options);
         let mut store = match store.map_err(|error| format!("node {at} cannot start: {error}"))? {
             Some(store) => {
-                invariants::remembers(node.written, store.hard_state())?;
+                invariants::check_hard_state(node.written, store.hard_state())?;
                 store
             }
             None => {
@@ -732,13 +736,13 @@ impl World {
                 store.map_err(|error| error.to_string())?
             }
         };
-        if self.begins_anew(at, &mut store)? {
+        if self.must_rejoin(at, &mut store)? {
             return self.start(at);
         }
         let node = &mut self.nodes[at];
         let ledger = ledger(&self.plan);
-        let astray = self.plan.mutant == Some(Mutant::Diverge) && at == 0;
-        let mut machine = in_sessions(if astray { ledger.astray() } else { ledger });
+        let divergent = self.plan.mutant == Some(Mutant::Diverge) && at == 0;
+        let mut machine = in_sessions(if divergent { ledger.divergent() } else { ledger });
         store.restore(&mut machine).map_err(|error| error.to_string())?;
         let checked = store.snapshot().map_or(Bootstrap::INDEX, |snapshot| snapshot.point.index);
         let core = Core::new(Setup {
@@ -779,7 +783,7 @@ impl World {
         Ok(())
     }
 
-    /// Cuts the power of a machine; it comes back later.
+    /// Cuts the power of a node and schedules its restart.
     fn crash(&mut self, at: usize) -> Checked {
         self.crashes += 1;
         let node = &mut self.nodes[at];
@@ -845,7 +849,7 @@ impl World {
         })
     }
 
-    /// Replicas that have applied the same have the same state.
+    /// Checks that replicas with the same applied index have the same state.
     fn same_state(&self) -> Checked {
         let mut states = BTreeMap::new();
         for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
@@ -883,7 +887,7 @@ fn member(at: usize, raft_id: u64, voter: bool) -> Member {
     Member { raft_id, node, voter }
 }
 
-/// A write that no other write equals.
+/// A unique write command.
 fn set(key: &Bytes, ticket: u64) -> Bytes {
     super::history::write(key, &Bytes::from(format!("value-{ticket}")))
 }
@@ -902,7 +906,7 @@ fn check(condition: bool, failure: impl FnOnce() -> String) -> Checked {
     if condition { Ok(()) } else { Err(failure()) }
 }
 
-/// The machine that replicas run.
+/// The state machine that replicas run.
 fn ledger(plan: &Plan) -> Ledger {
-    Ledger::new(plan.sessions, plan.retained, plan.mutant == Some(Mutant::ForgetFloor))
+    Ledger::new(plan.sessions, plan.retained, plan.mutant == Some(Mutant::ForgetLowWaterMark))
 }

@@ -1,6 +1,6 @@
-//! The figures of operations that take turns, round by round.
+//! Statistics for operations that are measured in interleaved rounds.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-/// One operation in one round.
+/// The measurements of one operation in one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     /// The median latency in microseconds.
@@ -21,7 +21,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// What was done `count` times since `began`.
+    /// Summarizes `count` operations completed since `began`.
     pub fn new(latencies: &Histogram<u64>, count: u64, began: Instant) -> Self {
         let elapsed = began.elapsed().as_secs_f64();
         let microseconds = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
@@ -32,7 +32,7 @@ impl Sample {
         }
     }
 
-    /// The median of each figure by itself.
+    /// The median of each field, computed independently.
     pub fn median(samples: &[Self]) -> Self {
         let of = |figure: fn(&Self) -> f64| super::median(samples.iter().map(figure).collect());
         Self {
@@ -48,7 +48,7 @@ pub fn medians<K: Ord>(samples: BTreeMap<K, Vec<Sample>>) -> BTreeMap<K, Sample>
     samples.into_iter().map(|(key, all)| (key, Sample::median(&all))).collect()
 }
 
-/// A table of operations and how many clients did them at once.
+/// Prints a table with one row per operation and number of concurrent clients.
 pub fn print_table(medians: &BTreeMap<(impl Debug, usize), Sample>) {
     println!("{:<8}{:>8}{:>12}{:>12}{:>12}", "", "clients", "p50 us", "p99 us", "per second");
     for ((operation, clients), sample) in medians {
@@ -58,7 +58,7 @@ pub fn print_table(medians: &BTreeMap<(impl Debug, usize), Sample>) {
     }
 }
 
-/// The same as JSON.
+/// The rows of [`print_table`] as JSON.
 pub fn to_json(medians: &BTreeMap<(impl Debug, usize), Sample>) -> Vec<Value> {
     let figures = medians.iter().map(|((operation, clients), sample)| {
         json!({

@@ -1,37 +1,37 @@
-//! What a process used, as `/proc` tells.
+//! The resource usage of a process, read from `/proc`.
 
 use std::io;
 use std::ops::Sub;
 use std::time::Duration;
 
-/// What all threads of a process used together.
+/// The total resource usage of all threads of a process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
-    /// Time on a processor.
+    /// CPU time.
     pub cpu: Duration,
-    /// Times that a thread went to sleep.
+    /// Voluntary context switches.
     pub switches: u64,
 }
 
 impl Usage {
-    /// Of this process.
+    /// The usage of this process.
     pub fn own() -> io::Result<Self> {
         Self::of(std::process::id())
     }
 
-    /// Of any process.
+    /// The usage of the process with this id.
     pub fn of(process: u32) -> io::Result<Self> {
         let mut usage = Self::default();
         for task in std::fs::read_dir(format!("/proc/{process}/task"))? {
             let task = task?.path();
-            // A thread may end between the listing and the look.
+            // A thread may exit between the listing and the read.
             let Ok(status) = std::fs::read_to_string(task.join("status")) else { continue };
             let switches = status
                 .lines()
                 .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))
                 .and_then(|number| number.trim().parse::<u64>().ok());
             usage.switches += switches.unwrap_or(0);
-            // Nanoseconds on a processor, nanoseconds waiting for one, time slices.
+            // The fields are nanoseconds on a CPU, nanoseconds waiting for a CPU, and time slices.
             let Ok(schedule) = std::fs::read_to_string(task.join("schedstat")) else { continue };
             let cpu = schedule.split(' ').next().and_then(|number| number.parse().ok());
             usage.cpu += Duration::from_nanos(cpu.unwrap_or(0));
@@ -51,7 +51,7 @@ impl Sub for Usage {
     }
 }
 
-/// A figure of `/proc/PID/status`, in MiB: `VmHWM` is the most memory so far, `VmRSS` the present.
+/// A field of `/proc/PID/status` in MiB, such as `VmHWM` (peak memory) or `VmRSS` (current memory).
 pub fn memory(process: u32, figure: &str) -> io::Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find(|line| line.starts_with(figure));

@@ -1,65 +1,71 @@
-//! A topic that is deleted and made again, under a reader who stores how far he has read.
+//! A topic that is deleted and recreated while a reader stores its position in a cursor.
 //!
-//! One client writes and deletes, so it knows what the topic has to have. An offset in one topic is
-//! none in the next of its name: whoever forgets that leaves out records.
+//! One client both appends and deletes, so it knows what the topic must contain. Offsets are not valid across a recreation, and a reader that reuses one skips records.
 
 use zmesh::log::groups::Start;
 use zmesh::log::{Error, Record, Topic};
 
-use super::Desk;
+use super::Workload;
 use crate::plan::Mutant;
 
 const TOPIC: &str = "remade";
 const CURSOR: &str = "reader";
 
-impl Desk {
-    /// Appends records, and deletes the topic now and then.
-    pub(super) async fn remake(mut self) {
+impl Workload {
+    /// Appends records, and occasionally deletes the topic.
+    pub(super) async fn append_and_delete(mut self) {
         let topic = self.log().topic(TOPIC);
-        while self.is_open() {
-            self.rest(300).await;
+        while self.should_continue() {
+            self.pause(300).await;
             if self.rng.u8(..12) > 0 {
                 let value = bytes::Bytes::from(self.value().to_string());
-                let appended = self.in_time(topic.append(Record::new(value.clone()))).await;
-                if self.note_outcome("append to remade", &appended, Error::effect).is_done() {
-                    self.oracle.trace.line(format_args!("c{}: remade has {value:?}", self.client));
+                let appended = self.within_timeout(topic.append(Record::new(value.clone()))).await;
+                if self
+                    .note_outcome("append to recreated topic", &appended, Error::effect)
+                    .is_done()
+                {
+                    self.oracle
+                        .trace
+                        .line(format_args!("c{}: recreated topic has {value:?}", self.client));
                     self.oracle.kept(value);
                 }
                 continue;
             }
             self.oracle.forget_kept();
-            // As long as nobody knows whether it was deleted, nothing new may be lost with it.
-            while let Err(error) = self.in_time(topic.delete()).await {
+            // Append nothing while the outcome of the deletion is unknown, since it could still delete new records.
+            while let Err(error) = self.within_timeout(topic.delete()).await {
                 self.oracle.trace.line(format_args!("c{}: delete: {error}", self.client));
-                if error.code() == zmesh::ErrorCode::TopicUnknown || self.oracle.is_over() {
+                if error.code() == zmesh::ErrorCode::TopicUnknown || self.oracle.is_replaced() {
                     break;
                 }
             }
-            self.oracle.trace.line(format_args!("c{}: remade is deleted", self.client));
+            self.oracle.trace.line(format_args!("c{}: recreated topic deleted", self.client));
         }
     }
 
-    /// Reads the topic, from where the cursor is in it.
-    pub(super) async fn read_remade(mut self) {
+    /// Reads the topic from the cursor's position.
+    pub(super) async fn read_recreated(mut self) {
         let log = self.log();
         let mut offset = 0;
         loop {
-            self.oracle = self.oracle.at_present();
+            self.oracle = self.oracle.for_current_cluster();
             let topic = log.topic(TOPIC);
             if let Err(error) = self.read_on(&topic, &mut offset).await {
-                self.oracle.trace.line(format_args!("c{}: remade: {error}", self.client));
+                self.oracle.trace.line(format_args!("c{}: recreated topic: {error}", self.client));
             }
-            self.rest(100).await;
+            self.pause(100).await;
         }
     }
 
-    /// Returns after some records, or with the error that ends the reading.
+    /// Reads a few records and stores the cursor.
     async fn read_on(&mut self, topic: &Topic, offset: &mut u64) -> Result<(), Error> {
         let cursor = topic.cursor(CURSOR);
         if self.mutant != Some(Mutant::OffsetOfAnyTopic) {
             *offset = cursor.load().await?.unwrap_or(0);
         }
-        self.oracle.trace.line(format_args!("c{}: reads remade from {offset}", self.client));
+        self.oracle
+            .trace
+            .line(format_args!("c{}: reading recreated topic from {offset}", self.client));
         let mut tail = topic.tail(Start::Offset(*offset));
         for _ in 0..self.rng.u8(1..10) {
             let stored = loop {
@@ -68,12 +74,13 @@ impl Desk {
                     stored => break stored?,
                 }
             };
-            // Who waits at the beginning of the topic gets that of the next cluster if this one ends
-            // meanwhile. No value is written twice, so it cannot be taken for another.
-            self.oracle.at_present().found(stored.record.value);
+            // A reader that waits at the start of the topic receives the next cluster's records after a rebuild. Values are unique, so this is unambiguous.
+            self.oracle.for_current_cluster().found(stored.record.value);
             *offset = stored.offset + 1;
         }
-        self.oracle.trace.line(format_args!("c{}: has read remade up to {offset}", self.client));
+        self.oracle
+            .trace
+            .line(format_args!("c{}: read recreated topic up to {offset}", self.client));
         cursor.store(*offset).await
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong in the simulated world, and what its operators do to it.
+//! The faults and operator actions of the simulation.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl World {
             4 | 5 => self.net.cut.clear(),
             6 => {
                 self.net.loss = self.rng.f64() * 0.3;
-                self.net.doubles = self.rng.f64() * 0.2;
+                self.net.duplicate_rate = self.rng.f64() * 0.2;
                 self.net.delay_max = self.rng.u64(500..60_000);
             }
             7 => self.net = Net { delay_max: 2_000, ..Net::default() },
@@ -45,7 +45,7 @@ impl World {
         Ok(())
     }
 
-    /// Everybody on one side of a random line, with nothing in between.
+    /// Partitions the nodes into two random sides.
     fn partition(&mut self) {
         let sides: Vec<bool> = self.nodes.iter().map(|_| self.rng.bool()).collect();
         for (from, left) in sides.iter().enumerate() {
@@ -57,9 +57,9 @@ impl World {
         }
     }
 
-    /// Asks whoever leads, as a user would, to add, promote, remove or make leader some replica.
+    /// Requests a change as a user would: adds, promotes or removes a replica, or transfers leadership to it.
     fn ask_for_change(&mut self) {
-        let asked = self.asked();
+        let contact = self.contact();
         let at = self.rng.usize(0..self.nodes.len());
         let raft_id = self.nodes[at].raft_id;
         let node = member(at, raft_id, false).node;
@@ -71,14 +71,14 @@ impl World {
         };
         self.tickets += 1;
         let (ticket, deadline) = (self.tickets, self.now + Duration::from_secs(1));
-        if let Some(running) = &mut self.nodes[asked].running {
-            self.history.changes(ticket, asked);
+        if let Some(running) = &mut self.nodes[contact].running {
+            self.history.changes(ticket, contact);
             running.core.change_member(change, deadline, ticket);
-            self.wake_at(asked, self.now);
+            self.wake_at(contact, self.now);
         }
     }
 
-    /// Asks whoever leads for a random change of one to three members.
+    /// Proposes a random change of one to three members.
     fn change_members(&mut self) {
         let changes: Vec<Change> = (0..self.rng.usize(1..4))
             .map(|_| {
@@ -93,7 +93,7 @@ impl World {
             .collect();
         for node in &mut self.nodes {
             if let Some(running) = &mut node.running {
-                // Only the leader can; the others say so.
+                // Only the leader accepts it. The others return an error.
                 let _ = running.core.change_membership(&changes);
             }
         }

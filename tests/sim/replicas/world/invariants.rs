@@ -1,7 +1,6 @@
-//! What holds between the replicas of one cluster at every step, whatever clients see of it.
+//! The invariants that hold across replicas at every step, whether or not clients can observe them.
 //!
-//! These are the properties of figure 3 in the Raft paper (Ongaro and Ousterhout, 2014), besides the
-//! two that the history knows: one leader a term, and one entry an index that is applied.
+//! These are the properties of figure 3 in the Raft paper (Ongaro and Ousterhout, 2014), except election safety and state machine safety, which the history checks.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +12,17 @@ use super::{Running, World, check, hash};
 
 type Checked = Result<(), String>;
 
-/// Entries of all logs there have ever been, and what was committed when.
+/// Every entry ever written to any log, and when it was committed.
 #[derive(Default)]
 pub(super) struct Invariants {
-    /// The term before each entry, and a sum of its data, by index and term.
+    /// The previous entry's term and a hash of the data, by index and term.
     written: BTreeMap<(u64, u64), (u64, u64)>,
-    /// The term of each committed entry, and the newest that anybody had led by then.
+    /// The term of each committed entry, and the highest term that had a leader at that time.
     committed: BTreeMap<u64, (u64, u64)>,
     newest_term: u64,
 }
 
-/// What must not go back while a replica runs.
+/// Values that must not decrease while a replica runs.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Progress {
     term: u64,
@@ -32,7 +31,7 @@ pub(super) struct Progress {
 }
 
 impl Invariants {
-    /// Log matching: who has an entry has the same before it as everybody else who has it.
+    /// Log matching: all logs that contain an entry are identical up to that entry.
     pub(super) fn writes(&mut self, persist: &Persist, log: &SharedLog) -> Checked {
         let Some(first) = persist.entries.first() else { return Ok(()) };
         let mut before = log.term(first.index - 1).unwrap_or(0);
@@ -40,18 +39,18 @@ impl Invariants {
             let found = (before, hash(&entry.data));
             let known = *self.written.entry((entry.index, entry.term)).or_insert(found);
             check(known == found, || {
-                format!("entry {} of term {} is not the same in all logs", entry.index, entry.term)
+                format!("entry {} of term {} differs between logs", entry.index, entry.term)
             })?;
             before = entry.term;
         }
         Ok(())
     }
 
-    /// Leader completeness: who leads has everything that was committed in the terms before.
+    /// Leader completeness: a leader has every entry committed in earlier terms.
     pub(super) fn leads(&mut self, term: u64, log: &SharedLog) -> Checked {
         self.newest_term = self.newest_term.max(term);
         let before = |(_, (_, in_term)): &(&u64, &(u64, u64))| *in_term < term;
-        // With log matching, the newest speaks for all.
+        // Given log matching, checking the newest entry is sufficient.
         let Some((&index, &(of, _))) = self.committed.iter().rev().find(before) else {
             return Ok(());
         };
@@ -62,7 +61,7 @@ impl Invariants {
 }
 
 impl World {
-    /// An entry is applied only when most voters have it. Machines without power are believed.
+    /// Checks that an applied entry is on a majority of voters. Nodes that are down are assumed to have it.
     pub(super) fn is_on_quorum(&mut self, running: &Running, index: u64, term: u64) -> Checked {
         let newest = self.invariants.newest_term;
         if self.invariants.committed.insert(index, (term, newest)).is_some()
@@ -75,18 +74,18 @@ impl World {
             let log = running.store.log();
             index < log.first_index() || log.term(index) == Some(term)
         };
-        // The one that is looked at has been taken out, so it looks like one without power.
+        // The replica under inspection was moved out of its node, so that node counts as down.
         let others = self.nodes.iter().filter(|node| node.running.as_ref().is_none_or(has)).count();
         let holders = others - 1 + usize::from(has(running));
         check(holders > self.nodes.len() / 2, || {
-            format!("entry {index} was applied, and {holders} of {} have it", self.nodes.len())
+            format!("entry {index} was applied, but only {holders} of {} have it", self.nodes.len())
         })
     }
 }
 
 impl Progress {
-    /// Term, commit and what is applied only grow, and nothing is applied that is not committed.
-    pub(super) fn goes_on(&mut self, running: &Running) -> Checked {
+    /// Checks that the term, commit index and applied index never decrease, and that only committed entries are applied.
+    pub(super) fn check_monotonic(&mut self, running: &Running) -> Checked {
         let consensus = running.core.consensus();
         let (term, commit, applied) =
             (consensus.term(), consensus.commit(), running.core.applied());
@@ -103,10 +102,10 @@ impl Progress {
     }
 }
 
-/// What was on disk is there after the next start: a forgotten vote is a second vote.
-pub(super) fn remembers(before: HardState, after: HardState) -> Checked {
+/// Checks that the persisted term and vote survive a restart. A lost vote allows a second vote.
+pub(super) fn check_hard_state(before: HardState, after: HardState) -> Checked {
     let same_vote = after.vote == before.vote || before.vote == 0;
     check(after.term > before.term || (after.term == before.term && same_vote), || {
-        format!("{before:?} was on disk, and is {after:?} after a start")
+        format!("{before:?} was persisted, but is {after:?} after a restart")
     })
 }

@@ -1,4 +1,4 @@
-//! Does every replica have in its log what its machine refers to?
+//! Checks that every replica's log retains the entries that its state machine refers to.
 
 use bytes::Bytes;
 use zmesh::consensus::{Log as _, Role};
@@ -7,25 +7,25 @@ use super::{Checked, Running, World, check};
 use crate::replicas::ledger::READ_JOURNAL;
 
 impl World {
-    /// Now and then has a leader read everything.
-    pub(super) fn read_at_times(&mut self, running: &Running) -> Checked {
+    /// Occasionally makes a leader read all retained entries.
+    pub(super) fn maybe_read_journal(&mut self, running: &Running) -> Checked {
         let (status, log) = (running.core.status(), running.store.log());
         // A new leader may lag behind what was applied elsewhere.
-        let present = status.role == Role::Leader
+        let up_to_date = status.role == Role::Leader
             && status.applied == status.commit
             && log.term(status.applied) == Some(status.term);
-        if self.plan.retained > 0 && present && self.rng.u32(0..8) == 0 {
+        if self.plan.retained > 0 && up_to_date && self.rng.u32(0..8) == 0 {
             self.journals += 1;
             read_journal(running)?;
         }
         Ok(())
     }
 
-    /// Has everybody who has applied up to `index` read everything.
+    /// Makes every replica that has applied `index` read all retained entries.
     pub(super) fn all_read_their_journals(&self, index: u64) -> Checked {
         let running = self.nodes.iter().filter_map(|node| node.running.as_ref());
-        let mut present = running.filter(|running| running.core.applied() >= index);
-        present.try_for_each(read_journal)
+        let mut up_to_date = running.filter(|running| running.core.applied() >= index);
+        up_to_date.try_for_each(read_journal)
     }
 }
 

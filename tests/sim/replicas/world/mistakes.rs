@@ -1,4 +1,4 @@
-//! Mistakes that are made on the way: of messages, and of snapshots to the disk.
+//! Planted mistakes in clocks, messages and snapshots.
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -9,13 +9,13 @@ use zmesh::Time;
 
 use crate::replicas::ledger::{Ledger, in_sessions};
 
-/// The clock of one machine.
+/// The clock of one node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    /// What it shows, and what time it is.
+    /// The clock's last reading, and the true time of that reading.
     pub(super) now: Time,
     pub(super) seen: Time,
-    /// The time that passes in a second of it.
+    /// True seconds per second of this clock.
     pub(super) slowness: u32,
 }
 
@@ -24,19 +24,19 @@ impl Clock {
         Self { now, seen: now, slowness: 1 }
     }
 
-    /// What it shows at this time.
+    /// The clock's reading at true time `now`.
     pub(super) fn read(&self, now: Time) -> Time {
         self.now + now.saturating_since(self.seen) / self.slowness
     }
 
-    /// Looks at it. From then on it goes slowly, or not.
-    pub(super) fn look(&mut self, now: Time, is_slow: bool) {
+    /// Takes a reading, and sets whether the clock runs slowly from now on.
+    pub(super) fn update(&mut self, now: Time, is_slow: bool) {
         (self.now, self.seen) = (self.read(now), now);
         self.slowness = if is_slow { 8 } else { 1 };
     }
 }
 
-/// What a follower would say that had everything of `frame`, which is on its way to it.
+/// Forges the response of a follower that has appended all of the in-flight `frame`.
 pub(super) fn acknowledge(envelope: Envelope, frame: &Bytes) -> Option<Bytes> {
     let messages = wire::decode(frame, envelope).ok()?;
     let append = messages.iter().rfind(|it| it.get_msg_type() == MessageType::MsgAppend)?;
@@ -50,12 +50,12 @@ pub(super) fn acknowledge(envelope: Envelope, frame: &Bytes) -> Option<Bytes> {
     wire::encode(back, &[answer]).pop()
 }
 
-/// The image of the same machine whose clients have no sessions.
+/// Removes the sessions from a snapshot image.
 pub(super) fn without_sessions(image: &[u8], ledger: impl Fn() -> Ledger) -> Vec<u8> {
     let mut whole = in_sessions(ledger());
-    whole.restore(&mut &image[..]).expect("an image of its own");
+    whole.restore(&mut &image[..]).expect("a valid image");
     let mut inner = ledger();
     let bytes = image_bytes(whole.inner().snapshot());
-    inner.restore(&mut &bytes[..]).expect("an image of its own");
+    inner.restore(&mut &bytes[..]).expect("a valid image");
     image_bytes(in_sessions(inner).snapshot())
 }

@@ -1,5 +1,4 @@
-//! Clients without a session, as `zmesh kv set` is one: each command has a name, and is submitted again and
-//! again, to anybody, until its client hears what became of it.
+//! Sessionless clients, like `zmesh kv set`. Each command has a random id, and is resubmitted to any node until the client learns its outcome.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,24 +10,24 @@ use zmesh::replica::{CommandId, FEATURE_LEVEL, Reply};
 use super::{Checked, Event, Mutant, Running, World, check, set};
 
 const CLIENTS: usize = 3;
-/// The bit by which a name is known.
-const NAME: u64 = 1 << 63;
+/// The bit that marks a command id as sessionless.
+const SESSIONLESS_BIT: u64 = 1 << 63;
 
-/// What the clients know.
+/// The state of the clients.
 #[derive(Default)]
 pub(super) struct Names {
     clients: [Option<Named>; CLIENTS],
-    /// Which command each submission is of.
+    /// The command of each pending submission.
     tickets: BTreeMap<u64, CommandId>,
-    /// The first answer to each command.
+    /// The first response to each command.
     outcomes: BTreeMap<CommandId, Outcome>,
-    /// Commands of which a client was told that they are done.
+    /// Commands that were acknowledged to their client.
     pub(super) done: Vec<Bytes>,
-    /// Commands of which nobody knows any more what became of them.
+    /// The number of commands whose outcome is unknown because their id was evicted.
     pub(super) forgotten: u64,
 }
 
-/// A command whose client waits for its outcome.
+/// A pending command.
 #[derive(Clone)]
 struct Named {
     id: CommandId,
@@ -37,12 +36,12 @@ struct Named {
 }
 
 impl Names {
-    /// Whether the answer to this submission is for one of these clients.
+    /// Whether `ticket` belongs to one of these clients.
     pub(super) fn has(&self, ticket: u64) -> bool {
         self.tickets.contains_key(&ticket)
     }
 
-    /// A replica answers. One command has one outcome, whoever tells it and however often.
+    /// Handles a reply. All replies to one command must have the same outcome.
     pub(super) fn answered(&mut self, ticket: u64, reply: &Reply) -> Checked {
         let Some(id) = self.tickets.remove(&ticket) else { return Ok(()) };
         let Ok(applied) = reply else { return Ok(()) };
@@ -64,19 +63,22 @@ impl Names {
 }
 
 impl World {
-    /// Some client submits what it waits for, once more, or begins something.
+    /// Makes a random client retry its pending command or submit a new one.
     pub(super) fn named_client(&mut self) -> Checked {
         self.after_ms(0..60, Event::NamedClient);
-        let (at, node) = (self.rng.usize(0..CLIENTS), self.asked());
+        let (at, node) = (self.rng.usize(0..CLIENTS), self.contact());
         if self.nodes[node].paused_until > self.now {
             return Ok(());
         }
         let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
         self.tickets += 1;
         let ticket = self.tickets;
-        let any_time = self.plan.mutant == Some(Mutant::BeganAnyTime);
+        let any_time = self.plan.mutant == Some(Mutant::OmitStartIndex);
         let named = self.names.clients[at].get_or_insert_with(|| Named {
-            id: CommandId { session: NAME | self.rng.u64(..), serial: NAME | self.rng.u64(..) },
+            id: CommandId {
+                session: SESSIONLESS_BIT | self.rng.u64(..),
+                serial: SESSIONLESS_BIT | self.rng.u64(..),
+            },
             began: if any_time { NUMBER_MAX } else { running.core.applied() },
             command: set(&Bytes::from(format!("named-{at}")), ticket),
         });
@@ -89,7 +91,7 @@ impl World {
         Ok(())
     }
 
-    /// The members agree on what clients without a session need.
+    /// Raises the feature level to the one that sessionless clients need.
     pub(super) fn raise_level(&self, running: &mut Running) {
         if self.plan.sessions && running.core.may_raise_level() {
             let levels = self.nodes.iter().map(|node| (node.raft_id, FEATURE_LEVEL)).collect();

@@ -1,5 +1,4 @@
-//! Clients with a session: they submit a command again and again, to anybody, until they hear what
-//! became of it, also while earlier submissions are under way.
+//! Clients with a session. Each resubmits a command to any node until it learns the outcome, even while earlier submissions are in flight.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,20 +9,20 @@ use zmesh::replica::{CommandId, Reply};
 
 use super::{Checked, Event, Mutant, World, check, set};
 
-/// How many there are.
+/// The number of clients.
 pub(super) const CLIENTS: usize = 3;
-/// After how long without a command a session ends: pauses of a run are longer at times.
+/// The idle timeout of a session. Clients occasionally pause for longer.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// What the clients know.
+/// The state of the clients.
 #[derive(Default)]
 pub(super) struct Sessions {
     clients: Vec<Client>,
-    /// Which client each submission is of, and of which command.
+    /// The client and the command of each pending submission.
     tickets: BTreeMap<u64, (usize, Submitted)>,
-    /// The first answer to each command.
+    /// The first response to each command.
     outcomes: BTreeMap<CommandId, Outcome>,
-    /// Commands of which a client was told that they are done.
+    /// Commands that were acknowledged to their client.
     done: Vec<Bytes>,
     pub(super) retries: u64,
     pub(super) expired: u64,
@@ -33,7 +32,7 @@ pub(super) struct Sessions {
 struct Client {
     session: Option<u64>,
     serial: u64,
-    /// The command whose outcome it waits for.
+    /// The pending command.
     command: Option<Bytes>,
 }
 
@@ -48,17 +47,17 @@ impl Sessions {
         Self { clients: (0..CLIENTS).map(|_| Client::default()).collect(), ..Self::default() }
     }
 
-    /// Commands that were done.
+    /// The acknowledged commands.
     pub(super) fn done(&self) -> &[Bytes] {
         &self.done
     }
 
-    /// Whether the answer to this submission is for one of these clients.
+    /// Whether `ticket` belongs to one of these clients.
     pub(super) fn has(&self, ticket: u64) -> bool {
         self.tickets.contains_key(&ticket)
     }
 
-    /// A replica answers. One command has one outcome, whoever tells it and however often.
+    /// Handles a reply. All replies to one command must have the same outcome.
     pub(super) fn answered(&mut self, ticket: u64, reply: &Reply) -> Checked {
         let Some((at, submitted)) = self.tickets.remove(&ticket) else { return Ok(()) };
         let client = &mut self.clients[at];
@@ -84,7 +83,7 @@ impl Sessions {
                 }
                 Ok(())
             }
-            // Whether the command was applied is unknown; it is given up.
+            // The outcome is unknown, and the client abandons the command.
             Outcome::Refused(SessionError::Expired) => {
                 if client.session == Some(id.session) {
                     self.expired += 1;
@@ -92,7 +91,7 @@ impl Sessions {
                 }
                 Ok(())
             }
-            // An answer to what the client does not wait for any more.
+            // A reply to a command that is no longer pending.
             Outcome::Refused(SessionError::Stale) if !current => Ok(()),
             Outcome::Refused(error) => Err(format!("{id:?} was refused: {error}")),
         }
@@ -100,11 +99,11 @@ impl Sessions {
 }
 
 impl World {
-    /// Some client submits what it waits for, once more, or the next command.
+    /// Makes a random client retry its pending command or submit the next one.
     pub(super) fn session_client(&mut self) -> Checked {
         let longest = if self.rng.u32(0..40) == 0 { 2_500 } else { 60 };
         self.after_ms(0..longest, Event::SessionClient);
-        let (at, node) = (self.rng.usize(0..CLIENTS), self.asked());
+        let (at, node) = (self.rng.usize(0..CLIENTS), self.contact());
         if self.nodes[node].paused_until > self.now || self.nodes[node].running.is_none() {
             return Ok(());
         }
@@ -115,7 +114,7 @@ impl World {
             None => (Submission::Open { idle: IDLE }, Submitted::Open),
             Some(session) => {
                 self.sessions.retries += u64::from(client.command.is_some());
-                if client.command.is_some() && self.plan.mutant == Some(Mutant::NumberAnew) {
+                if client.command.is_some() && self.plan.mutant == Some(Mutant::RenumberRetries) {
                     client.serial += 1;
                 }
                 let key = Bytes::from(format!("session-{at}"));
@@ -134,14 +133,14 @@ impl World {
         Ok(())
     }
 
-    /// What a client was told is done was done once, on every replica that has applied it.
+    /// Checks that the most up-to-date replica applied every acknowledged command exactly once.
     pub(super) fn done_once(&self) -> Checked {
         let running = self.nodes.iter().filter_map(|node| node.running.as_ref());
         let newest = running.max_by_key(|running| running.core.applied());
-        let ledger = newest.ok_or("nobody runs")?.core.machine().inner();
+        let ledger = newest.ok_or("no replica is running")?.core.machine().inner();
         for command in self.sessions.done().iter().chain(&self.names.done) {
             let count = ledger.count(command);
-            check(count == 1, || format!("a command that is done was applied {count} times"))?;
+            check(count == 1, || format!("an acknowledged command was applied {count} times"))?;
         }
         Ok(())
     }

@@ -1,5 +1,4 @@
-//! How a run ends: what is asked when nothing goes wrong any more, of a simulated world as of real
-//! processes.
+//! The final checks of a run, after all faults are healed. Simulations and chaos tests share them.
 
 use zmesh::kv::Kv;
 use zmesh::log::{Log, Topic};
@@ -10,36 +9,36 @@ use crate::plan::ms;
 use crate::trace::Trace;
 use crate::workload::{COUNTER, GROUP, LAST, TOPIC};
 
-/// The replicated services that are looked at.
+/// The replicated services under test.
 pub const SERVICES: [&str; 2] = ["kv", "log0"];
 
-/// What everybody has to have seen in the end.
+/// The final state, which every watch and reader must reach.
 #[derive(Clone, Copy, Debug)]
-pub struct Ending {
-    /// What all additions came to.
+pub struct FinalState {
+    /// The final value of the counter.
     pub sum: i64,
     /// The revision of the last write.
     pub last: u64,
-    /// The end of the topic.
+    /// The end offset of the topic.
     pub end: u64,
 }
 
-/// Waits until the store serves, and the group is done with the topic.
-pub async fn ending(node: Node, trace: Trace) -> Ending {
+/// Waits until the store serves and the consumer group has processed the whole topic.
+pub async fn final_state(node: Node, trace: Trace) -> FinalState {
     let kv = Kv::new(&node).with_timeout(ms(500));
-    trace.line("waits for the last write");
+    trace.line("waiting for the last write");
     let last = loop {
         if let Ok(written) = kv.set(LAST, "1").await {
             break written.revision;
         }
     };
-    trace.line("waits for the counter");
+    trace.line("waiting for the counter");
     let sum = loop {
         if let Ok(found) = kv.get(COUNTER).await {
             break found.map_or(0, |entry| number(&entry.value));
         }
     };
-    trace.line("waits for the topic");
+    trace.line("waiting for the topic");
     let topic = Log::new(&node).with_timeout(ms(500)).topic(TOPIC);
     let end = loop {
         match topic.end().await {
@@ -48,9 +47,9 @@ pub async fn ending(node: Node, trace: Trace) -> Ending {
             Err(_) => {}
         }
     };
-    trace.line("waits for the group");
+    trace.line("waiting for the consumer group");
     drain(&topic, end).await;
-    Ending { sum, last, end }
+    FinalState { sum, last, end }
 }
 
 async fn drain(topic: &Topic, end: u64) {
@@ -64,7 +63,7 @@ fn number(value: &[u8]) -> i64 {
     std::str::from_utf8(value).expect("text").parse().expect("a number")
 }
 
-/// Whether all members have the same state at the same entry; waits until they can be compared.
+/// Checks that all members have the same state at the same index. Waits until they can be compared.
 pub async fn agree(node: Node, service: &'static str) -> Result<(), String> {
     let states = states(&Admin::new(&node, service)).await;
     let mut hashes = states.iter().map(|(_, hash)| hash);
@@ -75,7 +74,7 @@ pub async fn agree(node: Node, service: &'static str) -> Result<(), String> {
     }
 }
 
-/// What each member has at the newest mark that all of them have reached.
+/// Each member's state hash at the newest mark that all members have reached.
 async fn states(admin: &Admin) -> Vec<(NodeId, String)> {
     loop {
         tokio::time::sleep(ms(100)).await;
@@ -83,7 +82,7 @@ async fn states(admin: &Admin) -> Vec<(NodeId, String)> {
         let Ok(roster) = admin.members(ms(500)).await else { continue };
         let mut states = Vec::new();
         for member in &roster.members {
-            // It may have to apply a little yet.
+            // The member may not have applied the mark yet.
             for _ in 0..20 {
                 let Ok(report) = admin.hashes(&member.node, ms(500)).await else { continue };
                 if let Some(hash) = report.hashes.iter().find(|it| it.index == mark) {
@@ -99,7 +98,7 @@ async fn states(admin: &Admin) -> Vec<(NodeId, String)> {
     }
 }
 
-/// Says how the members are, for whoever wonders why something does not happen.
+/// Writes the membership and state hashes to the trace, to help diagnose a timeout.
 pub async fn report(node: Node, trace: Trace) {
     for service in SERVICES {
         let admin = Admin::new(&node, service);
