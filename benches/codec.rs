@@ -1,5 +1,4 @@
-//! What the protocol layer costs for one message: envelopes, payloads, requests in flight, finding a
-//! handler. No socket, one thread.
+//! The per-message cost of the protocol layer: envelopes, payloads, the table of in-flight requests, and handler lookup. Single-threaded, without sockets.
 
 use std::time::Duration;
 
@@ -55,14 +54,14 @@ fn decode(bencher: Bencher<'_, '_>, payload_bytes: usize) {
         .bench_local(|| Envelope::decode(black_box(&frame), &limits));
 }
 
-/// Checks a payload of many small elements, its worst case: one step for each.
+/// Validates a payload of many small elements, which is the worst case: one step per element.
 #[divan::bench(args = PAYLOAD_BYTES)]
 fn check_payload_of_numbers(bencher: Bencher<'_, '_>, elements: usize) {
     let bytes = payload::encode(&vec![7_u8; elements]).expect("below the limit of elements");
     bencher.counter(BytesCount::new(bytes.len())).bench_local(|| payload::check(black_box(&bytes)));
 }
 
-/// What a service answers: some fields, and a list of structs.
+/// A typical reply: a few fields and a list of structs.
 #[derive(serde::Deserialize, serde::Serialize)]
 struct Order {
     id: u64,
@@ -95,7 +94,7 @@ impl Order {
 
 const ITEMS: [u32; 3] = [0, 8, 512];
 
-/// Encodes a struct with the names of its fields.
+/// Encodes a struct as a map with field names.
 #[divan::bench(args = ITEMS)]
 fn encode_struct(bencher: Bencher<'_, '_>, items: u32) {
     let order = Order::new(items);
@@ -103,7 +102,7 @@ fn encode_struct(bencher: Bencher<'_, '_>, items: u32) {
     bencher.counter(BytesCount::new(bytes)).bench_local(|| payload::encode(black_box(&order)));
 }
 
-/// The same without names, which is what they cost.
+/// Encodes a struct as an array, to show the cost of field names.
 #[divan::bench(args = ITEMS)]
 fn encode_struct_by_position(bencher: Bencher<'_, '_>, items: u32) {
     let order = Order::new(items);
@@ -117,7 +116,7 @@ fn decode_struct(bencher: Bencher<'_, '_>, items: u32) {
     decode_order(bencher, &payload::encode(&Order::new(items)).expect("a payload"));
 }
 
-/// The same from an array of its fields.
+/// Decodes a struct from an array of its fields.
 #[divan::bench(args = ITEMS)]
 fn decode_struct_by_position(bencher: Bencher<'_, '_>, items: u32) {
     decode_order(bencher, &rmp_serde::to_vec(&Order::new(items)).expect("a payload"));
@@ -128,7 +127,7 @@ fn decode_order(bencher: Bencher<'_, '_>, bytes: &[u8]) {
     bencher.counter(counter).bench_local(|| payload::decode::<Order>(black_box(bytes)));
 }
 
-/// Adds a request and completes the oldest one, with this many in flight all the time.
+/// Adds a request and completes the oldest one, with a constant number in flight.
 #[divan::bench(args = [1_usize, 100, 10_000])]
 fn insert_and_complete_request(bencher: Bencher<'_, '_>, in_flight: usize) {
     let mut requests = Requests::new(in_flight, 1);
@@ -169,7 +168,7 @@ fn find_request_handler(bencher: Bencher<'_, '_>, subject: &str) {
     bencher.bench_local(|| handlers.request_handler(black_box(subject)).map(|found| *found.1));
 }
 
-/// Walks the handlers of a tick, which asks every pattern.
+/// Iterates over the handlers of a tick, which tests every pattern.
 #[divan::bench(args = ["service.42.call", "metrics.9.cpu"])]
 fn find_tick_handlers(bencher: Bencher<'_, '_>, subject: &str) {
     let handlers = registry();

@@ -1,6 +1,6 @@
-//! What consensus costs in processor time: codec, and a whole group without network and disk.
+//! The CPU cost of consensus: the codec and a whole Raft group, without network or disk I/O.
 //!
-//! Not measured: sockets, syncs, threads. Replicas are real cores over disks in memory.
+//! The replicas are real cores on in-memory disks. Not measured: sockets, syncs, threads.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ struct Group {
 }
 
 impl Group {
-    /// Three replicas with a leader, which is the first number.
+    /// Creates three replicas and elects a leader. Returns the leader's index and the Raft group.
     fn elected() -> (usize, Self) {
         let bootstrap = fresh::members(3);
         let options = wal::Options { reserve_bytes: 0, ..wal::Options::default() };
@@ -31,7 +31,7 @@ impl Group {
         let mut group = Self { nodes, now: Time::ZERO, done: 0 };
         loop {
             group.now = group.now + Duration::from_millis(50);
-            group.talk();
+            group.exchange_frames();
             let leads = |(core, _): &(Core<_, _>, _)| core.consensus().leader().is_some();
             if group.nodes.iter().all(leads) {
                 let leader = group.nodes[0].0.consensus().leader();
@@ -41,7 +41,7 @@ impl Group {
         }
     }
 
-    fn talk(&mut self) {
+    fn exchange_frames(&mut self) {
         loop {
             let mut frames = Vec::new();
             for (core, store) in &mut self.nodes {
@@ -55,14 +55,13 @@ impl Group {
             }
             for (from, to, frame) in frames {
                 let to = usize::try_from(to).expect("small ids") - 1;
-                self.nodes[to].0.handle_frame(from, &frame).expect("an honest frame");
+                self.nodes[to].0.handle_frame(from, &frame).expect("a valid frame");
             }
         }
     }
 }
 
-/// Commits this many writes of 128 bytes together on three replicas in one thread, with their logs
-/// encoded and checksummed.
+/// Commits a batch of 128-byte writes on three replicas in one thread, including WAL encoding and checksums.
 #[divan::bench(args = [1, 64, 256])]
 fn commit(bencher: divan::Bencher<'_, '_>, writes: usize) {
     let (leader, mut group) = Group::elected();
@@ -75,7 +74,7 @@ fn commit(bencher: divan::Bencher<'_, '_>, writes: usize) {
         for ticket in 0..writes {
             group.nodes[leader].0.propose(command.clone(), deadline, ticket);
         }
-        group.talk();
+        group.exchange_frames();
         assert_eq!(group.done, before + writes);
     });
 }

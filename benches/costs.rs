@@ -1,32 +1,22 @@
-//! What an operation costs the processes that take part in it: sleeps, system calls, allocations,
-//! time on a processor.
+//! The cost of an operation to each process involved: context switches, system calls, allocations and CPU time.
 //!
-//! Three members and one client are processes of their own, over loopback, with their logs on one
-//! disk. Each case does the same operation again and again, and what every process used meanwhile is
-//! divided by the number of operations; the share of what idle processes do (heartbeats) is in it.
-//! Counts hardly depend on how busy the machine is, except that many operations share one sleep or
-//! one sync when they come together; that is what the cases with 64 and 256 at once show.
+//! Three members and one client run as separate processes over loopback, with their WALs on one disk. Each case repeats one operation, and divides each process's resource usage by the number of operations. This includes idle work such as heartbeats. The counts hardly depend on machine load, except that concurrent operations share context switches and syncs, which the cases with 64 and 256 concurrent operations show.
 //!
-//! Sleeps and time come from `/proc`. System calls need `perf` and leave to trace; allocations need
-//! probes besides, made once by root: in libc for the client, in the binary for the members, which
-//! have an allocator of their own:
+//! Context switches ("sleeps") and CPU time come from `/proc`. Counting system calls needs `perf` and tracing permission. Counting allocations also needs probes, which root creates once: in libc for the client, and in the binary for the members, which use jemalloc:
 //!
 //! ```text
 //! perf probe -x /lib/x86_64-linux-gnu/libc.so.6 'malloc bytes=%di:u64'
 //! perf probe -x target/release/zmesh '_rjem_malloc bytes=%di:u64'
 //! cargo bench --bench costs                        a table, half a minute
-//! cargo bench --bench costs -- --json              one JSON object a line
+//! cargo bench --bench costs -- --json              one JSON object per line
 //! cargo bench --bench costs -- --transport libzmq
-//! cargo bench --bench costs -- --payload 65536     of 128 bytes otherwise
+//! cargo bench --bench costs -- --payload 65536     the default is 128 bytes
 //! ```
 //!
-//! A count that cannot be had is left out. Allocations that have room for the payload are counted by
-//! themselves if it is of 16 KiB or more: each is a place that the payload is copied to, or that it
-//! is received into from the kernel. Counting makes things slower (each allocation traps), so
-//! the time on a processor is taken in a run of its own, and no latency is printed.
+//! Unavailable counts are omitted. For payloads of 16 KiB or more, allocations large enough for the payload are counted separately: each is a buffer that the payload is copied or received into. Counting slows the processes down (each allocation traps), so CPU time is measured in a separate run, and latency is not reported.
 
-#![expect(clippy::print_stdout, reason = "the table is the purpose")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command, Stdio};
@@ -44,14 +34,14 @@ use zmesh_testkit::bench::usage::Usage;
 use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 
 const KEYS: u64 = 1_000;
-/// The subject under which every member sends back what it gets.
+/// The subject of every member's echo handler.
 const ECHO: &str = "zmesh.echo";
-/// Log groups of a member unless it is told otherwise.
+/// The default number of log Raft groups.
 const GROUPS: u16 = 4;
-/// In which `perf` has begun to count.
-const PERF_BEGINS: Duration = Duration::from_millis(400);
+/// The time that `perf` needs to start counting.
+const PERF_STARTUP: Duration = Duration::from_millis(400);
 const SYSTEM_CALLS: &str = "raw_syscalls:sys_enter";
-/// Payloads that nothing else is as large as.
+/// The payload size from which no other allocation is as large.
 const LARGE: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -62,7 +52,7 @@ enum Operation {
     Append,
 }
 
-/// What is done, by how many at once, how often in all.
+/// The operation, its concurrency, and the total number of operations.
 const CASES: [(Operation, usize, usize); 9] = [
     (Operation::Request, 1, 10_000),
     (Operation::Request, 64, 64_000),
@@ -75,26 +65,26 @@ const CASES: [(Operation, usize, usize); 9] = [
     (Operation::Append, 64, 32_000),
 ];
 
-/// What a process takes part as.
+/// The role of a process in an operation.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Role {
     Client,
-    /// The one that is asked; for what is replicated, the leader.
+    /// The member that receives the request. For replicated operations, the leader.
     Server,
-    /// The two others together.
+    /// The other two members combined.
     Others,
 }
 
-/// What the processes of one role used, for one operation.
+/// The resource usage of one role, per operation.
 #[derive(Clone, Copy, Debug, Default)]
 struct Cost {
     sleeps: f64,
     cpu_us: f64,
-    /// System calls, allocations, and those of them that have room for the payload.
+    /// System calls, allocations, and allocations large enough for the payload.
     counts: [Option<f64>; 3],
 }
 
-/// Who does the operations, on whom.
+/// The client and the cluster under test.
 struct Bench {
     node: Node,
     kv: Kv,
@@ -106,18 +96,18 @@ struct Bench {
 fn main() {
     let native = bench::flag_value("--transport").is_none_or(|name| name != "libzmq");
     let payload = bench::flag_value("--payload").map_or(128, |bytes| bytes.parse().unwrap());
-    // Of large payloads as many bytes as of a payload of 1 KiB.
+    // Scale down the count for large payloads, to send as many bytes as with 1 KiB payloads.
     let share = if bench::is_test() { 100 } else { (payload >> 10).clamp(1, 64) };
     let runtime = bench::runtime();
     runtime.block_on(async {
         let bench = Bench::start(native, payload).await;
         if !bench::has_flag("--json") {
             let transport = if native { "native" } else { "libzmq" };
-            println!("one operation of {payload} bytes costs, over {transport}");
+            println!("cost per operation of {payload} bytes, over {transport}");
             println!(
                 "{:<9}{:>8}  {:<9}{:>9}{:>14}{:>13}{:>8}{:>9}",
                 "",
-                "at once",
+                "clients",
                 "process",
                 "sleeps",
                 "system calls",
@@ -126,22 +116,22 @@ fn main() {
                 "CPU us"
             );
         }
-        for (operation, at_once, count) in CASES {
-            let count = (count / share).max(1).next_multiple_of(at_once);
-            let costs = bench.costs(operation, at_once, count).await;
-            print(bench::has_flag("--json"), operation, at_once, &costs);
+        for (operation, concurrency, count) in CASES {
+            let count = (count / share).max(1).next_multiple_of(concurrency);
+            let costs = bench.costs(operation, concurrency, count).await;
+            print(bench::has_flag("--json"), operation, concurrency, &costs);
         }
     });
 }
 
-fn print(json: bool, operation: Operation, at_once: usize, costs: &BTreeMap<Role, Cost>) {
+fn print(json: bool, operation: Operation, concurrency: usize, costs: &BTreeMap<Role, Cost>) {
     let name = format!("{operation:?}").to_lowercase();
     for (role, Cost { sleeps, cpu_us, counts }) in costs {
         let role = format!("{role:?}").to_lowercase();
         let [system_calls, allocations, large] = *counts;
         if json {
             let line = serde_json::json!({
-                "scenario": name, "at_once": at_once, "process": role, "sleeps": sleeps,
+                "scenario": name, "at_once": concurrency, "process": role, "sleeps": sleeps,
                 "system_calls": system_calls, "allocations": allocations,
                 "large_allocations": large, "cpu_us": cpu_us,
             });
@@ -153,7 +143,7 @@ fn print(json: bool, operation: Operation, at_once: usize, costs: &BTreeMap<Role
             None => "-".to_owned(),
         });
         println!(
-            "{name:<9}{at_once:>8}  {role:<9}{sleeps:>9.2}{system_calls:>14}{allocations:>13}\
+            "{name:<9}{concurrency:>8}  {role:<9}{sleeps:>9.2}{system_calls:>14}{allocations:>13}\
              {large:>8}{cpu_us:>9.1}"
         );
     }
@@ -180,11 +170,11 @@ impl Bench {
         bench
     }
 
-    /// What the operation costs each role: once counted, once timed.
+    /// Measures the cost to each role in two runs: one for CPU time, and one for the counters.
     async fn costs(
         &self,
         operation: Operation,
-        at_once: usize,
+        concurrency: usize,
         count: usize,
     ) -> BTreeMap<Role, Cost> {
         let server = self.server(operation);
@@ -197,7 +187,7 @@ impl Bench {
             .collect();
         let mut costs = BTreeMap::<Role, Cost>::new();
         let before: Vec<Usage> = pids.iter().map(|(_, pid)| Usage::of(*pid).unwrap()).collect();
-        self.run(operation, at_once, count).await;
+        self.run(operation, concurrency, count).await;
         for ((role, pid), before) in pids.iter().zip(before) {
             let (cost, used) = (costs.entry(*role).or_default(), Usage::of(*pid).unwrap() - before);
             cost.sleeps += used.switches as f64 / count as f64;
@@ -207,8 +197,8 @@ impl Bench {
             .iter()
             .map(|(role, pid)| (*role, Counter::start(*pid, self.payload.len())))
             .collect();
-        tokio::time::sleep(PERF_BEGINS).await;
-        self.run(operation, at_once, count).await;
+        tokio::time::sleep(PERF_STARTUP).await;
+        self.run(operation, concurrency, count).await;
         for (role, counter) in counters {
             let counted = counter.map(Counter::stop).unwrap_or_default();
             let cost = costs.entry(role).or_default();
@@ -219,7 +209,7 @@ impl Bench {
         costs
     }
 
-    /// The member that the operation goes to.
+    /// The member that handles the operation.
     fn server(&self, operation: Operation) -> usize {
         let service = match operation {
             Operation::Request => return 0,
@@ -230,21 +220,21 @@ impl Bench {
         let peers = self.node.peers();
         let leads =
             |peer: &&zmesh::PeerView| peer.labels.get(&role).is_some_and(|is| is == "leader");
-        let leader = peers.iter().find(leads).expect("somebody leads").node.clone();
+        let leader = peers.iter().find(leads).expect("the service has a leader").node.clone();
         (0..self.cluster.count())
             .find(|number| self.cluster.id(*number) == leader.as_str())
             .unwrap()
     }
 
-    /// Does the operation `count` times, `at_once` of them at a time.
-    async fn run(&self, operation: Operation, at_once: usize, count: usize) {
-        let clients = (0..at_once).map(|client| {
+    /// Runs the operation `count` times from `concurrency` tasks.
+    async fn run(&self, operation: Operation, concurrency: usize, count: usize) {
+        let clients = (0..concurrency).map(|client| {
             let (node, kv, topic) = (self.node.clone(), self.kv.clone(), self.topic.clone());
             let payload = self.payload.clone();
             let first = self.cluster.id(0).to_owned();
             let mut rng = fastrand::Rng::with_seed(client as u64);
             tokio::spawn(async move {
-                for _ in 0..count.div_ceil(at_once) {
+                for _ in 0..count.div_ceil(concurrency) {
                     let key = format!("key-{:012}", rng.u64(0..KEYS));
                     let value = payload.clone();
                     match operation {
@@ -269,7 +259,7 @@ impl Bench {
 struct Counter(Child);
 
 impl Counter {
-    /// Begins to count what can be counted here.
+    /// Starts counting the events that are available on this machine.
     fn start(process: u32, payload: usize) -> Option<Self> {
         let mut command = Command::new("perf");
         command.args(["stat", "-x", ",", "-p", &process.to_string()]);
@@ -288,18 +278,18 @@ impl Counter {
         command.spawn().ok().map(Self)
     }
 
-    /// What was counted, in the order in which it was asked for.
+    /// Stops counting, and returns the counts in the order of the events.
     fn stop(self) -> Vec<u64> {
         let pid = Pid::from_raw(i32::try_from(self.0.id()).unwrap()).unwrap();
         kill_process(pid, Signal::INT).unwrap();
         let printed = self.0.wait_with_output().unwrap().stderr;
-        // A line is the count, its unit, the event, and more.
+        // Each line has the count, its unit, the event name, and further fields.
         let count = |line: &str| line.split(',').next()?.parse().ok();
         String::from_utf8_lossy(&printed).lines().filter_map(count).collect()
     }
 }
 
-/// What is to be counted in a process: members are the binary.
+/// The allocation probe for a process: jemalloc for members, and libc otherwise.
 fn allocations(process: u32) -> &'static str {
     let program = std::fs::read_link(format!("/proc/{process}/exe"));
     match program.is_ok_and(|program| program.ends_with("zmesh")) {
@@ -308,7 +298,7 @@ fn allocations(process: u32) -> &'static str {
     }
 }
 
-/// Whether `perf` knows this event and may count it.
+/// Whether `perf` supports this event and has permission to count it.
 fn can_count(event: &str) -> bool {
     let mut command = Command::new("perf");
     command.args(["stat", "-e", event, "true"]);

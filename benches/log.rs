@@ -1,20 +1,12 @@
-//! What a record costs: appends to a topic, one at a time and many at once, the way from a writer to
-//! a reader who follows, and reading what is there, against appends to the bare disk.
+//! Benchmarks of topics: sequential and concurrent appends, the latency from a writer to a tailing reader, and reads of stored records. The baseline is an append directly to the disk.
 //!
-//! Three nodes in this process, each with a thread of its own and its log on the same disk, and a
-//! client, over loopback; records of 128 bytes. Every append is on the disks of a quorum before it is
-//! acknowledged. Baselines and operations take turns, round by round, so that a machine that gets
-//! slower gets slower for all; printed are medians over the rounds. Not measured: networks, several
-//! machines, disks of their own for each node, large records. Of many topics only the memory is
-//! measured.
+//! Three nodes run in this process, each on its own thread and with its WAL on the same disk. One client connects over loopback, and records have 128 bytes. Every append is synced on a quorum before it is acknowledged. Baselines and operations are interleaved in rounds, so that changes in machine speed affect all equally, and the results are medians over the rounds. Not measured: networks, several machines, a separate disk per node, large records. For many topics, only the memory is measured.
 //!
-//! `cargo bench --bench log`, with `-- --test` for a quick run, with `-- --json` for one line of
-//! JSON. With `-- --compaction` it shows instead how fast a topic is compacted, and what that costs
-//! those who append to another one of the same group.
+//! `cargo bench --bench log`, with `-- --test` for a quick run, or `-- --json` for one line of JSON. `-- --compaction` instead measures compaction speed, and its effect on appends to another topic in the same Raft group.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -37,15 +29,15 @@ const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 const DISK_BYTES: usize = 4_096;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// What is done.
+/// The measured operation.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Operation {
-    /// A write to a file and a sync, without anything of ours.
+    /// A plain file write and sync, without zmesh.
     Disk,
     Append,
-    /// From the call of an append until a reader who follows has the record.
+    /// From the start of an append until a tailing reader receives the record.
     Tail,
-    /// A page of up to 1 MiB; its figure per second is in records.
+    /// A read of one page of up to 1 MiB. Its throughput is in records.
     Read,
 }
 
@@ -64,13 +56,12 @@ struct Bench {
     disk: File,
 }
 
-/// Keys of a topic that is compacted.
+/// The number of distinct keys in the compacted topic.
 const KEYS: u64 = 1_000;
-/// Topics of the machine whose memory is looked at.
+/// The number of topics for the memory measurement.
 const TOPICS: u64 = 100_000;
 
-/// Bytes of memory that a topic with one record costs a replica, its index included; none where the
-/// system does not tell. What the allocator keeps for itself is in it.
+/// A replica's memory in bytes per topic with one record, including the index and allocator overhead. `None` if the system does not report memory usage.
 fn bytes_per_topic() -> Option<u64> {
     let before = resident(std::process::id())?;
     let mut machine = LogMachine::new();
@@ -104,7 +95,7 @@ fn main() {
     }
 }
 
-/// Appends of 64 clients to one topic, while another one is compacted, and before.
+/// Measures appends of 64 clients to one topic, before and while another topic is compacted.
 async fn compaction(rounds: usize, records: u64) {
     let cluster = TestCluster::builder(3).log_groups(1).start().await.unwrap();
     let log = cluster.log().with_timeout(DEADLINE);
@@ -151,7 +142,7 @@ async fn measure(rounds: usize, period: Duration) -> BTreeMap<(Operation, usize)
     let log = cluster.log().with_timeout(DEADLINE);
     let disk = File::create(cluster.dir().join("disk")).unwrap();
     let bench = Bench { topic: log.topic("topic"), followed: log.topic("followed"), disk };
-    // Gives readers something to read, and warms up everything on the way.
+    // Gives readers something to read, and warms up the whole path.
     bench.run(Operation::Append, 256, period).await;
     let mut samples = BTreeMap::<_, Vec<Sample>>::new();
     for _ in 0..rounds {
@@ -182,20 +173,20 @@ impl Bench {
             let began = Instant::now();
             disk.write_all(&[0; DISK_BYTES]).unwrap();
             disk.sync_data().unwrap();
-            note(&mut latencies, began);
+            record_latency(&mut latencies, began);
         }
         let count = latencies.len();
         (latencies, count)
     }
 
-    /// Lets `clients` append again and again, each one after its last.
+    /// Runs `clients` concurrent append loops.
     async fn append(&self, clients: usize, end: Instant) -> (Histogram<u64>, u64) {
         let client = |topic: Topic| async move {
             let mut latencies = histogram();
             while Instant::now() < end {
                 let began = Instant::now();
                 topic.append(Record::new(VALUE)).await.unwrap();
-                note(&mut latencies, began);
+                record_latency(&mut latencies, began);
             }
             latencies
         };
@@ -219,7 +210,7 @@ impl Bench {
                 async move { topic.append(Record::new(VALUE)).await.unwrap().first }
             });
             let found = tail.next().await.unwrap().offset;
-            note(&mut latencies, began);
+            record_latency(&mut latencies, began);
             assert_eq!(append.await.unwrap(), found);
         }
         let count = latencies.len();
@@ -231,7 +222,7 @@ impl Bench {
         while Instant::now() < end {
             let began = Instant::now();
             let page = self.topic.read(from, ReadLimits::default()).await.unwrap();
-            note(&mut latencies, began);
+            record_latency(&mut latencies, began);
             let records = page.records.len() as u64;
             count += records;
             from = if records == 0 { 0 } else { from + records };
@@ -244,11 +235,11 @@ fn histogram() -> Histogram<u64> {
     Histogram::new(3).unwrap()
 }
 
-fn note(latencies: &mut Histogram<u64>, began: Instant) {
+fn record_latency(latencies: &mut Histogram<u64>, began: Instant) {
     latencies.record(u64::try_from(began.elapsed().as_nanos()).unwrap()).unwrap();
 }
 
-/// Ratios of two figures of this run: they say more than the figures, on whatever machine.
+/// Ratios within this run, which are more comparable across machines than absolute results.
 fn ratios(medians: &BTreeMap<(Operation, usize), Sample>) -> Vec<(&'static str, f64)> {
     let of = |operation, clients| medians[&(operation, clients)];
     let disk = of(Operation::Disk, 1);

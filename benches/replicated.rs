@@ -1,18 +1,12 @@
-//! What a replicated operation costs above its parts: quorum SET and linearizable GET of three real
-//! processes, against a plain request and against the disk.
+//! The overhead of replication: quorum SET and linearizable GET on three processes, compared with a plain request and with the disk.
 //!
-//! One client process, three nodes with their logs on one disk, all on one machine over loopback:
-//! keys of 16 bytes, values of 128. Every SET is on the disks of a quorum before it is acknowledged.
-//! Baselines and operations take turns, round by round, so that a machine that gets slower gets
-//! slower for all; printed are medians over the rounds. Not measured: networks, several machines,
-//! disks of their own for each node, large values.
+//! One client process and three nodes run on one machine over loopback, with their WALs on one disk. Keys have 16 bytes and values 128. Every SET is synced on a quorum before it is acknowledged. Baselines and operations are interleaved in rounds, so that changes in machine speed affect all equally, and the results are medians over the rounds. Not measured: networks, several machines, a separate disk per node, large values.
 //!
-//! `cargo bench --bench replicated`, with `-- --test` for a quick run, with `-- --json` for one line
-//! of JSON. With `-- --sync` it compares SET in the three sync modes instead, a cluster for each.
+//! `cargo bench --bench replicated`, with `-- --test` for a quick run, or `-- --json` for one line of JSON. `-- --sync` instead compares SET in the three sync modes, with one cluster per mode.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -30,10 +24,10 @@ use zmesh_testkit::processes::{DEADLINE, Processes};
 const KEYS: u64 = 10_000;
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
 const DISK_BYTES: usize = 4_096;
-/// The subject under which every node sends back what it gets.
+/// The subject of every node's echo handler.
 const ECHO: &str = "zmesh.echo";
 
-/// What is done, by how many clients at once.
+/// The measured operation.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Operation {
     Disk,
@@ -54,7 +48,7 @@ const MEASURED: [(Operation, usize); 9] = [
     (Operation::Set, 256),
 ];
 
-/// What the client works with.
+/// The client's handles.
 struct Bench {
     kv: Kv,
     node: Node,
@@ -79,7 +73,7 @@ fn main() {
 async fn measure(rounds: usize, period: Duration) -> BTreeMap<(Operation, usize), Vec<Sample>> {
     let cluster = Processes::start(3).await;
     let bench = Bench::new(&cluster).await;
-    // Fills the keys that are read, and warms up everything on the way.
+    // Populates the keys that are read, and warms up the whole path.
     bench.run(Operation::Set, 256, period).await;
     let mut samples = BTreeMap::<_, Vec<Sample>>::new();
     for _ in 0..rounds {
@@ -91,8 +85,7 @@ async fn measure(rounds: usize, period: Duration) -> BTreeMap<(Operation, usize)
     samples
 }
 
-/// SET of one and of 64 clients in each mode, by turns. What a mode that does not sync is worth is
-/// said elsewhere; here is what it saves.
+/// Measures SET with 1 and 64 clients in each sync mode, in interleaved rounds. This shows what the weaker modes save, not what they risk.
 async fn compare_modes(rounds: usize, period: Duration) {
     const CLIENTS: [usize; 2] = [1, 64];
     let mut clusters = Vec::new();
@@ -136,7 +129,7 @@ impl Bench {
         Self { kv, node, leader: cluster.id(leader).to_owned(), disk }
     }
 
-    /// Lets `clients` do the same thing again and again, each one after its last.
+    /// Runs the operation in `clients` concurrent loops.
     async fn run(&self, operation: Operation, clients: usize, period: Duration) -> Sample {
         let began = Instant::now();
         let work = (0..clients).map(|client| self.client(operation, client, began + period));
@@ -181,16 +174,14 @@ impl Bench {
     }
 }
 
-/// A ratio of two figures of this run, and what it is to be.
+/// A ratio of two results of this run, and its target.
 struct Ratio {
     name: &'static str,
     value: f64,
     target: &'static str,
 }
 
-/// The targets name other systems; what these were to the disk, when they were measured beside it,
-/// makes a figure that can be looked at without them: etcd took 7.8 times as long for a put as the
-/// disk for an append, and did 0.87 and 1.7 puts in that time for 64 and for 256 clients.
+/// The targets are relative to etcd, but expressed relative to the disk, so that they can be checked without etcd. Measured on the same disk, an etcd put took 7.8 times as long as a disk append, and etcd completed 0.87 and 1.7 puts per disk append with 64 and 256 clients.
 fn ratios(medians: &BTreeMap<(Operation, usize), Sample>) -> Vec<Ratio> {
     let of = |operation, clients| medians[&(operation, clients)];
     let disk = of(Operation::Disk, 1);

@@ -1,16 +1,12 @@
-//! What one slow disk of three costs clients: SET while all disks are as they are, while a follower's
-//! needs 50 ms more for each sync, and from the moment on when the leader's does.
+//! The effect of one slow disk out of three on SET latency. The cases are: no slow disk, 50 ms extra per sync on a follower, and the same on the leader, measured from the start of the slowdown.
 //!
-//! Three processes on one machine over loopback, one client process, one cluster for all three cases, which
-//! take turns, so that a machine that gets slower gets slower for all. The disks are made slow by a library
-//! between each process and the system. Printed are medians over the rounds, and how many times the usual
-//! p99 each case has. Not measured: networks, several machines, disks that fail.
+//! Three processes and one client process run on one machine over loopback. All cases use one cluster and are interleaved, so that changes in machine speed affect all equally. A preloaded library slows down the disks. The results are medians over the rounds, and the ratio of each case's p99 to the baseline. Not measured: networks, several machines, failing disks.
 //!
 //! `cargo bench --bench slow_disk`, with `-- --test` for a quick run.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,16 +21,16 @@ use zmesh_testkit::shim::Shim;
 const MEMBERS: usize = 3;
 const KEYS: u64 = 10_000;
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
-/// What a slow disk takes for a sync, besides what it takes anyway.
+/// The extra latency per sync of a slow disk.
 const SYNC: Duration = Duration::from_millis(50);
 const CLIENTS: [usize; 2] = [1, 64];
-/// What p99 with a slow disk may be of the usual.
-const TIMES_MAX: f64 = 1.5;
+/// The target for the ratio of p99 with a slow disk to the baseline.
+const RATIO_MAX: f64 = 1.5;
 
-/// Whose disk is slow.
+/// The member whose disk is slow.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Slow {
-    Nobody,
+    None,
     Follower,
     Leader,
 }
@@ -48,17 +44,17 @@ fn main() {
     let runtime = bench::runtime();
     let samples = runtime.block_on(measure(rounds, period));
     println!("SET with one slow disk of three; medians of {rounds} rounds of {period:?}");
-    println!("{:<10}{:>8}{:>12}{:>12}{:>12}", "slow", "clients", "p50 us", "p99 us", "p99 times");
+    println!("{:<10}{:>8}{:>12}{:>12}{:>12}", "slow", "clients", "p50 us", "p99 us", "p99 ratio");
     for (&(clients, slow), sample) in &samples {
         let [p50, p99] = [0, 1].map(|at| median(sample, at));
-        let times = p99 / median(&samples[&(clients, Slow::Nobody)], 1);
+        let times = p99 / median(&samples[&(clients, Slow::None)], 1);
         let name = format!("{slow:?}").to_lowercase();
         println!("{name:<10}{clients:>8}{p50:>12.0}{p99:>12.0}{times:>12.2}");
     }
-    println!("target: at most {TIMES_MAX} times the usual p99");
+    println!("target: at most {RATIO_MAX} times the baseline p99");
 }
 
-/// The median and the 99th percentile of each round, by number of clients and whose disk is slow.
+/// The median and 99th percentile of each round, by number of clients and slow member.
 async fn measure(rounds: usize, period: Duration) -> BTreeMap<(usize, Slow), Vec<[f64; 2]>> {
     let mut cluster = Processes::describe(MEMBERS, &[]);
     let folder = tempfile::tempdir().unwrap();
@@ -74,17 +70,17 @@ async fn measure(rounds: usize, period: Duration) -> BTreeMap<(usize, Slow), Vec
     let mut samples = BTreeMap::<_, Vec<_>>::new();
     for _ in 0..rounds {
         for clients in CLIENTS {
-            for slow in [Slow::Nobody, Slow::Follower, Slow::Leader] {
+            for slow in [Slow::None, Slow::Follower, Slow::Leader] {
                 let leader = cluster.leader(&node, None).await;
                 let which = match slow {
-                    Slow::Nobody => None,
+                    Slow::None => None,
                     Slow::Follower => Some((leader + 1) % MEMBERS),
                     Slow::Leader => Some(leader),
                 };
                 which.inspect(|which| shims[*which].slow_syncs(SYNC));
                 samples.entry((clients, slow)).or_default().push(run(&kv, clients, period).await);
                 which.inspect(|which| shims[*which].slow_syncs(Duration::ZERO));
-                // Whoever was slow catches up.
+                // Let the slow member catch up.
                 run(&kv, 1, period / 4).await;
             }
         }
@@ -92,7 +88,7 @@ async fn measure(rounds: usize, period: Duration) -> BTreeMap<(usize, Slow), Vec
     samples
 }
 
-/// Lets `clients` write again and again, each one after its last.
+/// Runs `clients` concurrent write loops.
 async fn run(kv: &Kv, clients: usize, period: Duration) -> [f64; 2] {
     let end = Instant::now() + period;
     let client = |client: usize| {

@@ -1,14 +1,10 @@
-//! What the log costs above the disk: append and sync of a batch of entries, against one plain
-//! write and `fdatasync` of as many bytes into a preallocated file.
+//! The overhead of the WAL over the disk. It compares appending and syncing a batch of entries with one plain write and `fdatasync` of the same size to a preallocated file.
 //!
-//! Both run in turn, batch by batch, on the same file system, so that a disk that gets slower gets
-//! slower for both. Printed are medians and their ratio. Not measured: reading, rotation (segments
-//! are large enough), anything above the log.
+//! Both alternate batch by batch on the same file system, so that changes in disk speed affect both equally. The results are medians and their ratio. Not measured: reads, segment rotation (segments are large enough), anything above the WAL.
 //!
-//! `cargo bench --bench wal`, with `-- --test` for a quick run, with `-- --dir DIR` for the file
-//! system to measure (default: the system's temporary directory).
+//! `cargo bench --bench wal`, with `-- --test` for a quick run, or `-- --dir DIR` for the file system to measure (default: the system's temporary directory).
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -20,7 +16,7 @@ use zmesh::wal::{Disk, Entry, EntryKind, Identity, OpenMode, Options, RealDisk, 
 use zmesh_testkit::bench;
 
 const ENTRY_BYTES: usize = 128;
-/// What a record takes besides its data.
+/// The overhead per record.
 const RECORD_BYTES: usize = 32;
 const BATCHES: [u64; 4] = [1, 16, 64, 256];
 

@@ -1,14 +1,12 @@
-//! What 1,000 watchers over HTTP and a scrape each second cost the writers of the store.
+//! The effect of 1,000 HTTP watchers and one metrics scrape per second on the store's write throughput.
 //!
-//! Three processes, and a client with 64 SETs at once over 10,000 keys. Each watcher has a connection to the leader and
-//! a key of its own, which lies between those keys. One of the watched keys changes every 10 ms, with or without
-//! watchers, and every change has to arrive. Rounds with and without watchers take turns.
+//! There are three processes, and one client with 64 concurrent SETs over 10,000 keys. Each watcher has a connection to the leader and watches a separate key within that key range. One watched key changes every 10 ms, with or without watchers, and every change must be delivered. Rounds with and without watchers alternate.
 //!
 //! `cargo bench --bench watchers`, with `-- --test` for a quick run.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -50,8 +48,10 @@ async fn main() {
         results.push((rates[1] / rates[0], rates[0]));
     }
     results.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let [(low, _), (ratio, alone), (high, _)] = [1, 2, 3].map(|part| results[rounds * part / 4]);
-    println!("SETs with {WATCHERS} watchers, to those without ({alone:.0}/s), in {rounds} rounds:");
+    let [(low, _), (ratio, baseline), (high, _)] = [1, 2, 3].map(|part| results[rounds * part / 4]);
+    println!(
+        "SETs with {WATCHERS} watchers, relative to none ({baseline:.0}/s), in {rounds} rounds:"
+    );
     println!("median {ratio:.3}, quartiles {low:.3} and {high:.3}");
 }
 
@@ -59,27 +59,27 @@ fn watched_key(number: u32) -> String {
     format!("key-{:011}w", number % WATCHERS)
 }
 
-/// Writes for a second. Returns the SETs in a second, and how many of them were to watched keys.
+/// Writes for one second. Returns the SETs per second, and the number of writes to watched keys.
 async fn write(kv: &Kv) -> (f64, u32) {
-    // Connections that came or went are not measured.
+    // Exclude the cost of opening and closing connections.
     sleep(Duration::from_millis(100)).await;
     let (began, mut writers) = (Instant::now(), JoinSet::new());
-    let goes_on = move || began.elapsed() < Duration::from_secs(1);
+    let is_running = move || began.elapsed() < Duration::from_secs(1);
     for seed in 0..64 {
         let (kv, mut rng, mut count) = (kv.clone(), fastrand::Rng::with_seed(seed), 0);
         writers.spawn(async move {
-            while goes_on() {
+            while is_running() {
                 kv.set(format!("key-{:012}", rng.u32(..KEYS)), VALUE).await.unwrap();
                 count += 1;
             }
             count
         });
     }
-    let (mut pace, mut changes) = (interval(Duration::from_millis(10)), 0);
-    while goes_on() {
+    let (mut ticker, mut changes) = (interval(Duration::from_millis(10)), 0);
+    while is_running() {
         kv.set(watched_key(changes * 7), VALUE).await.unwrap();
         changes += 1;
-        pace.tick().await;
+        ticker.tick().await;
     }
     (f64::from(writers.join_all().await.into_iter().sum::<u32>()), changes)
 }

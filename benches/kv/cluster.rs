@@ -1,4 +1,4 @@
-//! Three processes, and a client.
+//! Store operations against three member processes, from one client.
 
 use std::time::{Duration, Instant};
 
@@ -12,16 +12,16 @@ use zmesh_testkit::processes::{DEADLINE, Processes};
 use super::Scale;
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
-/// Writes of which the way to the watchers is measured.
+/// The number of writes for which the fan-out to watchers is measured.
 const FAN_OUT_WRITES: usize = 50;
-/// Operations of one transaction when the store is filled.
+/// Operations per transaction when filling the store.
 const FILL: u64 = 100;
-/// Clients at once.
-const MANY: usize = 64;
-/// How long a lock lasts that is given back at once.
+/// The number of concurrent clients.
+const CONCURRENCY: usize = 64;
+/// The TTL of a lock, which is released immediately.
 const TTL: Duration = Duration::from_secs(30);
 
-/// What is done.
+/// The measured operation.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Set,
@@ -65,29 +65,29 @@ pub(super) async fn run(scale: Scale) {
     let mut reference = 0.0;
     for (kind, name) in KINDS {
         let (p50, p99, _) = bench.measure(kind, 1, scale).await;
-        let (_, _, rate) = bench.measure(kind, MANY, scale).await;
+        let (_, _, rate) = bench.measure(kind, CONCURRENCY, scale).await;
         reference = if matches!(kind, Kind::Set) { rate } else { reference };
         println!("{name:<24}{p50:>10.0}{p99:>10.0}{rate:>14.0}{:>10.2}", rate / reference);
     }
     for watchers in [1, scale.watchers] {
         bench.fan_out(watchers).await;
     }
-    let (_, _, small) = bench.measure(Kind::Set, MANY, scale).await;
+    let (_, _, small) = bench.measure(Kind::Set, CONCURRENCY, scale).await;
     let filled = bench.keys;
     bench.keys = scale.keys[1];
     bench.fill(filled).await;
-    let (_, _, large) = bench.measure(Kind::Set, MANY, scale).await;
+    let (_, _, large) = bench.measure(Kind::Set, CONCURRENCY, scale).await;
     let ratio = large / small;
     println!("set at 64, {} keys / {filled} keys: {ratio:.2} ({large:.0}/s)", scale.keys[1]);
 }
 
 impl Bench {
-    /// Writes the keys from a number on, many at a time.
+    /// Writes the keys starting at `from`, with concurrent transactions.
     async fn fill(&self, from: u64) {
         let mut work = tokio::task::JoinSet::new();
         let mut number = from;
         while number < self.keys || !work.is_empty() {
-            while number < self.keys && work.len() < MANY {
+            while number < self.keys && work.len() < CONCURRENCY {
                 let end = (number + FILL).min(self.keys);
                 let sets = (number..end).map(|number| Operation::set(key(number), VALUE));
                 let txn = sets.fold(self.kv.txn(), |txn, set| txn.then(set));
@@ -98,7 +98,7 @@ impl Bench {
         }
     }
 
-    /// Median and 99th percentile in microseconds, and operations a second.
+    /// Returns the median and 99th percentile latency in microseconds, and operations per second.
     async fn measure(&self, kind: Kind, clients: usize, scale: Scale) -> (f64, f64, f64) {
         let (mut p50, mut p99, mut rate) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..scale.rounds {
@@ -155,7 +155,7 @@ impl Bench {
         }
     }
 
-    /// From the begin of a write to the last of the watchers that has it.
+    /// Measures the time from the start of a write until the last watcher receives it.
     async fn fan_out(&self, watchers: usize) {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let mut tasks = tokio::task::JoinSet::new();
@@ -185,7 +185,7 @@ impl Bench {
     }
 }
 
-/// Keys of 16 bytes, spread over the store.
+/// A 16-byte key, spread uniformly over the key space.
 fn key(number: u64) -> Bytes {
     format!("{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15)).into()
 }

@@ -1,4 +1,4 @@
-//! The machine alone.
+//! The store's state machine in isolation.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use zmesh_testkit::bench::median;
 use super::Scale;
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
-/// Operations of one kind in one round.
+/// Operations of each kind per round.
 const OPERATIONS: u64 = 20_000;
-/// Keys on a page.
+/// Keys per page.
 const PAGE: u32 = 100;
 
-/// The store asks for none.
+/// An empty applied log, which the store never reads.
 struct NoAppliedLog;
 
 impl AppliedLog for NoAppliedLog {
@@ -31,7 +31,7 @@ impl AppliedLog for NoAppliedLog {
     }
 }
 
-/// A machine, and the index of its next command.
+/// A state machine and the index of its next command.
 struct Bench {
     machine: KvMachine,
     index: u64,
@@ -39,7 +39,7 @@ struct Bench {
     rng: fastrand::Rng,
 }
 
-/// What is done, and how.
+/// The name of an operation, and the function that runs it.
 type Kind = (&'static str, fn(&mut Bench));
 
 const KINDS: [Kind; 5] = [
@@ -51,7 +51,7 @@ const KINDS: [Kind; 5] = [
 ];
 
 pub(super) fn run(scale: Scale) {
-    println!("machine alone, one thread; ns an operation, medians of {} rounds", scale.rounds);
+    println!("state machine, one thread; ns per operation, medians of {} rounds", scale.rounds);
     println!("{:<20}{:>12}{:>12}{:>8}", "", scale.keys[0], scale.keys[1], "ratio");
     let before = resident();
     let mut benches = scale.keys.map(Bench::filled);
@@ -61,12 +61,12 @@ pub(super) fn run(scale: Scale) {
         println!("{name:<20}{small:>12.0}{large:>12.0}{:>8.2}", large / small);
     }
     let [_, large] = &mut benches;
-    println!("memory of a key with its value and its history: {} bytes", memory / large.keys);
+    println!("memory per key, with value and history: {} bytes", memory / large.keys);
     fan_out(large, scale.watchers);
     snapshot(large);
 }
 
-/// Both stores in turns.
+/// Measures both stores in alternating rounds.
 fn measure(benches: &mut [Bench; 2], rounds: usize, run: fn(&mut Bench)) -> [f64; 2] {
     let mut figures = [Vec::new(), Vec::new()];
     for _ in 0..rounds {
@@ -81,7 +81,7 @@ fn measure(benches: &mut [Bench; 2], rounds: usize, run: fn(&mut Bench)) -> [f64
     figures.map(median)
 }
 
-/// What one write costs when many wait for changes, of other keys and of this one.
+/// Measures the extra cost of a write while many watchers wait on other keys.
 fn fan_out(bench: &mut Bench, watchers: usize) {
     let waiting: Vec<Bytes> = (0..watchers)
         .map(|watcher| {
@@ -96,22 +96,22 @@ fn fan_out(bench: &mut Bench, watchers: usize) {
         })
         .collect();
     const WRITES: u64 = 200;
-    let mut looked = Duration::ZERO;
+    let mut check_time = Duration::ZERO;
     for _ in 0..WRITES {
         let since = bench.index - 1;
         bench.set();
         let began = Instant::now();
         let due = waiting.iter().filter(|query| bench.machine.may_answer(query, since)).count();
-        looked += began.elapsed();
-        assert_eq!(due, 0, "nothing of theirs has changed");
+        check_time += began.elapsed();
+        assert_eq!(due, 0, "no watched key has changed");
     }
-    let each = looked.as_secs_f64() * 1e6 / WRITES as f64;
-    println!("a write beside {watchers} watchers of other keys: {each:.1} us more");
+    let each = check_time.as_secs_f64() * 1e6 / WRITES as f64;
+    println!("a write with {watchers} watchers of other keys: {each:.1} us more");
 }
 
-/// How long those who write wait while a snapshot is taken and written.
+/// Measures write latency while a snapshot is taken and written.
 fn snapshot(bench: &mut Bench) {
-    let alone = latencies(bench, || false);
+    let baseline = latencies(bench, || false);
     let began = Instant::now();
     let image = bench.machine.snapshot();
     let taken = began.elapsed();
@@ -127,14 +127,17 @@ fn snapshot(bench: &mut Bench) {
             (began.elapsed(), bytes)
         }
     });
-    let beside = latencies(bench, || !done.load(Ordering::SeqCst));
+    let during = latencies(bench, || !done.load(Ordering::SeqCst));
     let (written, bytes) = writing.join().unwrap();
     println!("snapshot of {} keys: taken in {taken:?}, written in {written:?}", bench.keys);
     let us =
         |histogram: &Histogram<u64>, quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
     for quantile in [0.5, 0.99, 0.999] {
-        let (alone, beside) = (us(&alone, quantile), us(&beside, quantile));
-        println!("  set p{:<5} {alone:.1} us alone, {beside:.1} us beside it", quantile * 100.0);
+        let (baseline, during) = (us(&baseline, quantile), us(&during, quantile));
+        println!(
+            "  set p{:<5} {baseline:.1} us before, {during:.1} us during it",
+            quantile * 100.0
+        );
     }
     let began = Instant::now();
     let mut restored = KvMachine::new();
@@ -142,11 +145,11 @@ fn snapshot(bench: &mut Bench) {
     println!("  {} MiB, read in {:?}", bytes.len() >> 20, began.elapsed());
 }
 
-/// Times of single writes, so many and as long as there is a reason.
-fn latencies(bench: &mut Bench, go_on: impl Fn() -> bool) -> Histogram<u64> {
+/// Measures single writes: at least `OPERATIONS`, and more while `keep_going` returns true.
+fn latencies(bench: &mut Bench, keep_going: impl Fn() -> bool) -> Histogram<u64> {
     let mut histogram = Histogram::new(3).unwrap();
     for number in 0.. {
-        if number >= OPERATIONS && !go_on() {
+        if number >= OPERATIONS && !keep_going() {
             break;
         }
         let began = Instant::now();
@@ -172,7 +175,7 @@ impl Bench {
         self.index += 1;
     }
 
-    fn ask(&self, query: &Query) {
+    fn query(&self, query: &Query) {
         std::hint::black_box(self.machine.query(&query.encode().unwrap(), &NoAppliedLog));
     }
 
@@ -202,21 +205,21 @@ impl Bench {
 
     fn get(&mut self) {
         let key = self.key();
-        self.ask(&Query::Entry { key, revision: 0 });
+        self.query(&Query::Entry { key, revision: 0 });
     }
 
     fn list(&mut self) {
         let range = KeyRange::between(self.key(), "");
-        self.ask(&Query::List(Selection { limit: PAGE, ..Selection::of(range) }));
+        self.query(&Query::List(Selection { limit: PAGE, ..Selection::of(range) }));
     }
 }
 
-/// Keys of 16 bytes, spread over the store.
+/// A 16-byte key, spread uniformly over the key space.
 fn key(number: u64) -> Bytes {
     format!("{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15)).into()
 }
 
-/// Bytes that the process has in memory.
+/// The resident memory of this process in bytes.
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmRSS:"));

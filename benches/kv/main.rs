@@ -1,28 +1,24 @@
-//! What the key-value store costs: the machine alone, and operations by kind against three processes.
+//! Benchmarks of the key-value store: the state machine in isolation, and each operation against three processes.
 //!
-//! `machine`: no disk, no network, no replication. Each figure is for 1,000 and for 1,000,000 keys of
-//! 16 bytes with values of 128, so that what grows with the store shows; with it the memory of a key,
-//! what a snapshot costs those who write meanwhile, and the time to read one at a start.
+//! `machine`: no disk, network or replication. Each result is given for 1,000 and for 1,000,000 keys of 16 bytes with 128-byte values, to show what scales with the size of the store. It also reports the memory per key, the effect of a snapshot on concurrent writes, and the time to load a snapshot.
 //!
-//! `cluster`: three real processes and one client process on one machine, every write on the disks
-//! of a quorum; operations take turns, round by round. With it the time from a write to the last of
-//! many watchers. Not measured: networks, several machines, large values.
+//! `cluster`: three member processes and one client process on one machine, with every write synced on a quorum. Operations are measured in rounds. It also reports the time from a write until the last of many watchers receives it. Not measured: networks, several machines, large values.
 //!
 //! `cargo bench --bench kv`, with `-- --test` for a quick run.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 use zmesh_testkit::bench;
 
 mod cluster;
 mod machine;
 
-/// How much is done.
+/// The size of a run.
 #[derive(Clone, Copy, Debug)]
 struct Scale {
-    /// Keys of the small and of the large store.
+    /// The number of keys in the small and the large store.
     keys: [u64; 2],
     rounds: usize,
     /// How long one operation is measured in one round.

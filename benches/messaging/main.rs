@@ -1,21 +1,18 @@
-//! Messaging between two processes over loopback TCP, against raw libzmq of the same build.
+//! Messaging between two processes over loopback TCP, compared with raw libzmq of the same build.
 //!
-//! One client (this process) and two echo servers (this binary again): a raw ROUTER and a node.
-//! Every round runs a case against one and then the other, taking turns who is first, and only the
-//! ratio of the two runs of one round counts: absolute figures say more about the machine and its
-//! other work than about us. The result is the median of the rounds.
+//! This process is the client of two echo servers, which are child processes of this binary: a raw ROUTER and a node. Each round runs a case against both, in alternating order. Only the ratio within a round is used, because absolute results mostly reflect the machine and its load. The result is the median over the rounds.
 //!
 //! ```text
 //! cargo bench --bench messaging                    about a minute, a table
-//! cargo bench --bench messaging -- --json          one JSON object a line
+//! cargo bench --bench messaging -- --json          one JSON object per line
 //! cargo bench --bench messaging -- --multi-thread  nodes on multi-thread runtimes
 //! cargo bench --bench messaging -- --soak          millions of messages, looking for stalls
-//! cargo bench --bench messaging -- --test          everything for a moment, to see that it works
+//! cargo bench --bench messaging -- --test          a brief run of everything, as a smoke test
 //! ```
 //!
-//! Both sides send opaque bytes; the node's go through its public API and an async handler.
+//! Both sides send opaque bytes. The node uses its public API and an async handler.
 
-#![expect(clippy::print_stdout, reason = "the table is the purpose")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "measures real time")]
 
 mod mesh;
@@ -39,12 +36,12 @@ type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 /// Messaging benchmarks.
 #[derive(Clone, Debug, Parser)]
 struct Options {
-    /// Only cases whose name contains this.
+    /// Run only the cases whose name contains this.
     filter: Option<String>,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
-    /// Rounds that count; one more comes before them.
+    /// The number of measured rounds, after one warm-up round.
     #[arg(long, default_value_t = 7)]
     rounds: usize,
     /// How long one side of one round runs.
@@ -53,27 +50,27 @@ struct Options {
     /// Run nodes on multi-thread runtimes with this many workers.
     #[arg(long, value_name = "WORKERS", num_args = 0..=1, default_missing_value = "2")]
     multi_thread: Option<usize>,
-    /// What the nodes use.
+    /// The transport of the nodes.
     #[arg(long, value_enum, default_value_t)]
     transport: Kind,
     /// Look for stalls instead of measuring.
     #[arg(long)]
     soak: bool,
-    /// Messages of each part of the soak.
+    /// The number of messages in each part of the soak test.
     #[arg(long, default_value_t = 5_000_000)]
     soak_messages: u64,
-    /// Run everything for a moment.
+    /// Run everything briefly, as a smoke test.
     #[arg(long)]
     test: bool,
-    /// Passed by cargo when it wants figures.
+    /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
-    /// Be an echo server.
+    /// Run as an echo server.
     #[arg(long, hide = true)]
     serve: Option<Side>,
 }
 
-/// Who is measured.
+/// The system under test.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 enum Side {
     /// libzmq, called directly.
@@ -94,9 +91,9 @@ impl Side {
 /// What a case sends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Load {
-    /// Requests, one after the other.
+    /// Sequential requests.
     RoundTrips,
-    /// Requests, so many at a time.
+    /// This many concurrent requests.
     Window(usize),
     /// One-way messages, until the receiver has counted them all.
     Ticks,
@@ -108,7 +105,7 @@ struct Case {
     name: &'static str,
     load: Load,
     bytes: usize,
-    /// For round trips the most times raw's latency, otherwise the least share of raw's rate.
+    /// For round trips, the maximum ratio to raw's latency. Otherwise, the minimum ratio to raw's throughput.
     target: f64,
 }
 
@@ -137,12 +134,12 @@ const CASES: &[Case] = &[
     Case { name: "tick 1 KiB", load: Load::Ticks, bytes: 1 << 10, target: 0.8 },
 ];
 
-/// What one run of a case came to.
+/// The result of one run of a case.
 #[derive(Clone, Debug, Default)]
 struct Sample {
     messages: u64,
     elapsed: Duration,
-    /// Of each message, sorted; only of round trips.
+    /// The sorted latencies. Only round trips have them.
     latencies: Vec<Duration>,
     client: Usage,
     server: Usage,
@@ -153,14 +150,14 @@ fn main() -> Outcome<()> {
     if let Some(side) = options.serve {
         return serve::serve(side, &options);
     }
-    // As `cargo test --benches` runs it.
+    // `cargo test --benches` does not pass `--bench`.
     options.test |= !options.bench;
     if options.test {
         options.rounds = 1;
         options.round = Duration::from_millis(50);
         options.soak_messages = 20_000;
     }
-    // Spawned, because on a multi-thread runtime the main thread is one wake-up further away.
+    // Spawned, because on a multi-thread runtime the main thread needs an extra wake-up.
     runtime(&options)?.block_on(async move { tokio::spawn(run(options)).await? })
 }
 
@@ -180,7 +177,7 @@ async fn run(options: Options) -> Outcome<()> {
                 if round % 2 == 0 { [Side::Raw, Side::Mesh] } else { [Side::Mesh, Side::Raw] };
             for side in order {
                 samples[side as usize] = match side {
-                    // On a thread of its own, so that the node goes on answering pings.
+                    // On a separate thread, so that the node keeps answering pings.
                     Side::Raw => {
                         let (case, time) = (*case, options.round);
                         let measure = move || raw.measure(case, time).map(|sample| (raw, sample));
@@ -191,7 +188,7 @@ async fn run(options: Options) -> Outcome<()> {
                     Side::Mesh => mesh.measure(*case, options.round).await?,
                 };
             }
-            // The first one warms up.
+            // The first round is a warm-up.
             if round > 0 {
                 rounds.push(samples);
             }

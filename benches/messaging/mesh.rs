@@ -1,4 +1,4 @@
-//! The client with a node: the public API, nothing else.
+//! The zmesh client, which uses only the public API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,12 +14,12 @@ use crate::process::Server;
 use crate::serve::{COUNT, ECHO, TICK};
 use crate::{Case, Load, Outcome, Sample};
 
-/// The name of the case of a peer that is not there.
+/// The name of the case that sends to an absent peer.
 pub(crate) const ABSENT: &str = "request to an absent peer";
-/// Ticks between two looks at the clock, after which the driver may run.
+/// The number of ticks between clock checks. After each batch the driver may run.
 const BATCH: u64 = 128;
-/// How long to wait for room in the queue. The queue holds more than leaves it meanwhile.
-const WAIT_FOR_ROOM: Duration = Duration::from_millis(1);
+/// The backoff when the queue is full. The queue does not run empty in this time.
+const QUEUE_FULL_BACKOFF: Duration = Duration::from_millis(1);
 
 /// A node connected to the server.
 pub(crate) struct Client {
@@ -107,27 +107,27 @@ impl Client {
         }
     }
 
-    /// Sends one tick, as soon as there is room for it.
+    /// Sends one tick, waiting for queue capacity if necessary.
     pub(crate) async fn tick(&self, payload: &Bytes) -> Result<(), TickError> {
         loop {
             match self.node.tick_raw("server", TICK, payload.clone()) {
-                Err(TickError::Full { .. }) => tokio::time::sleep(WAIT_FOR_ROOM).await,
+                Err(TickError::Full { .. }) => tokio::time::sleep(QUEUE_FULL_BACKOFF).await,
                 result => return result,
             }
         }
     }
 
-    /// How many ticks the server has counted, of all that were sent before this.
+    /// The server's count of the ticks sent so far.
     pub(crate) async fn counted(&self) -> Outcome<u64> {
         loop {
             match self.node.request_raw("server", COUNT, Bytes::new()).await {
-                Err(RequestError::Full { .. }) => tokio::time::sleep(WAIT_FOR_ROOM).await,
+                Err(RequestError::Full { .. }) => tokio::time::sleep(QUEUE_FULL_BACKOFF).await,
                 reply => return Ok(u64::from_le_bytes(reply?[..].try_into()?)),
             }
         }
     }
 
-    /// How long it takes to hear that there is no such peer, sorted.
+    /// The sorted latencies of requests that fail because the peer is absent.
     pub(crate) async fn measure_absent(&self) -> Outcome<Vec<Duration>> {
         let mut latencies = Vec::new();
         for _ in 0..1_000 {
@@ -135,7 +135,7 @@ impl Client {
             let result = self.node.request_raw("nobody", ECHO, Bytes::new()).await;
             latencies.push(before.elapsed());
             if !matches!(result, Err(RequestError::NoPeer { .. })) {
-                return Err(format!("a request to nobody ended with {result:?}").into());
+                return Err(format!("a request to an absent peer returned {result:?}").into());
             }
         }
         latencies.sort_unstable();

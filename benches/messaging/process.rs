@@ -1,4 +1,4 @@
-//! The server's process.
+//! The echo server's child process.
 
 use std::io::{self, BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -7,21 +7,21 @@ use zmesh_testkit::bench::usage::Usage;
 
 use crate::{Options, Side};
 
-/// An echo server in a process of its own, which ends with this value.
+/// An echo server in a child process, which is killed on drop.
 pub(crate) struct Server {
     child: Child,
     address: String,
 }
 
 impl Server {
-    /// Starts this binary again and waits until it listens.
+    /// Starts this binary as a server and waits until it listens.
     pub(crate) fn start(side: Side, options: &Options) -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["--serve", side.name(), "--transport", &options.transport.to_string()]);
         if let Some(workers) = options.multi_thread {
             command.args(["--multi-thread", &workers.to_string()]);
         }
-        // The server ends when its standard input does, so also when this process is killed.
+        // The server exits when its standard input closes, so also when this process is killed.
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut address = String::new();
         if let Some(stdout) = child.stdout.take() {
@@ -34,7 +34,7 @@ impl Server {
         &self.address
     }
 
-    /// What it used so far.
+    /// The server's resource usage so far.
     pub(crate) fn usage(&self) -> io::Result<Usage> {
         Usage::of(self.child.id())
     }
@@ -42,7 +42,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

@@ -1,4 +1,4 @@
-//! The client over libzmq: blocking calls on one DEALER, as little in the way as can be.
+//! The raw libzmq client: blocking calls on one DEALER, with minimal overhead.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use crate::process::Server;
 use crate::serve::{RAW_COUNT, RAW_ECHO, RAW_TICK};
 use crate::{Case, Load, Outcome, Sample};
 
-/// Messages between two looks at the clock.
+/// The number of messages between clock checks.
 const BATCH: u64 = 64;
 
 /// A DEALER connected to a raw server.

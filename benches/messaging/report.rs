@@ -1,21 +1,21 @@
-//! Medians, ratios, and how they are shown.
+//! Computes and prints medians and ratios.
 
 use std::time::Duration;
 
 use crate::mesh::ABSENT;
 use crate::{Case, Load, Sample, Side};
 
-/// A request to a peer that is not there fails within this.
+/// The target latency for a request to an absent peer to fail.
 const ABSENT_TARGET: Duration = Duration::from_millis(1);
-/// The most times raw's latency, for the 99th percentile.
+/// The maximum ratio to raw's 99th percentile latency.
 const P99_TARGET: f64 = 1.5;
 
-/// Prints each case as soon as it is known.
+/// Prints each case as soon as it completes.
 pub(crate) struct Report {
     json: bool,
 }
 
-/// One figure of one run.
+/// Extracts one metric from a run.
 type Figure = fn(&Sample) -> f64;
 
 impl Report {
@@ -91,7 +91,7 @@ impl Report {
         println!("{line}");
     }
 
-    /// Prints how long it takes to hear that a peer is not there.
+    /// Prints the latency of requests to an absent peer.
     pub(crate) fn absent(&mut self, latencies: &[Duration]) {
         let (p50, p99) = (percentile_us(latencies, 50), percentile_us(latencies, 99));
         if self.json {
@@ -126,7 +126,7 @@ fn figures(case: &Case, side: Side, rounds: &[[Sample; 2]]) -> String {
     }
 }
 
-/// The median over the rounds of the ratio within a round, which a busy minute cannot shift.
+/// The median of the per-round ratios, which is robust against temporary machine load.
 fn ratio(rounds: &[[Sample; 2]], figure: Figure) -> f64 {
     let of = |round: &[Sample; 2]| {
         figure(&round[Side::Mesh as usize]) / figure(&round[Side::Raw as usize])
@@ -156,7 +156,7 @@ fn p99(sample: &Sample) -> f64 {
     percentile_us(&sample.latencies, 99)
 }
 
-/// Of sorted durations, in microseconds.
+/// A percentile of sorted durations, in microseconds.
 fn percentile_us(sorted: &[Duration], percent: usize) -> f64 {
     let at = (sorted.len() * percent / 100).min(sorted.len().saturating_sub(1));
     sorted.get(at).map_or(f64::NAN, |duration| duration.as_secs_f64() * 1e6)

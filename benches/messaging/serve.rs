@@ -10,30 +10,30 @@ use zmesh::{Call, HandlerError, Node};
 
 use crate::{Options, Outcome, Side};
 
-/// The subject of requests that are sent back.
+/// The subject of echo requests.
 pub(crate) const ECHO: &str = "bench.echo";
 /// The subject of ticks that are counted.
 pub(crate) const TICK: &str = "bench.tick";
 /// The subject of requests for the number of ticks.
 pub(crate) const COUNT: &str = "bench.count";
 
-/// The first byte of a raw message that is sent back.
+/// The first byte of a raw echo request.
 pub(crate) const RAW_ECHO: u8 = 0;
 /// The first byte of a raw message that is counted.
 pub(crate) const RAW_TICK: u8 = 1;
-/// The first byte of a raw message that asks for the number of counted ones.
+/// The first byte of a raw request for the count.
 pub(crate) const RAW_COUNT: u8 = 2;
 
-/// Prints where it listens, and serves until standard input ends.
+/// Prints the listening address, and serves until standard input closes.
 pub(crate) fn serve(side: Side, options: &Options) -> Outcome<()> {
     std::thread::spawn(|| {
-        // Nothing is ever written: the client is gone, whatever this says.
+        // The client never writes, so any result means that it has exited.
         drop(std::io::stdin().read_to_end(&mut Vec::new()));
         std::process::exit(0);
     });
     match side {
         Side::Raw => serve_raw(),
-        // Spawned, because on a multi-thread runtime the main thread is one wake-up further away.
+        // Spawned, because on a multi-thread runtime the main thread needs an extra wake-up.
         Side::Mesh => {
             let transport = options.transport;
             crate::runtime(options)?.block_on(async { tokio::spawn(serve_mesh(transport)).await? })
@@ -45,7 +45,7 @@ fn serve_raw() -> Outcome<()> {
     let context = zmq::Context::new();
     let router = context.socket(zmq::ROUTER)?;
     router.bind("tcp://127.0.0.1:*")?;
-    println!("{}", router.get_last_endpoint()?.map_err(|_| "the endpoint is no text")?);
+    println!("{}", router.get_last_endpoint()?.map_err(|_| "the endpoint is not UTF-8")?);
     let mut counted: u64 = 0;
     let mut peer = zmq::Message::new();
     let mut body = zmq::Message::new();
@@ -80,7 +80,7 @@ async fn serve_mesh(transport: Kind) -> Outcome<()> {
         let counted = counted.load(Ordering::Relaxed);
         async move { Ok(Bytes::copy_from_slice(&counted.to_le_bytes())) }
     })?;
-    println!("{}", node.address().ok_or("the server does not listen")?);
+    println!("{}", node.address().ok_or("the server is not listening")?);
     // The thread above ends the process.
     std::future::pending().await
 }

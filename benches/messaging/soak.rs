@@ -1,7 +1,6 @@
-//! Many messages, and the longest time without one: a lost wake-up shows as a gap.
+//! A soak test that measures the longest gap between messages. A lost wake-up shows as a gap.
 //!
-//! Sockets that are driven by readiness lose a wake-up once in a million messages when they are
-//! driven wrongly, at some window sizes and not at others, so that no shorter test sees it.
+//! A bug in readiness-driven socket handling can lose one wake-up in a million messages, and only at some window sizes, so shorter tests miss it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,12 +15,12 @@ use crate::{Options, Outcome, Side, mesh};
 
 /// A gap this long is a stall.
 const GAP_MAX: Duration = Duration::from_secs(1);
-/// Requests at a time.
+/// The numbers of concurrent requests.
 const WINDOWS: &[usize] = &[16, 128];
-/// Bytes of each payload.
+/// The payload size.
 const PAYLOAD_BYTES: usize = 64;
 
-/// Sees when nothing happens.
+/// Tracks the longest gap between messages.
 #[derive(Clone)]
 struct Progress {
     last_and_longest: Arc<Mutex<(Instant, Duration)>>,
@@ -32,7 +31,7 @@ impl Progress {
         Self { last_and_longest: Arc::new(Mutex::new((Instant::now(), Duration::ZERO))) }
     }
 
-    fn note(&self) {
+    fn record(&self) {
         let now = Instant::now();
         let (last, longest) = &mut *self.last_and_longest.lock();
         *longest = (*longest).max(now.saturating_duration_since(*last));
@@ -41,7 +40,7 @@ impl Progress {
 
     /// Fails if there was a stall, also between the last message and this call.
     fn finish(&self, what: &str, messages: u64, start: Instant, json: bool) -> Outcome<()> {
-        self.note();
+        self.record();
         let gap = self.last_and_longest.lock().1;
         let rate = messages as f64 / start.elapsed().as_secs_f64();
         match json {
@@ -57,13 +56,13 @@ impl Progress {
             }
         }
         if gap > GAP_MAX {
-            return Err(format!("{what}: nothing happened for {gap:?}").into());
+            return Err(format!("{what}: stalled for {gap:?}").into());
         }
         Ok(())
     }
 }
 
-/// Runs each part once; fails at a stall, a failed request or a lost tick.
+/// Runs each part once. Fails on a stall, a failed request or a lost tick.
 pub(crate) async fn run(options: &Options) -> Outcome<()> {
     let client = mesh::Client::new(Server::start(Side::Mesh, options)?, options.transport).await?;
     for &window in WINDOWS {
@@ -85,7 +84,7 @@ async fn requests(client: &mesh::Client, window: usize, options: &Options) -> Ou
             let payload = Bytes::from_static(&[0; PAYLOAD_BYTES]);
             for _ in 0..each {
                 node.request_raw("server", ECHO, payload.clone()).await?;
-                progress.note();
+                progress.record();
             }
             Ok::<(), RequestError>(())
         });
@@ -97,7 +96,7 @@ async fn requests(client: &mesh::Client, window: usize, options: &Options) -> Ou
     progress.finish(&format!("requests, {window} at a time"), messages, start, options.json)
 }
 
-/// Ticks without a pause, so that every queue on the way is full nearly all the time.
+/// Sends ticks without pausing, so that every queue on the path is almost always full.
 async fn ticks(client: &mesh::Client, options: &Options) -> Outcome<()> {
     let before = client.counted().await?;
     let progress = Progress::start();
@@ -105,7 +104,7 @@ async fn ticks(client: &mesh::Client, options: &Options) -> Outcome<()> {
     let payload = Bytes::from_static(&[0; PAYLOAD_BYTES]);
     for _ in 0..options.soak_messages {
         client.tick(&payload).await?;
-        progress.note();
+        progress.record();
         tokio::task::consume_budget().await;
     }
     let counted = client.counted().await? - before;

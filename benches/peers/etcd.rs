@@ -1,4 +1,4 @@
-//! etcd: gRPC over HTTP/2, as its own clients speak it; slots share connections, one stream a call.
+//! The etcd client: gRPC over HTTP/2, like the official clients. Slots share connections, with one stream per call.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -33,7 +33,7 @@ impl Slot {
         assert!(Fields(header).any(|(number, _)| number == 3), "a header without a revision");
     }
 
-    /// Whether this member leads; none if there is nobody who does.
+    /// Whether this member is the leader. `None` if there is no leader.
     pub(crate) async fn leads(&self) -> Option<bool> {
         let status = self.call("/etcdserverpb.Maintenance/Status", &[]).await?;
         let (mut own, mut leader) = (None, None);
@@ -49,7 +49,7 @@ impl Slot {
         leader.map(|leader| Some(leader) == own)
     }
 
-    /// One call with one message each way; none if it failed.
+    /// Makes a unary call. Returns `None` if it fails.
     async fn call(&self, path: &str, message: &[u8]) -> Option<Bytes> {
         let request = Request::post(format!("http://etcd{path}"))
             .header("content-type", "application/grpc")
@@ -78,7 +78,7 @@ impl Slot {
 
 fn put_field(number: u8, bytes: &[u8], message: &mut BytesMut) {
     message.put_u8(number << 3 | 2);
-    // Keys and values here are so short that the bytes of a length are at most two.
+    // Keys and values are short enough for a varint length of at most two bytes.
     match u8::try_from(bytes.len()).expect("less than 256 bytes") {
         length @ 0x80.. => message.put_slice(&[length, 1]),
         length => message.put_u8(length),
@@ -86,7 +86,7 @@ fn put_field(number: u8, bytes: &[u8], message: &mut BytesMut) {
     message.put_slice(bytes);
 }
 
-/// The fields of a message of Protocol Buffers, as far as they are numbers and bytes.
+/// Iterates over the varint and length-delimited fields of a Protocol Buffers message.
 struct Fields<'a>(&'a [u8]);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -123,7 +123,7 @@ impl<'a> Iterator for Fields<'a> {
                 self.0 = rest;
                 Value::Bytes(bytes)
             }
-            other => panic!("fields of wire type {other} are not among those of etcd"),
+            other => panic!("unexpected wire type {other} from etcd"),
         };
         Some((tag >> 3, value))
     }

@@ -1,7 +1,6 @@
-//! The least that a quorum has to do on this machine: bytes go to a leader and one follower, and back.
+//! The lower bound for a quorum operation on this machine: a round trip to a leader and one follower.
 //!
-//! Two processes without a protocol, a state or a third member. For a write both overwrite a file at the same time.
-//! For a read the client asks two processes at once. Like zmesh, everybody polls for a moment before it sleeps.
+//! Two processes run without a protocol, state or third member. For a write, both overwrite a file concurrently. For a read, the client queries two processes concurrently. Like zmesh, every process busy-polls briefly before it blocks.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,7 +12,7 @@ use super::{Operation, VALUE};
 
 const POLL_FOR: Duration = Duration::from_micros(200);
 const FILE_BYTES: u64 = 1 << 20;
-/// The first byte of a message says what is done. Each includes those before it.
+/// The first byte of a message selects the work. Each level includes the lower ones.
 const ECHO: u8 = 0;
 const WRITE: u8 = 1;
 const SYNC: u8 = 2;
@@ -22,12 +21,12 @@ type Message = [u8; VALUE.len()];
 
 pub(crate) struct Slot {
     leader: Member,
-    /// Whom a read asks besides.
+    /// The second process that a read queries.
     other: Member,
     is_synced: bool,
 }
 
-/// A process, and the connection with which it ends.
+/// A child process, which exits when its connection closes.
 struct Member {
     stream: TcpStream,
     _process: Child,
@@ -53,7 +52,7 @@ impl Slot {
             receive(&mut self.other.stream).unwrap();
         }
         receive(&mut self.leader.stream).unwrap();
-        // The clients of the others have heartbeats to send.
+        // Let the other systems' clients send their heartbeats.
         tokio::task::consume_budget().await;
     }
 }
@@ -68,7 +67,7 @@ impl Member {
     }
 }
 
-/// Is the leader or the follower, until its one client goes away.
+/// Runs the leader or the follower until its only client disconnects.
 pub(crate) fn serve(leads: bool) {
     let mut follower = leads.then(|| Member::start(false));
     let file = tempfile::tempfile().unwrap();
@@ -81,8 +80,8 @@ pub(crate) fn serve(leads: bool) {
     let mut client = prepared(listener.accept().unwrap().0);
     for offset in (0..FILE_BYTES).step_by(VALUE.len()).cycle() {
         let Some(message) = receive(&mut client) else { return };
-        let mut asked = follower.as_mut().filter(|_| message[0] >= WRITE);
-        if let Some(follower) = &mut asked {
+        let mut replica = follower.as_mut().filter(|_| message[0] >= WRITE);
+        if let Some(follower) = &mut replica {
             follower.stream.write_all(&message).unwrap();
         }
         if message[0] >= WRITE {
@@ -91,7 +90,7 @@ pub(crate) fn serve(leads: bool) {
         if message[0] >= SYNC {
             file.sync_data().unwrap();
         }
-        if let Some(follower) = asked {
+        if let Some(follower) = replica {
             receive(&mut follower.stream).unwrap();
         }
         client.write_all(&message).unwrap();
@@ -103,7 +102,7 @@ fn prepared(stream: TcpStream) -> TcpStream {
     stream
 }
 
-/// The next message; none if the connection has ended.
+/// The next message, or `None` if the connection is closed.
 fn receive(stream: &mut TcpStream) -> Option<Message> {
     let (mut message, mut filled, began) = (VALUE, 0, Instant::now());
     while filled < message.len() && began.elapsed() < POLL_FOR {

@@ -1,10 +1,10 @@
-//! libzmq by itself: one DEALER that waits for a ROUTER on a thread of its own.
+//! Raw libzmq: one blocking DEALER, and a ROUTER on a separate thread.
 
 use super::{OPERATION_MAX, VALUE};
 
 pub(crate) struct Slot(zmq::Socket);
 
-/// Echoes on a thread of its own, which ends with the process.
+/// Starts an echo server on a thread that runs until the process exits.
 pub(crate) fn serve() -> String {
     let router = zmq::Context::new().socket(zmq::ROUTER).unwrap();
     router.bind("tcp://127.0.0.1:*").unwrap();
@@ -28,7 +28,7 @@ impl Slot {
         Self(dealer)
     }
 
-    /// Blocks whoever runs it, who has nothing else to do.
+    /// Blocks the calling thread, which has no other work.
     pub(crate) fn round_trip(&self) {
         self.0.send(&VALUE[..], 0).unwrap();
         assert_eq!(self.0.recv_bytes(0).unwrap(), VALUE);

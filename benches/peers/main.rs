@@ -1,34 +1,23 @@
-//! The same work, side by side with others: raw libzmq, raw TCP, and what of etcd, NATS and Valkey or
-//! Redis is in the `PATH`, as clusters of three processes. docs/bench says how to install them.
+//! Compares zmesh with other systems on the same workloads: raw libzmq, raw TCP, and three-process clusters of etcd, NATS, and Valkey or Redis, if they are in the `PATH`. docs/bench explains how to install them.
 //!
-//! Every round runs a case on one of them after the other, each time with somebody else first; only
-//! the ratio of the runs of one round counts, and the result is the median of the rounds. The other
-//! clusters of the run are up meanwhile and do nothing but their heartbeats. One client process, in
-//! which zmesh has all operations on one node. The others have a connection for each operation at
-//! once, or share `--connections` of them, with requests one behind the other; which is better
-//! depends on the peer. A `WAIT` of Redis holds up its connection, so SETs never share one.
+//! Each round runs a case on every system in turn, in rotating order. Only ratios within a round are used, and the result is the median over the rounds. The other clusters stay up meanwhile, idle except for heartbeats. There is one client process, in which zmesh uses a single node for all operations. The other systems use one connection per concurrent operation, or pipeline their requests over `--connections` shared ones. Which is faster depends on the system. A Redis `WAIT` blocks its connection, so SETs never share one.
 //!
 //! ```text
 //! cargo bench --bench peers                       a few minutes, a table
 //! cargo bench --bench peers -- set --rounds 3     only cases whose name contains that
 //! cargo bench --bench peers -- --transport libzmq zmesh over libzmq
-//! cargo bench --bench peers -- --connections 1    others share one connection
-//! cargo bench --bench peers -- --json             one JSON object a line
-//! cargo bench --bench peers -- --markdown         the table for a page
-//! cargo bench --bench peers -- --plot out.svg     the ratios as a picture
+//! cargo bench --bench peers -- --connections 1    the other systems share one connection
+//! cargo bench --bench peers -- --json             one JSON object per line
+//! cargo bench --bench peers -- --markdown         a Markdown table
+//! cargo bench --bench peers -- --plot out.svg     a chart of the ratios
 //! ```
 //!
-//! What is not the same is said: Redis with `appendfsync always` and `WAIT 1` has the write on the
-//! disk of its primary and in the memory of a replica; JetStream acknowledges what a quorum has in
-//! its files, and syncs every two minutes, or each write where it says `synced`.
-//! zmesh, as etcd, has it on the disks of a quorum, except in
-//! the cases that say `not synced`, where it, and Redis, sync each second. A GET of JetStream and of
-//! Redis asks one process.
+//! The guarantees differ. Redis with `appendfsync always` and `WAIT 1` has a write on the primary's disk and in one replica's memory. JetStream acknowledges once a quorum has written to its files, and syncs every two minutes, or every write in the rows marked `synced`. zmesh, like etcd, syncs on a quorum, except in the cases marked `not synced`, where zmesh and Redis sync once per second. A GET in JetStream or Redis queries only one process.
 
-#![expect(clippy::print_stdout, reason = "the table is the purpose")]
-#![expect(clippy::print_stderr, reason = "says who is not there")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![expect(clippy::print_stderr, reason = "reports systems that are not installed")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 mod etcd;
 mod floor;
@@ -51,61 +40,61 @@ use zmesh_testkit::bench;
 use report::Row;
 use servers::Servers;
 
-/// Bytes of keys are 16, of values and records 128.
+/// Keys have 16 bytes. Values and records have 128.
 const VALUE: [u8; 128] = [0xA5; 128];
 const KEYS: u64 = 10_000;
-/// Commands of one pipeline.
+/// Commands per pipeline.
 const PIPELINE: u64 = 64;
-/// What never takes so long unless it is broken.
+/// A timeout that expires only if something is broken.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Parser)]
 struct Options {
-    /// Only cases whose name contains this.
+    /// Run only the cases whose name contains this.
     filter: Option<String>,
     #[arg(long)]
     json: bool,
     #[arg(long)]
     markdown: bool,
-    /// Draw the ratios of throughput to this file.
+    /// Write a chart of the throughput ratios to this file.
     #[arg(long)]
     plot: Option<std::path::PathBuf>,
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: u16,
-    /// How long one peer runs in one round.
+    /// How long each system runs per round.
     #[arg(long, value_parser = humantime::parse_duration, default_value = "500ms")]
     round: Duration,
-    /// Connections that all operations of another share; without it each has its own.
+    /// The number of connections that another system's operations share. By default each has its own.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     connections: Option<u16>,
-    /// What zmesh goes over.
+    /// The transport of zmesh.
     #[arg(long, value_enum, default_value_t)]
     transport: Kind,
-    /// Everything for a moment, to see that it works.
+    /// Run everything briefly, as a smoke test.
     #[arg(long)]
     test: bool,
     /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
-    /// Be a process of the floor.
+    /// Run as a process of the lower-bound baseline.
     #[arg(long, hide = true)]
     floor_leads: Option<bool>,
 }
 
-/// What is done.
+/// The measured operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Operation {
     Request,
     Set,
     Get,
     Append,
-    /// So many SETs of a hundred commands, and GETs, sent together.
+    /// A pipeline of SETs and GETs. `sets` is the percentage of SETs.
     Pipeline {
         sets: u64,
     },
 }
 
-/// Whom it is done with.
+/// The system under test.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Peer {
     Zmesh,
@@ -147,7 +136,7 @@ impl Peer {
     }
 }
 
-/// A name, what is done, how often at once, and with whom; the first is us.
+/// The name, operation, concurrency and systems of a case. The first system is zmesh.
 type Case = (&'static str, Operation, usize, &'static [Peer]);
 
 const REQUEST: [Peer; 5] = [Peer::Zmesh, Peer::Floor, Peer::Libzmq, Peer::Tcp, Peer::Nats];
@@ -182,8 +171,8 @@ const CASES: [Case; 20] = [
     ("resp mixed, 8 pipelines", Operation::Pipeline { sets: 50 }, 8, &RESP),
 ];
 
-/// One place at which operations are done one after the other.
-#[expect(clippy::large_enum_variant, reason = "a few hundred of them")]
+/// One logical client, which runs operations sequentially.
+#[expect(clippy::large_enum_variant, reason = "systems are only a few hundred values")]
 enum Slot {
     Etcd(etcd::Slot),
     Floor(floor::Slot),
@@ -195,7 +184,7 @@ enum Slot {
     Zmesh(zmesh_peer::Slot),
 }
 
-/// One case with one peer in one round.
+/// The result of one case on one system in one round.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     p50_us: f64,
@@ -220,27 +209,30 @@ async fn run(options: &Options) {
     let is_wanted =
         |name: &str| options.filter.as_ref().is_none_or(|filter| name.contains(filter.as_str()));
     let names = CASES.map(|(name, ..)| name);
-    assert!(names.into_iter().any(is_wanted), "no case has that in its name: {names:?}");
+    assert!(names.into_iter().any(is_wanted), "no case matches the filter: {names:?}");
     let is_needed = |peer: Peer| {
         CASES.iter().any(|(name, _, _, peers)| is_wanted(name) && peers.contains(&peer))
     };
     let servers = Servers::start(options, is_needed).await;
     let mut rows = Vec::new();
-    for (name, operation, at_once, peers) in CASES {
+    for (name, operation, concurrency, peers) in CASES {
         if !is_wanted(name) {
             continue;
         }
-        let mut there = Vec::new();
-        let can = |peer: Peer| at_once == 1 || !matches!(peer, Peer::Floor | Peer::FloorUnsynced);
-        for peer in peers.iter().filter(|peer| servers.has(**peer) && can(**peer)) {
-            let is_alone = operation != Operation::Get
+        let mut systems = Vec::new();
+        let is_supported =
+            |peer: Peer| concurrency == 1 || !matches!(peer, Peer::Floor | Peer::FloorUnsynced);
+        for peer in peers.iter().filter(|peer| servers.has(**peer) && is_supported(**peer)) {
+            let needs_own_connection = operation != Operation::Get
                 && matches!(peer, Peer::ZmeshRedis | Peer::Redis | Peer::RedisEverysec);
-            let connections =
-                options.connections.filter(|_| !is_alone).map_or(at_once, usize::from);
-            there.push((*peer, servers.slots(*peer, at_once, connections).await));
+            let connections = options
+                .connections
+                .filter(|_| !needs_own_connection)
+                .map_or(concurrency, usize::from);
+            systems.push((*peer, servers.slots(*peer, concurrency, connections).await));
         }
-        // Fills what is read, and warms up.
-        for (_, slots) in &mut there {
+        // Populates the keys that are read, and warms up.
+        for (_, slots) in &mut systems {
             measure(
                 slots,
                 if operation == Operation::Get { Operation::Set } else { operation },
@@ -248,21 +240,21 @@ async fn run(options: &Options) {
             )
             .await;
         }
-        let mut samples: Vec<Vec<Sample>> = vec![Vec::new(); there.len()];
+        let mut samples: Vec<Vec<Sample>> = vec![Vec::new(); systems.len()];
         for round in 0..options.rounds {
-            for turn in 0..there.len() {
-                let peer = (usize::from(round) + turn) % there.len();
-                samples[peer].push(measure(&mut there[peer].1, operation, options.round).await);
+            for turn in 0..systems.len() {
+                let peer = (usize::from(round) + turn) % systems.len();
+                samples[peer].push(measure(&mut systems[peer].1, operation, options.round).await);
             }
         }
-        for (at, (peer, _)) in there.iter().enumerate() {
+        for (at, (peer, _)) in systems.iter().enumerate() {
             rows.push(Row::new(name, *peer, &samples[0], &samples[at]));
         }
     }
     report::print(options, &rows, &servers.versions());
 }
 
-/// Lets every slot do the operation again and again.
+/// Runs the operation in a loop on every slot.
 async fn measure(slots: &mut Vec<Slot>, operation: Operation, period: Duration) -> Sample {
     let began = Instant::now();
     let end = began + period;
@@ -294,7 +286,7 @@ async fn measure(slots: &mut Vec<Slot>, operation: Operation, period: Duration) 
 }
 
 impl Slot {
-    /// How many keys it uses.
+    /// The number of keys that this slot uses.
     fn keys(&self) -> u64 {
         if let Self::Zmesh(slot) = self { slot.keys } else { KEYS }
     }
@@ -312,7 +304,7 @@ impl Slot {
         }
     }
 
-    /// Another one on the same connection.
+    /// Creates another slot on the same connection.
     fn share(&self) -> Self {
         match self {
             Self::Etcd(slot) => Self::Etcd(slot.clone()),
@@ -321,7 +313,7 @@ impl Slot {
             Self::Redis(slot) => Self::Redis(slot.clone()),
             Self::Zmesh(slot) => Self::Zmesh(slot.clone()),
             Self::Floor(_) | Self::Libzmq(_) | Self::Tcp(_) => {
-                panic!("these have no case with several at once")
+                panic!("this system has no concurrent case")
             }
         }
     }

@@ -1,34 +1,34 @@
-//! NATS: its text protocol, and JetStream through requests.
+//! The NATS client: the text protocol, and JetStream through its request API.
 
 use tokio::io::{AsyncBufRead, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use zmesh_testkit::bench;
 
-use super::pipe::{Heard, Pipe, Protocol, block, line};
+use super::pipe::{Incoming, Pipe, Protocol, block, line};
 use super::{Operation, VALUE};
 
 /// Subject of the responder.
 const ECHO: &str = "peers.echo";
 /// The stream, which has one subject of the same name.
 pub(crate) const STREAM: &str = "peers";
-/// The stream behind a key-value bucket, and where its keys are.
+/// The stream that backs the key-value bucket, and the subject prefix of its keys.
 pub(crate) const BUCKET: &str = "KV_peers";
 const KEYS: &str = "$KV.peers";
 const HELLO: &str = "CONNECT {\"verbose\":false,\"pedantic\":false}\r\n";
 
-/// What a server of NATS says to a client with one subscription.
+/// The parser of server messages, for a client with one subscription.
 pub(crate) struct Client;
 
 impl Protocol for Client {
-    async fn hear(reader: &mut (impl AsyncBufRead + Send + Unpin)) -> Option<Heard> {
+    async fn read_message(reader: &mut (impl AsyncBufRead + Send + Unpin)) -> Option<Incoming> {
         let line = line(reader).await?;
         let words: Vec<&str> = line.split(' ').collect();
         Some(match words[0] {
-            "PING" => Heard::Say(b"PONG\r\n"),
-            // Subject, subscription, perhaps where to reply to, bytes; with headers also theirs.
-            "MSG" | "HMSG" => Heard::Reply(block(reader, words.last()?.parse().ok()?).await?),
+            "PING" => Incoming::Respond(b"PONG\r\n"),
+            // The fields are subject, subscription, optional reply subject, header size (HMSG only), and total size.
+            "MSG" | "HMSG" => Incoming::Reply(block(reader, words.last()?.parse().ok()?).await?),
             "-ERR" => panic!("{line}"),
-            _ => Heard::Nothing,
+            _ => Incoming::Ignore,
         })
     }
 }
@@ -43,18 +43,18 @@ impl Slot {
     pub(crate) async fn connect(port: u16) -> Option<Self> {
         let inbox = format!("_INBOX.{}", uuid::Uuid::new_v4().simple());
         let pipe = Pipe::connect::<Client>(port).await?;
-        pipe.say(format!("{HELLO}SUB {inbox} 1\r\n").into_bytes());
+        pipe.send(format!("{HELLO}SUB {inbox} 1\r\n").into_bytes());
         Some(Self { pipe, inbox })
     }
 
-    /// The operation on the stream.
+    /// Runs the operation on the stream.
     pub(crate) async fn run(&self, operation: Operation, _: u64) {
         let is_request = operation == Operation::Request;
         let reply = self.request(if is_request { ECHO } else { STREAM }, &VALUE).await.unwrap();
         assert!(is_request || has(&reply, "\"seq\""), "{}", String::from_utf8_lossy(&reply));
     }
 
-    /// The operation on the bucket. A GET asks the leader of its stream.
+    /// Runs the operation on the bucket. A GET queries the leader of its stream.
     pub(crate) async fn run_keys(&self, operation: Operation, key: u64) {
         let key = format!("{KEYS}.key-{key:012}");
         let reply = match operation {
@@ -68,12 +68,12 @@ impl Slot {
             | Operation::Pipeline { .. } => self.request(&key, &VALUE).await,
         };
         let reply = reply.unwrap();
-        // A key that nobody has set is none.
+        // The key may not have been set yet.
         let is_answer = has(&reply, "\"seq\"") || has(&reply, "no message found");
         assert!(is_answer, "{}", String::from_utf8_lossy(&reply));
     }
 
-    /// Makes the stream and the bucket, each of three replicas in files.
+    /// Creates the stream and the bucket, each with three file-backed replicas.
     pub(crate) async fn create_streams(&self) -> bool {
         let stream = format!("\"subjects\":[\"{STREAM}\"],\"max_bytes\":1073741824");
         let bucket = format!("\"subjects\":[\"{KEYS}.>\"],\"max_msgs_per_subject\":1");
@@ -91,7 +91,7 @@ impl Slot {
         true
     }
 
-    /// The name of the member that leads a stream, if one does.
+    /// The name of the stream's leader, if it has one.
     pub(crate) async fn leader(&self, stream: &str) -> Option<String> {
         let info = self.request(&format!("$JS.API.STREAM.INFO.{stream}"), b"").await?;
         let info: serde_json::Value = serde_json::from_slice(&info).ok()?;
@@ -99,7 +99,7 @@ impl Slot {
     }
 
     async fn request(&self, subject: &str, payload: &[u8]) -> Option<Vec<u8>> {
-        self.pipe.ask(publish(&format!("{subject} {}", self.inbox), payload)).await.ok()
+        self.pipe.request(publish(&format!("{subject} {}", self.inbox), payload)).await.ok()
     }
 }
 
@@ -114,7 +114,7 @@ fn has(reply: &[u8], text: &str) -> bool {
     reply.windows(text.len()).any(|it| it == text.as_bytes())
 }
 
-/// Answers requests, on a thread of its own, which ends with the process.
+/// Starts an echo responder on a thread that runs until the process exits.
 pub(crate) fn respond(port: u16) {
     std::thread::spawn(move || {
         let runtime = bench::runtime();
@@ -124,8 +124,8 @@ pub(crate) fn respond(port: u16) {
             let (reader, mut writer) = stream.into_split();
             writer.write_all(format!("{HELLO}SUB {ECHO} 2\r\n").as_bytes()).await.unwrap();
             let (mut reader, mut out) = (BufReader::new(reader), Vec::new());
-            while let Some(said) = line(&mut reader).await {
-                let words: Vec<&str> = said.split(' ').collect();
+            while let Some(header) = line(&mut reader).await {
+                let words: Vec<&str> = header.split(' ').collect();
                 match words[0] {
                     "PING" => out.extend(b"PONG\r\n"),
                     "MSG" => {
@@ -134,7 +134,7 @@ pub(crate) fn respond(port: u16) {
                     }
                     _ => {}
                 }
-                // All that has come is answered at once.
+                // Batch the replies to all buffered requests.
                 if !reader.buffer().contains(&b'\n') {
                     writer.write_all(&out).await.unwrap();
                     out.clear();

@@ -1,5 +1,4 @@
-//! A connection that several slots share: requests are written one behind the other, many in one
-//! write, and replies come in the order of the requests.
+//! A pipelined connection that several slots share. Requests are batched into writes, and replies arrive in request order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,65 +9,65 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 
-/// Requests in one write.
+/// The maximum number of requests per write.
 const BATCH: usize = 256;
 
-/// What the bytes of a server are, and what is to be done about them.
-pub(crate) enum Heard {
+/// A parsed server message: a reply, a demand for a protocol response, or something to ignore.
+pub(crate) enum Incoming {
     Reply(Vec<u8>),
-    Say(&'static [u8]),
-    Nothing,
+    Respond(&'static [u8]),
+    Ignore,
 }
 
-/// Reads the next thing that a server says; none at the end of the connection.
+/// Parses the next server message. Returns `None` when the connection is closed.
 pub(crate) trait Protocol: Send + 'static {
-    fn hear(
+    fn read_message(
         reader: &mut (impl AsyncBufRead + Send + Unpin),
-    ) -> impl Future<Output = Option<Heard>> + Send;
+    ) -> impl Future<Output = Option<Incoming>> + Send;
 }
 
-/// See the module.
+/// A handle to a shared, pipelined connection.
 #[derive(Clone)]
-pub(crate) struct Pipe(mpsc::UnboundedSender<Asked>);
+pub(crate) struct Pipe(mpsc::UnboundedSender<Request>);
 
-/// The bytes of a request, and who waits for the reply, if there will be one.
-type Asked = (Vec<u8>, Option<oneshot::Sender<Vec<u8>>>);
+/// An encoded request, and the channel for its reply if it expects one.
+type Request = (Vec<u8>, Option<oneshot::Sender<Vec<u8>>>);
 type Waiting = Arc<Mutex<VecDeque<oneshot::Sender<Vec<u8>>>>>;
 
 impl Pipe {
-    /// Connects to a server of this machine, if one listens.
+    /// Connects to a local server. Returns `None` if nothing is listening.
     pub(crate) async fn connect<P: Protocol>(port: u16) -> Option<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
         stream.set_nodelay(true).ok()?;
         let (reader, writer) = stream.into_split();
-        let (sender, asked) = mpsc::unbounded_channel();
+        let (sender, requests) = mpsc::unbounded_channel();
         let waiting = Waiting::default();
-        tokio::spawn(write(writer, asked, Arc::clone(&waiting)));
+        tokio::spawn(write(writer, requests, Arc::clone(&waiting)));
         tokio::spawn(read::<P>(BufReader::new(reader), sender.downgrade(), waiting));
         Some(Self(sender))
     }
 
-    /// Hands over a request; its reply comes later, or never if the connection ends.
-    pub(crate) fn ask(&self, request: Vec<u8>) -> oneshot::Receiver<Vec<u8>> {
+    /// Queues a request. The receiver fails if the connection closes before the reply.
+    pub(crate) fn request(&self, request: Vec<u8>) -> oneshot::Receiver<Vec<u8>> {
         let (sender, reply) = oneshot::channel();
-        // Without a connection the reply fails.
+        // If the connection is closed, the receiver fails.
         drop(self.0.send((request, Some(sender))));
         reply
     }
 
-    /// Hands over what is not answered.
-    pub(crate) fn say(&self, words: Vec<u8>) {
-        drop(self.0.send((words, None)));
+    /// Queues a message that expects no reply.
+    pub(crate) fn send(&self, message: Vec<u8>) {
+        drop(self.0.send((message, None)));
     }
 }
 
 async fn write(
     mut writer: OwnedWriteHalf,
-    mut asked: mpsc::UnboundedReceiver<Asked>,
+    mut requests: mpsc::UnboundedReceiver<Request>,
     waiting: Waiting,
 ) {
     let (mut batch, mut bytes) = (Vec::new(), Vec::new());
-    while asked.recv_many(&mut batch, BATCH).await > 0 {
+    while requests.recv_many(&mut batch, BATCH).await > 0 {
         bytes.clear();
         for (request, sender) in batch.drain(..) {
             bytes.extend_from_slice(&request);
@@ -82,35 +81,35 @@ async fn write(
 
 async fn read<P: Protocol>(
     mut reader: BufReader<OwnedReadHalf>,
-    words: mpsc::WeakUnboundedSender<Asked>,
+    outgoing: mpsc::WeakUnboundedSender<Request>,
     waiting: Waiting,
 ) {
-    while let Some(heard) = P::hear(&mut reader).await {
-        match heard {
-            Heard::Reply(reply) => {
-                let sender = waiting.lock().pop_front().expect("a reply is to a request");
-                // Who asked may have given up.
+    while let Some(incoming) = P::read_message(&mut reader).await {
+        match incoming {
+            Incoming::Reply(reply) => {
+                let sender = waiting.lock().pop_front().expect("every reply has a pending request");
+                // The caller may have dropped the receiver.
                 drop(sender.send(reply));
             }
-            Heard::Say(bytes) => {
-                let Some(sender) = words.upgrade() else { return };
+            Incoming::Respond(bytes) => {
+                let Some(sender) = outgoing.upgrade() else { return };
                 drop(sender.send((bytes.to_vec(), None)));
             }
-            Heard::Nothing => {}
+            Incoming::Ignore => {}
         }
     }
-    // Whoever waits learns that nothing will come.
+    // Fail all pending requests.
     waiting.lock().clear();
 }
 
-/// A line without its end; none at the end of the connection.
+/// Reads a line without its terminator. Returns `None` when the connection is closed.
 pub(crate) async fn line(reader: &mut (impl AsyncBufRead + Unpin)) -> Option<String> {
     let mut line = String::new();
     reader.read_line(&mut line).await.ok().filter(|bytes| *bytes > 0)?;
     Some(line.trim_end().to_owned())
 }
 
-/// So many bytes and the end of the line behind them.
+/// Reads `bytes` bytes and the line terminator after them.
 pub(crate) async fn block(
     reader: &mut (impl AsyncBufRead + Unpin),
     bytes: usize,

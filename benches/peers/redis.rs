@@ -1,32 +1,32 @@
-//! Redis: its protocol RESP.
+//! The Redis client, which speaks RESP.
 
 use tokio::io::AsyncBufRead;
 
-use super::pipe::{Heard, Pipe, Protocol, block, line};
+use super::pipe::{Incoming, Pipe, Protocol, block, line};
 use super::{KEYS, Operation, PIPELINE, VALUE};
 
-/// RESP, as far as its replies are lines and bulks.
+/// The subset of RESP with line and bulk string replies.
 pub(crate) struct Resp;
 
 impl Protocol for Resp {
-    async fn hear(reader: &mut (impl AsyncBufRead + Send + Unpin)) -> Option<Heard> {
+    async fn read_message(reader: &mut (impl AsyncBufRead + Send + Unpin)) -> Option<Incoming> {
         let line = line(reader).await?;
         let reply = match line.strip_prefix('$').map(str::parse::<i64>) {
             Some(length) => match usize::try_from(length.ok()?) {
                 Ok(bytes) => block(reader, bytes).await?,
-                // Nothing is there.
+                // A null bulk string.
                 Err(_) => Vec::new(),
             },
             None => line.into_bytes(),
         };
-        Some(Heard::Reply(reply))
+        Some(Incoming::Reply(reply))
     }
 }
 
 #[derive(Clone)]
 pub(crate) struct Slot {
     pipe: Pipe,
-    /// Whether writes are followed by `WAIT 1`. zmesh waits for its replicas unasked.
+    /// Whether writes are followed by `WAIT 1`. zmesh always waits for its replicas.
     waits: bool,
 }
 
@@ -41,18 +41,19 @@ impl Slot {
             Operation::Set | Operation::Append | Operation::Request => (1, 1),
             Operation::Pipeline { sets } => (PIPELINE, PIPELINE * sets / 100),
         };
-        let ask = |number: u64| {
+        let send = |number: u64| {
             let key = format!("key-{:012}", (key + number * 157) % KEYS);
-            self.pipe.ask(match number < sets {
+            self.pipe.request(match number < sets {
                 true => command(&[b"SET", key.as_bytes(), &VALUE]),
                 false => command(&[b"GET", key.as_bytes()]),
             })
         };
-        let replies: Vec<_> = (0..commands).map(ask).collect();
-        let wait = (self.waits && sets > 0).then(|| self.pipe.ask(command(&[b"WAIT", b"1", b"0"])));
+        let replies: Vec<_> = (0..commands).map(send).collect();
+        let wait =
+            (self.waits && sets > 0).then(|| self.pipe.request(command(&[b"WAIT", b"1", b"0"])));
         for (number, reply) in (0..).zip(replies) {
             let reply = reply.await.unwrap();
-            // A key that nobody has set is none.
+            // The key may not have been set yet.
             let is_right =
                 if number < sets { reply == b"+OK" } else { reply.is_empty() || reply == VALUE };
             assert!(is_right, "{}", String::from_utf8_lossy(&reply));
@@ -63,9 +64,9 @@ impl Slot {
         }
     }
 
-    /// The reply to a command; none without a connection.
+    /// Sends a command and returns its reply, or `None` if the connection is closed.
     pub(crate) async fn call(&self, words: &[&[u8]]) -> Option<Vec<u8>> {
-        self.pipe.ask(command(words)).await.ok()
+        self.pipe.request(command(words)).await.ok()
     }
 }
 

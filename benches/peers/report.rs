@@ -1,4 +1,4 @@
-//! The table, and the picture.
+//! Output as a table, as JSON, and as an SVG chart.
 
 use std::fmt::Write as _;
 
@@ -6,14 +6,13 @@ use zmesh::report::usage::Machine;
 
 use super::{Options, Peer, Sample};
 
-/// One case with one peer: medians over the rounds.
+/// The medians over the rounds, for one case on one system.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
     scenario: &'static str,
     peer: Peer,
     sample: Sample,
-    /// Ours to theirs, of the same round: throughput, more is better, and p50, less is better; with
-    /// the least and the most of the rounds.
+    /// The per-round ratios of zmesh to this system, for throughput (higher is better) and p50 (lower is better). Each has the median, minimum and maximum.
     rate: [f64; 3],
     p50: [f64; 3],
 }
@@ -51,7 +50,7 @@ impl Row {
     }
 }
 
-/// The median, the least and the most.
+/// The median, minimum and maximum.
 fn spread(figures: impl Iterator<Item = f64>) -> [f64; 3] {
     let mut figures: Vec<f64> = figures.collect();
     figures.sort_by(f64::total_cmp);
@@ -79,13 +78,13 @@ pub(crate) fn print(options: &Options, rows: &[Row], versions: &str) {
     }
     let (edge, rule) = if options.markdown { ("| ", " | ") } else { ("", "  ") };
     println!(
-        "zmesh over {} beside {versions}; medians of {} rounds of {:?}; {}\non {}\n",
+        "zmesh over {} compared with {versions}; medians of {} rounds of {:?}; {}\non {}\n",
         options.transport,
         options.rounds,
         options.round,
         match options.connections {
             Some(connections) => format!("others share {connections} connections"),
-            None => "others have a connection for each at once".to_owned(),
+            None => "others use one connection per concurrent operation".to_owned(),
         },
         Machine::describe(Some(&std::env::temp_dir())),
     );
@@ -97,9 +96,9 @@ pub(crate) fn print(options: &Options, rows: &[Row], versions: &str) {
         format!("{:<16}", "peer"),
         format!("{:>8}", "p50 us"),
         format!("{:>8}", "p99 us"),
-        format!("{:>9}", "a second"),
-        format!("{:<24}", "zmesh does"),
-        "p50 of zmesh is".to_owned(),
+        format!("{:>9}", "ops/s"),
+        format!("{:<24}", "throughput ratio"),
+        "p50 ratio".to_owned(),
     ]);
     if options.markdown {
         println!("|---|---|---:|---:|---:|---|---|");
@@ -122,7 +121,7 @@ pub(crate) fn print(options: &Options, rows: &[Row], versions: &str) {
     }
 }
 
-/// Bars of the ratios of throughput, on a scale of powers of ten; right of the middle we do more.
+/// A bar chart of the throughput ratios on a logarithmic scale. Bars to the right mean that zmesh is faster.
 fn svg(rows: &[Row]) -> String {
     let rows: Vec<_> = rows.iter().filter(|row| !row.is_ours()).collect();
     let height = 26 * rows.len() + 50;
@@ -131,8 +130,8 @@ fn svg(rows: &[Row]) -> String {
          font-family=\"sans-serif\" font-size=\"12\">\n<style>text{{fill:#57606a}}\
          .more{{fill:#1a7f37}}.less{{fill:#cf222e}}.axis{{stroke:#8c959f}}\
          @media(prefers-color-scheme:dark){{text{{fill:#adbac7}}}}</style>\n\
-         <text x=\"250\" y=\"18\">operations in a second, zmesh to the other: left of the line it does \
-         fewer</text>\n"
+         <text x=\"250\" y=\"18\">throughput of zmesh relative to the other system: \
+         left of the line is slower</text>\n"
     );
     let x = |ratio: f64| 460.0 + ratio.clamp(0.05, 50.0).log10() * 130.0;
     for (at, row) in rows.iter().enumerate() {

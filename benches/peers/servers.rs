@@ -1,4 +1,4 @@
-//! The processes of all, for as long as the benchmark runs.
+//! Starts the server processes of all systems, and keeps them running during the benchmark.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use super::{Options, Peer, Slot, etcd, floor, libzmq, nats, redis, tcp, zmesh_peer};
 
-/// What never takes so long unless it is broken.
+/// A startup timeout that expires only if something is broken.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// See the module. What is not installed, or not asked for, is not there.
+/// The running systems. One that is not installed or not needed is `None`.
 pub(crate) struct Servers {
     zmesh: Option<zmesh_peer::Cluster>,
     zmesh_unsynced: Option<zmesh_peer::Cluster>,
@@ -27,9 +27,9 @@ pub(crate) struct Servers {
 }
 
 struct Cluster {
-    /// Where the member listens that leads.
+    /// The leader's port.
     port: u16,
-    /// Where the member listens that leads the bucket, of NATS.
+    /// For NATS, the port of the bucket's leader.
     keys_port: u16,
     version: String,
     processes: Vec<Child>,
@@ -38,7 +38,7 @@ struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended by itself.
+            // It may have exited already.
             drop(process.kill());
             drop(process.wait());
         }
@@ -46,7 +46,7 @@ impl Drop for Cluster {
 }
 
 impl Servers {
-    /// Starts those that `is_needed`.
+    /// Starts the systems for which `is_needed` returns true.
     pub(crate) async fn start(options: &Options, is_needed: impl Fn(Peer) -> bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();
@@ -122,7 +122,7 @@ impl Servers {
         all.collect::<Vec<_>>().join(", ")
     }
 
-    /// So many slots of a peer that is there, on so many connections.
+    /// Creates `count` slots for a running system, spread over `connections` connections.
     pub(crate) async fn slots(&self, peer: Peer, count: usize, connections: usize) -> Vec<Slot> {
         let mut slots: Vec<Slot> = Vec::with_capacity(count);
         for number in 0..count {
@@ -165,16 +165,16 @@ impl Servers {
     }
 }
 
-/// Free ports, as far as anybody can know.
+/// Ports that are currently free.
 fn ports<const N: usize>() -> [u16; N] {
     let held = [(); N].map(|()| TcpListener::bind(("127.0.0.1", 0)).unwrap());
     held.map(|listener| listener.local_addr().unwrap().port())
 }
 
-/// The version of a program, in its own words; says so if it is not there.
+/// A program's version string. Prints a notice and returns `None` if it is not installed.
 fn version(program: &str) -> Option<String> {
     let Ok(output) = Command::new(program).arg("--version").output() else {
-        eprintln!("{program} is not installed, so it is left out");
+        eprintln!("{program} is not installed; skipping it");
         return None;
     };
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -182,7 +182,7 @@ fn version(program: &str) -> Option<String> {
     Some(first.split(" sha=").next().unwrap_or_default().to_owned())
 }
 
-/// Ends with this process, however it ends, where `setpriv` is there to see to it.
+/// Spawns a program. If `setpriv` is available, the program is killed whenever this process exits.
 fn spawn(program: &str, args: &[String], dir: &Path) -> Child {
     let mut command = match Command::new("setpriv").arg("--version").output() {
         Ok(_) => {
@@ -197,10 +197,10 @@ fn spawn(program: &str, args: &[String], dir: &Path) -> Child {
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-async fn until(what: &str, mut look: impl AsyncFnMut() -> bool) {
+async fn until(what: &str, mut probe: impl AsyncFnMut() -> bool) {
     let end = Instant::now() + START_MAX;
-    // A look at something that hangs is one that fails.
-    while tokio::time::timeout(Duration::from_secs(3), look()).await != Ok(true) {
+    // A probe that hangs counts as failed.
+    while tokio::time::timeout(Duration::from_secs(3), probe()).await != Ok(true) {
         assert!(Instant::now() < end, "{what} is not ready within {START_MAX:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -1,4 +1,4 @@
-//! Raw TCP: as many bytes there and back.
+//! Raw TCP: an echo of the same number of bytes.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ use super::VALUE;
 
 pub(crate) struct Slot(TcpStream);
 
-/// Echoes on a thread of its own, which ends with the process.
+/// Starts an echo server on a thread that runs until the process exits.
 pub(crate) fn serve() -> SocketAddr {
     let (sender, address) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

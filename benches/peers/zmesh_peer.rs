@@ -1,4 +1,4 @@
-//! zmesh: three processes, one node as client, all slots on it.
+//! zmesh: three member processes, and one client node that all slots share.
 
 use bytes::Bytes;
 use zmesh::Node;
@@ -10,14 +10,14 @@ use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 
 use super::{KEYS, Operation, VALUE};
 
-/// The subject of the handler of `zmesh serve` that sends back what it gets.
+/// The subject of the echo handler of `zmesh serve`.
 const ECHO: &str = "zmesh.echo";
 
 pub(crate) struct Cluster {
     slot: Slot,
-    /// Where the leader serves clients of Redis.
+    /// The leader's Redis port.
     pub(crate) redis_port: u16,
-    /// Ends with this.
+    /// Killed on drop.
     _processes: Processes,
 }
 
@@ -27,12 +27,12 @@ pub(crate) struct Slot {
     kv: Kv,
     topic: Topic,
     leader: String,
-    /// How many keys it uses.
+    /// The number of keys that this slot uses.
     pub(crate) keys: u64,
 }
 
 impl Cluster {
-    /// Three members, and a client, with this transport.
+    /// Starts three members and a client with the given transport.
     pub(crate) async fn start(kind: Kind, flags: &[&str], redis_ports: [u16; 3]) -> Self {
         let kind_name = kind.to_string();
         let transport = ["--transport", &kind_name];
@@ -56,16 +56,16 @@ impl Cluster {
         }
     }
 
-    /// Writes so many keys, which its slots then use.
+    /// Writes `keys` keys, which the slots then use.
     pub(crate) async fn filled(mut self, keys: u64) -> Self {
-        const AT_ONCE: usize = 256;
+        const CONCURRENCY: usize = 256;
         self.slot.keys = keys;
         let fill = |(first, slot): (u64, Slot)| async move {
-            for key in (first..keys).step_by(AT_ONCE) {
+            for key in (first..keys).step_by(CONCURRENCY) {
                 slot.run(Operation::Set, key).await;
             }
         };
-        let slots = (0..).zip(std::iter::repeat_n(self.slot(), AT_ONCE));
+        let slots = (0..).zip(std::iter::repeat_n(self.slot(), CONCURRENCY));
         slots.map(fill).collect::<tokio::task::JoinSet<()>>().join_all().await;
         self
     }
@@ -82,7 +82,7 @@ impl Slot {
             Operation::Request => {
                 drop(self.node.request_raw(&self.leader, ECHO, value).await.unwrap());
             }
-            Operation::Pipeline { .. } => panic!("only clients of Redis have pipelines"),
+            Operation::Pipeline { .. } => panic!("only Redis clients have pipelines"),
             Operation::Set => drop(self.kv.set(key, value).await.unwrap()),
             Operation::Get => drop(self.kv.get(key).await.unwrap()),
             Operation::Append => drop(self.topic.append(Record::new(value)).await.unwrap()),

@@ -1,10 +1,10 @@
-//! libzmq: XPUB, which is PUB that shows when subscriptions are there, with queues that drop nothing.
+//! libzmq: an XPUB socket, which is PUB that reports subscriptions, with unbounded queues so that nothing is dropped.
 
 use std::time::{Duration, Instant};
 
 use super::{DEADLINE, PAYLOAD, Subscribers, Work};
 
-/// Messages that a subscriber takes before the next one has its turn.
+/// The number of messages that one subscriber receives before the next one's turn.
 const TURN: usize = 100;
 
 fn socket(context: &zmq::Context, kind: zmq::SocketType) -> zmq::Socket {

@@ -1,14 +1,12 @@
-//! Publish and subscribe beside libzmq's PUB and SUB sockets and, if it is installed, `nats-server`.
+//! Publish/subscribe compared with libzmq's PUB and SUB sockets and, if it is installed, `nats-server`.
 //!
-//! One thread publishes messages of 64 bytes over loopback TCP, one call for each. Every subscriber has a connection
-//! of its own and takes every message into memory of its own; they share two threads. Nothing may be lost. The
-//! systems take turns, and the result is the median of the ratios of the rounds.
+//! One thread publishes 64-byte messages over loopback TCP, with one call per message. Each subscriber has its own connection and receives every message into its own buffer, and all subscribers share two threads. No message may be lost. The systems run in turn, and the result is the median of the per-round ratios.
 //!
 //! `cargo bench --bench publish`, with `-- --test` for a quick run.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 mod libzmq;
 mod mesh;
@@ -23,10 +21,10 @@ use zmesh_testkit::bench;
 const SUBJECT: &str = "orders.new";
 const PAYLOAD: &[u8] = &[0xA5; 64];
 const THREADS: usize = 2;
-/// What never takes so long unless it is broken.
+/// A timeout that expires only if something is broken.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// One round.
+/// The parameters of one round.
 #[derive(Clone, Copy, Debug)]
 struct Work {
     subscribers: usize,
@@ -40,15 +38,15 @@ struct Subscribers {
 }
 
 impl Subscribers {
-    /// `run` makes so many subscribers, says that they are ready, and returns when they had the last message.
+    /// Runs `run` on each thread. It creates the given number of subscribers, signals readiness, and returns the time of the last message.
     fn start(
         work: Work,
         run: impl Fn(usize, mpsc::Sender<()>) -> Instant + Clone + Send + 'static,
     ) -> Self {
-        let (count, (tell, ready)) = (work.subscribers.min(THREADS), mpsc::channel());
+        let (count, (signal_ready, ready)) = (work.subscribers.min(THREADS), mpsc::channel());
         let threads = (0..count).map(|_| {
-            let (run, tell) = (run.clone(), tell.clone());
-            std::thread::spawn(move || run(work.subscribers / count, tell))
+            let (run, signal_ready) = (run.clone(), signal_ready.clone());
+            std::thread::spawn(move || run(work.subscribers / count, signal_ready))
         });
         Self { threads: threads.collect(), ready }
     }
@@ -68,7 +66,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     runtime.block_on(async { tokio::time::timeout(DEADLINE, future).await.unwrap() })
 }
 
-/// The least, the median and the most.
+/// The minimum, median and maximum.
 fn spread(figures: impl Iterator<Item = f64>) -> [f64; 3] {
     let mut figures: Vec<f64> = figures.collect();
     figures.sort_by(f64::total_cmp);
@@ -84,9 +82,9 @@ fn main() {
         vec![("zmesh", &mesh::run), ("libzmq", &libzmq::run)];
     match &server {
         Some(server) => systems.push((&server.version, &nats)),
-        None => println!("nats-server is not installed, so it is left out"),
+        None => println!("nats-server is not installed; skipping it"),
     }
-    println!("{:>11}  {:<22}{:>14}  zmesh to it", "subscribers", "", "deliveries/s");
+    println!("{:>11}  {:<22}{:>14}  zmesh ratio", "subscribers", "", "deliveries/s");
     for (subscribers, messages) in [(1, 500_000), (10, 200_000), (100, 30_000)] {
         let work = Work { subscribers, messages: messages / part };
         let mut rates = vec![Vec::new(); systems.len()];
@@ -104,9 +102,9 @@ fn main() {
             );
         }
     }
-    println!("\n{:>14}{:>20}", "other patterns", "ns for a message");
+    println!("\n{:>14}{:>20}", "other patterns", "ns per message");
     for patterns in [0, 100, 1_000, 10_000, 100_000] {
-        let took = block_on(mesh::among(patterns / part, rounds));
+        let took = block_on(mesh::match_cost(patterns / part, rounds));
         println!("{:>14}{took:>20.0}", patterns / part);
     }
 }

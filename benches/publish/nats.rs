@@ -1,4 +1,4 @@
-//! NATS: one server, and clients that do no more than its protocol needs.
+//! NATS: one server, and minimal clients.
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
@@ -19,7 +19,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// None if it is not installed.
+    /// Returns `None` if `nats-server` is not installed.
     pub(crate) fn start() -> Option<Self> {
         let version = Command::new("nats-server").arg("--version").output().ok()?.stdout;
         let version = String::from_utf8_lossy(&version).trim().to_owned();
@@ -42,7 +42,7 @@ impl Server {
                 let mut tasks = JoinSet::new();
                 for _ in 0..count {
                     let stream = connect(address, &format!("SUB {SUBJECT} 1\r\n")).await;
-                    tasks.spawn(take(stream, work.messages));
+                    tasks.spawn(receive(stream, work.messages));
                 }
                 ready.send(()).unwrap();
                 tasks.join_all().await;
@@ -70,26 +70,26 @@ impl Drop for Server {
     }
 }
 
-/// A connection whose first command the server has taken.
+/// Connects, sends `command`, and waits until the server has processed it.
 async fn connect(address: SocketAddr, command: &str) -> BufStream<TcpStream> {
     let stream = TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let mut stream = BufStream::with_capacity(BUFFER_BYTES, BUFFER_BYTES, stream);
-    let greeting = format!("CONNECT {{\"verbose\":false}}\r\n{command}PING\r\n");
-    stream.write_all(greeting.as_bytes()).await.unwrap();
+    let handshake = format!("CONNECT {{\"verbose\":false}}\r\n{command}PING\r\n");
+    stream.write_all(handshake.as_bytes()).await.unwrap();
     stream.flush().await.unwrap();
-    let mut said = String::new();
-    while !said.ends_with("PONG\r\n") {
-        assert!(stream.read_line(&mut said).await.unwrap() > 0, "{said}");
+    let mut received = String::new();
+    while !received.ends_with("PONG\r\n") {
+        assert!(stream.read_line(&mut received).await.unwrap() > 0, "{received}");
     }
     stream
 }
 
-async fn take(mut stream: BufStream<TcpStream>, mut messages: usize) {
+async fn receive(mut stream: BufStream<TcpStream>, mut messages: usize) {
     let mut line = String::new();
     while messages > 0 {
         line.clear();
-        assert!(stream.read_line(&mut line).await.unwrap() > 0, "the server has hung up");
+        assert!(stream.read_line(&mut line).await.unwrap() > 0, "the server closed the connection");
         if let Some(("MSG", rest)) = line.trim_end().split_once(' ') {
             let bytes: usize = rest.rsplit(' ').next().unwrap().parse().unwrap();
             let mut payload = vec![0; bytes + 2];

@@ -1,4 +1,4 @@
-//! The log alone.
+//! The time and memory needed to open a WAL.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,15 +12,17 @@ use zmesh_testkit::bench::usage::memory;
 
 use super::MIB;
 
-/// Bytes of an entry.
+/// The entry sizes in bytes.
 const ENTRIES: [usize; 2] = [128, 64 << 10];
 
-/// What opening came to: MiB of the log, milliseconds, and the most memory in MiB.
+/// One result: the WAL size in MiB, the time to open it in milliseconds, and the peak memory in MiB.
 type Point = (f64, f64, f64);
 
-/// Measures and prints; a line for each size of the entries.
+/// Measures and prints the results. Returns one series per entry size.
 pub(super) fn run(sizes: &[u64], rounds: usize) -> [Vec<Point>; 2] {
-    println!("opening a log; medians of {rounds} starts, the least of as many plain reads");
+    println!(
+        "opening a WAL; medians of {rounds} starts, against the fastest of as many plain reads"
+    );
     println!(
         "{:>8} {:>8} {:>10} {:>8} {:>10} {:>14} {:>10}",
         "MiB", "entry", "ms", "MiB/s", "to read", "peak MiB", "MiB after"
@@ -33,7 +35,7 @@ pub(super) fn run(sizes: &[u64], rounds: usize) -> [Vec<Point>; 2] {
         let (mut opened, mut plain) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
             plain.push(read(dir.path()));
-            opened.push(open_elsewhere(dir.path()));
+            opened.push(open_in_child(dir.path()));
         }
         opened.sort_by(|one, other| one.0.total_cmp(&other.0));
         let (ms, peak, after) = opened[opened.len() / 2];
@@ -56,10 +58,10 @@ pub(super) fn curve(lines: [Vec<Point>; 2]) -> Curve {
         Chart { legend, unit, lines: lines.iter().map(line).collect() }
     };
     Curve {
-        title: "opening a log".to_owned(),
+        title: "opening a WAL".to_owned(),
         name: "MiB".to_owned(),
         left: chart("time", chart::unit, |(_, ms, _)| ms * 1e3),
-        right: chart("most memory", |mib| format!("{mib:.0} MiB"), |(_, _, peak)| *peak),
+        right: chart("peak memory", |mib| format!("{mib:.0} MiB"), |(_, _, peak)| *peak),
     }
 }
 
@@ -99,8 +101,8 @@ fn read(dir: &Path) -> Duration {
     began.elapsed()
 }
 
-/// Milliseconds to open, the most memory, and the memory afterwards, of a process of its own.
-fn open_elsewhere(dir: &Path) -> (f64, f64, f64) {
+/// Opens the WAL in a child process. Returns the milliseconds, the peak memory, and the memory afterwards.
+fn open_in_child(dir: &Path) -> (f64, f64, f64) {
     let mut command = Command::new(std::env::current_exe().unwrap());
     let output = command.arg("--open").arg(dir).output().unwrap();
     let printed = String::from_utf8(output.stdout).unwrap();
@@ -109,7 +111,7 @@ fn open_elsewhere(dir: &Path) -> (f64, f64, f64) {
     (figures[0], figures[1], figures[2])
 }
 
-/// What the process does that [`open_elsewhere`] starts.
+/// The child process of [`open_in_child`].
 pub(super) fn open_here(dir: &Path) {
     let began = Instant::now();
     let wal = wal(dir);

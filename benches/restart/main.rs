@@ -1,29 +1,23 @@
-//! What a start costs, and what goes on beside it.
+//! The cost of restarts and snapshots, and their effect on concurrent clients.
 //!
-//! `log`: opening a log of so many bytes, of many small entries and of few large ones, in a process
-//! of its own, whose largest memory is told; against reading as many bytes of a file and computing
-//! their checksum. The files are in the system's memory, as after the end of a process; after a power
-//! cut the disk comes on top.
+//! `log`: the time and peak memory to open a WAL of a given size in a child process, with many small or few large entries. The baseline reads and checksums the same files. They are in the page cache, as after a process crash. After a power failure, disk read time comes on top.
 //!
-//! `member`: three processes and a topic of so many bytes. One is killed and starts again: until it
-//! is ready, and until it has applied everything; its memory. Then it is killed and the others write
-//! as much again: how fast it catches up, and what that does to those who write meanwhile.
+//! `member`: three processes and a topic of a given size. One member is killed and restarted, to measure its memory and the times until it is ready and until it has applied everything. Then it is killed again while the same amount is written once more, to measure its catch-up speed and the effect on concurrent writers.
 //!
-//! `snapshot`: three processes and a store of a million keys. SET while a snapshot is being written,
-//! against SET while none is, in the same run.
+//! `snapshot`: three processes and a store with a million keys. It compares SET latency with and without a snapshot in progress, in the same run.
 //!
 //! ```text
 //! cargo bench --bench restart                                  a few minutes
 //! cargo bench --bench restart -- log --sizes 1MiB,256MiB,4GiB  other sizes; one part only
-//! cargo bench --bench restart -- log --plot log.svg            as a picture
-//! cargo bench --bench restart -- --test                        everything small
+//! cargo bench --bench restart -- log --plot log.svg            as a chart
+//! cargo bench --bench restart -- --test                        small sizes, as a smoke test
 //! ```
 //!
-//! All on one machine and one disk; not measured: networks, disks of their own for each member.
+//! Everything runs on one machine with one disk. Not measured: networks, a separate disk per member.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 mod log;
 mod member;

@@ -1,4 +1,4 @@
-//! A member of a cluster.
+//! The restart and catch-up of a cluster member.
 
 use std::time::{Duration, Instant};
 
@@ -14,13 +14,13 @@ use zmesh_testkit::processes::{DEADLINE, Processes};
 use super::MIB;
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 1_024]);
-/// Records of a batch.
+/// Records per batch.
 const BATCH: u64 = 256;
-/// How long appends are measured while nobody catches up.
-const CALM: Duration = Duration::from_secs(1);
+/// How long baseline appends are measured, while no member is catching up.
+const BASELINE_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(sizes: &[u64]) {
-    println!("\na member starts again; a topic of so many bytes, records of 1 KiB");
+    println!("\nmember restart by topic size; records of 1 KiB");
     println!(
         "{:>8} {:>10} {:>12} {:>10} {:>10} {:>14} {:>12} {:>12}",
         "MiB",
@@ -29,15 +29,15 @@ pub(super) async fn run(sizes: &[u64]) {
         "peak MiB",
         "MiB after",
         "catch up MiB/s",
-        "p50 to calm",
-        "p99 to calm"
+        "p50 ratio",
+        "p99 ratio"
     );
     for size in sizes {
-        one(*size).await;
+        measure(*size).await;
     }
 }
 
-async fn one(size: u64) {
+async fn measure(size: u64) {
     let mut cluster = Processes::start_with(3, &["--log-groups", "1"]).await;
     let node = cluster.client("client", 0).await;
     let topic = Log::new(&node).with_timeout(DEADLINE).topic("topic");
@@ -54,7 +54,7 @@ async fn one(size: u64) {
     let process = cluster.pid(other);
     let (peak, after) = (memory(process, "VmHWM").unwrap(), memory(process, "VmRSS").unwrap());
 
-    let calm = append(&topic, CALM, std::future::pending).await;
+    let baseline = append(&topic, BASELINE_PERIOD, std::future::pending).await;
     cluster.kill(other).await;
     fill(&topic, size).await;
     let began = Instant::now();
@@ -62,16 +62,17 @@ async fn one(size: u64) {
     let while_lagging =
         append(&topic, DEADLINE, || caught_up(&cluster, &node, leader, other)).await;
     let speed = size as f64 / MIB as f64 / began.elapsed().as_secs_f64();
-    let to_calm = |quantile| {
-        while_lagging.value_at_quantile(quantile) as f64 / calm.value_at_quantile(quantile) as f64
+    let to_baseline = |quantile| {
+        while_lagging.value_at_quantile(quantile) as f64
+            / baseline.value_at_quantile(quantile) as f64
     };
     println!(
         "{:>8} {:>10.0} {:>12.0} {peak:>10.1} {after:>10.1} {speed:>14.0} {:>12.2} {:>12.2}",
         size / MIB,
         ready.as_secs_f64() * 1e3,
         applied.as_secs_f64() * 1e3,
-        to_calm(0.5),
-        to_calm(0.99),
+        to_baseline(0.5),
+        to_baseline(0.99),
     );
 }
 
@@ -82,7 +83,7 @@ async fn fill(topic: &Topic, size: u64) {
     }
 }
 
-/// Appends one record after the other until `ends`, or for this long.
+/// Appends records sequentially until `ends` completes or `within` has elapsed.
 async fn append<F: Future<Output = ()>>(
     topic: &Topic,
     within: Duration,
@@ -100,7 +101,7 @@ async fn append<F: Future<Output = ()>>(
     }
 }
 
-async fn ask(node: &Node, id: &str) -> Option<Status> {
+async fn fetch_status(node: &Node, id: &str) -> Option<Status> {
     let id: NodeId = id.parse().unwrap();
     status::ask(node, &id, Duration::from_secs(1)).await.ok()
 }
@@ -108,7 +109,7 @@ async fn ask(node: &Node, id: &str) -> Option<Status> {
 async fn leader(cluster: &Processes, node: &Node) -> usize {
     loop {
         for number in 0..cluster.count() {
-            let status = ask(node, cluster.id(number)).await.unwrap();
+            let status = fetch_status(node, cluster.id(number)).await.unwrap();
             if status.log[0].running().is_some_and(|running| running.role == Role::Leader) {
                 return number;
             }
@@ -116,12 +117,12 @@ async fn leader(cluster: &Processes, node: &Node) -> usize {
     }
 }
 
-/// Until the one has applied what the leader has now.
+/// Waits until `other` has applied the leader's current commit index.
 async fn caught_up(cluster: &Processes, node: &Node, leader: usize, other: usize) {
-    let status = ask(node, cluster.id(leader)).await.unwrap();
+    let status = fetch_status(node, cluster.id(leader)).await.unwrap();
     let wanted = status.log[0].running().unwrap().commit;
     loop {
-        let applied = ask(node, cluster.id(other)).await.and_then(|status| {
+        let applied = fetch_status(node, cluster.id(other)).await.and_then(|status| {
             status.log.first().and_then(|log| log.running()).map(|running| running.applied)
         });
         if applied.is_some_and(|applied| applied >= wanted) {

@@ -11,26 +11,28 @@ use zmesh::status;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
-/// Operations of one transaction when the store is filled.
+/// Operations per transaction when filling the store.
 const FILL: u64 = 100;
-/// Snapshots that are seen before it ends.
+/// The number of snapshots to observe.
 const SNAPSHOTS: u64 = 5;
-/// Those who write.
+/// The numbers of concurrent writers.
 const CLIENTS: [usize; 2] = [64, 256];
 
 pub(super) async fn run(keys: u64) {
-    println!("\nSET while the leader writes a snapshot of {keys} keys, to SET while it does not");
+    println!(
+        "\nSET while the leader writes a snapshot of {keys} keys, relative to SET without one"
+    );
     println!(
         "{:>8} {:>10} {:>10} {:>10} {:>10} {:>10}",
-        "clients", "snapshots", "p50 us", "p50 to", "p99 us", "p99 to"
+        "clients", "snapshots", "p50 us", "p50 ratio", "p99 us", "p99 ratio"
     );
-    // Snapshots come as soon as the log has grown by the size of the last one.
+    // With these limits, a snapshot starts as soon as the log has grown by the size of the last one.
     let flags = ["--snapshot-entries", "1000", "--snapshot-bytes", "1MiB", "--log-groups", "0"];
     let cluster = Processes::start_with(3, &flags).await;
     let node = cluster.client("client", 0).await;
     let kv = Kv::new(&node).with_timeout(DEADLINE);
     fill(&kv, keys).await;
-    // Snapshots of small stores are written between two looks.
+    // The snapshots of a small store can complete between two polls.
     let within = Duration::from_secs(if keys > 10_000 { 120 } else { 2 });
     let leader = cluster.leader(&node, None).await;
     let leader = cluster.id(leader).parse().unwrap();
@@ -52,14 +54,14 @@ pub(super) async fn run(keys: u64) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         ends.store(true, Ordering::Relaxed);
-        let [mut calm, mut busy] = [(); 2].map(|()| Histogram::<u64>::new(3).unwrap());
+        let [mut baseline, mut busy] = [(); 2].map(|()| Histogram::<u64>::new(3).unwrap());
         for client in work {
-            let (of_calm, of_busy) = client.await.unwrap();
-            calm.add(of_calm).unwrap();
-            busy.add(of_busy).unwrap();
+            let (client_baseline, client_busy) = client.await.unwrap();
+            baseline.add(client_baseline).unwrap();
+            busy.add(client_busy).unwrap();
         }
         let us = |all: &Histogram<u64>, quantile| all.value_at_quantile(quantile) as f64 / 1e3;
-        let [p50, p99] = [0.5, 0.99].map(|at| (us(&busy, at), us(&busy, at) / us(&calm, at)));
+        let [p50, p99] = [0.5, 0.99].map(|at| (us(&busy, at), us(&busy, at) / us(&baseline, at)));
         println!(
             "{clients:>8} {seen:>10} {:>10.0} {:>10.2} {:>10.0} {:>10.2}",
             p50.0, p50.1, p99.0, p99.1
@@ -80,7 +82,7 @@ fn key(number: u64) -> String {
     format!("key-{number:012}")
 }
 
-/// Latencies while no snapshot is written, and while one is.
+/// Returns the SET latencies without and with a snapshot in progress.
 async fn set(
     kv: Kv,
     keys: u64,
@@ -88,18 +90,18 @@ async fn set(
     is_writing: Arc<AtomicBool>,
     ends: Arc<AtomicBool>,
 ) -> (Histogram<u64>, Histogram<u64>) {
-    let [mut calm, mut busy] = [(); 2].map(|()| Histogram::<u64>::new(3).unwrap());
+    let [mut baseline, mut busy] = [(); 2].map(|()| Histogram::<u64>::new(3).unwrap());
     let mut rng = fastrand::Rng::with_seed(client as u64);
     while !ends.load(Ordering::Relaxed) {
         let (began, before) = (Instant::now(), is_writing.load(Ordering::Relaxed));
         kv.set(key(rng.u64(0..keys)), VALUE).await.unwrap();
         let elapsed = u64::try_from(began.elapsed().as_nanos()).unwrap();
         match (before, is_writing.load(Ordering::Relaxed)) {
-            (false, false) => calm.record(elapsed).unwrap(),
+            (false, false) => baseline.record(elapsed).unwrap(),
             (true, true) => busy.record(elapsed).unwrap(),
-            // It began or ended meanwhile.
+            // A snapshot started or ended during the operation.
             (true, false) | (false, true) => {}
         }
     }
-    (calm, busy)
+    (baseline, busy)
 }

@@ -1,4 +1,4 @@
-//! The node in the middle: the process that is measured.
+//! The central node, whose process is measured.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -10,17 +10,17 @@ use zmesh::{Builder, HandlerError, Node, Peer};
 
 use super::Options;
 
-/// The subject that answers with what it gets.
+/// The subject of the echo handler.
 pub(crate) const ECHO: &str = "scale.echo";
 
-/// A node as all here are: a ping a second, and nobody tells of others.
+/// The builder for all nodes of this bench: one ping per second, and no gossip.
 pub(crate) fn describe(id: &str, kind: Kind) -> Builder {
     let heartbeat = Heartbeat { ping_interval: Duration::from_secs(1), ..Heartbeat::default() };
     Node::builder(id).transport_kind(kind).heartbeat(heartbeat).gossip(false)
 }
 
-/// Is it, until standard input ends.
-pub(crate) async fn be(kind: Kind, dialed: usize) {
+/// Runs the central node until standard input closes.
+pub(crate) async fn run(kind: Kind, dialed: usize) {
     let inherited = std::fs::read_dir("/proc/self/fd").unwrap().count();
     zmesh::transport::libzmq::check_descriptors();
     let mut lines = BufReader::new(std::io::stdin()).lines();
@@ -32,20 +32,20 @@ pub(crate) async fn be(kind: Kind, dialed: usize) {
     let echo = |_from: Peer, text: String| async move { Ok::<_, HandlerError>(text) };
     node.on_request(ECHO, echo).unwrap();
     println!("{} {inherited}", node.address().unwrap());
-    // Nothing more is written: the end means that who measures is gone.
+    // The parent writes nothing more, so end of input means that it has exited.
     tokio::task::spawn_blocking(move || drop(lines.next())).await.unwrap();
 }
 
-/// The process of the node in the middle, which ends with this value.
+/// The child process of the central node, which is killed on drop.
 pub(crate) struct Center {
     child: Child,
     pub(crate) address: String,
-    /// Descriptors that were not its own.
+    /// The number of inherited file descriptors.
     inherited: usize,
 }
 
 impl Center {
-    /// Starts this binary again; it dials `addresses`.
+    /// Starts this binary as the central node, which dials `addresses`.
     pub(crate) fn start(options: &Options, addresses: &[String]) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--center", &addresses.len().to_string()]);
@@ -75,7 +75,7 @@ impl Center {
 
 impl Drop for Center {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

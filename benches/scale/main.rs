@@ -1,23 +1,20 @@
-//! What grows with what: the memory of a node with its peers, that of a member with keys and topics.
+//! Scalability: the memory of a node by number of peers, and of a member by number of keys and topics.
 //!
-//! `peers`: a node in a process of its own, and so many others in this one. Either these dial the
-//! node, or the node dials them; nothing is said but the pings. Memory and descriptors for each peer,
-//! the processor time of the idle node, and a round trip between two of them.
+//! `peers`: one node in a child process, and many peers in this process. Either the peers dial the node or the node dials them, and the only traffic is pings. It reports memory and file descriptors per peer, the CPU time of the idle node, and the round-trip time from one peer.
 //!
-//! `state`: a member alone, its memory before and after so many keys, and so many topics with one
-//! record each. Snapshots and the log are as configured by default.
+//! `state`: the memory of a single member with many keys, and with many topics of one record each. Snapshots and the WAL use the default settings.
 //!
 //! ```text
 //! cargo bench --bench scale                                a few minutes
 //! cargo bench --bench scale -- peers --transport libzmq    one part; over libzmq
-//! cargo bench --bench scale -- --json                      one JSON object a line
-//! cargo bench --bench scale -- peers --plot peers.svg      as a picture
-//! cargo bench --bench scale -- --test                      everything small
+//! cargo bench --bench scale -- --json                      one JSON object per line
+//! cargo bench --bench scale -- peers --plot peers.svg      as a chart
+//! cargo bench --bench scale -- --test                      small sizes, as a smoke test
 //! ```
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails shall end")]
+#![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 mod center;
 mod peers;
@@ -31,20 +28,20 @@ use zmesh_testkit::bench;
 
 #[derive(Clone, Debug, Parser)]
 struct Options {
-    /// Only this part.
+    /// Run only this part.
     part: Option<Part>,
     #[arg(long)]
     json: bool,
-    /// Where to draw what comes of the peers.
+    /// Write a chart of the `peers` results to this file.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
-    /// What the nodes go over.
+    /// The transport of the nodes.
     #[arg(long, value_enum, default_value_t)]
     transport: Kind,
-    /// Everything small, to see that it works.
+    /// Use small sizes, as a smoke test.
     #[arg(long)]
     test: bool,
-    /// Be the node in the middle, which dials so many addresses from its standard input.
+    /// Run as the central node, which reads this many addresses from standard input and dials them.
     #[arg(long, hide = true)]
     center: Option<usize>,
     /// Passed by `cargo bench`.
@@ -62,7 +59,7 @@ fn main() {
     let options = Options::parse();
     let runtime = bench::runtime();
     if let Some(dialed) = options.center {
-        return runtime.block_on(center::be(options.transport, dialed));
+        return runtime.block_on(center::run(options.transport, dialed));
     }
     let runs = |part| options.part.is_none_or(|only| only == part);
     if runs(Part::Peers) {
@@ -73,7 +70,7 @@ fn main() {
     }
 }
 
-/// Prints one line of figures, with names for people or for programs.
+/// Prints one line of named results, as text or JSON.
 fn print(options: &Options, scenario: &str, figures: &[(&str, f64)]) {
     if options.json {
         let mut object = serde_json::Map::new();

@@ -1,4 +1,4 @@
-//! A node and its peers.
+//! A node's resource usage by number of peers.
 
 use std::time::{Duration, Instant};
 
@@ -11,15 +11,15 @@ use zmesh_testkit::bench::usage::{Usage, memory};
 use super::center::{Center, ECHO, describe};
 use super::{Options, print};
 
-/// What never takes so long unless it is broken.
+/// A timeout that expires only if something is broken.
 const DEADLINE: Duration = Duration::from_secs(60);
 const ROUND_TRIPS: u64 = 3_000;
-/// After which nothing is new.
+/// The time to reach a steady state.
 const SETTLING: Duration = Duration::from_secs(2);
 
-/// Who dials.
+/// The direction of the connections, seen from the central node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Way {
+enum Direction {
     Incoming,
     Outgoing,
 }
@@ -27,26 +27,26 @@ enum Way {
 pub(crate) async fn run(options: &Options) {
     zmesh::transport::libzmq::check_descriptors();
     let counts: &[usize] = if options.test { &[3] } else { &[10, 100, 300, 1_000] };
-    let mut of_ways = Vec::new();
-    for way in [Way::Incoming, Way::Outgoing] {
-        let alone = {
-            let (center, _nodes) = gather(options, way, 1).await;
+    let mut series = Vec::new();
+    for direction in [Direction::Incoming, Direction::Outgoing] {
+        let baseline = {
+            let (center, _nodes) = start_mesh(options, direction, 1).await;
             memory(center.pid(), "VmRSS").unwrap()
         };
-        let scenario = format!("1 peer, {}", format!("{way:?}").to_lowercase());
-        print(options, &scenario, &[("resident_mib", alone)]);
+        let scenario = format!("1 peer, {}", format!("{direction:?}").to_lowercase());
+        print(options, &scenario, &[("resident_mib", baseline)]);
         let mut points = Vec::new();
         for count in counts {
-            points.push(measure(options, way, *count, alone).await);
+            points.push(measure(options, direction, *count, baseline).await);
         }
-        of_ways.push(points);
+        series.push(points);
     }
     if let Some(file) = &options.plot {
-        std::fs::write(file, chart::curves(&curves(&of_ways))).unwrap();
+        std::fs::write(file, chart::curves(&curves(&series))).unwrap();
     }
 }
 
-/// What was found with so many peers.
+/// The results for one number of peers.
 #[derive(Clone, Copy, Debug)]
 struct Point {
     peers: usize,
@@ -56,14 +56,14 @@ struct Point {
     p99_us: f64,
 }
 
-/// Who dials has a line of its own.
-fn curves(of_ways: &[Vec<Point>]) -> [Curve; 2] {
+/// The charts, with one line per direction.
+fn curves(series: &[Vec<Point>]) -> [Curve; 2] {
     let chart = |legend: &str, unit, of: fn(&Point) -> f64| {
         let line = |points: &Vec<Point>| {
             points.iter().map(|point| (point.peers as f64, of(point))).collect()
         };
-        let legend = format!("{legend}: they dial blue, the node red");
-        Chart { legend, unit, lines: of_ways.iter().map(line).collect() }
+        let legend = format!("{legend}: incoming blue, outgoing red");
+        Chart { legend, unit, lines: series.iter().map(line).collect() }
     };
     let curve = |title: &str, left, right| Curve {
         title: title.to_owned(),
@@ -74,30 +74,30 @@ fn curves(of_ways: &[Vec<Point>]) -> [Curve; 2] {
     [
         curve(
             "an idle node",
-            chart("memory a peer", |kib| format!("{kib:.0} KiB"), |it| it.kib),
-            chart("processor time a second", |ms| format!("{ms:.0} ms"), |it| it.idle_ms),
+            chart("memory per peer", |kib| format!("{kib:.0} KiB"), |it| it.kib),
+            chart("CPU time per second", |ms| format!("{ms:.0} ms"), |it| it.idle_ms),
         ),
         curve(
-            "a request among others",
+            "request latency",
             chart("p50", chart::unit, |it| it.p50_us),
             chart("p99", chart::unit, |it| it.p99_us),
         ),
     ]
 }
 
-/// The node in the middle and so many others, all of which know it.
-async fn gather(options: &Options, way: Way, count: usize) -> (Center, Vec<Node>) {
+/// Starts the central node and `count` peers, and waits until all are connected.
+async fn start_mesh(options: &Options, direction: Direction, count: usize) -> (Center, Vec<Node>) {
     let describe = |number: usize| describe(&format!("peer-{number}"), options.transport);
     let mut nodes = Vec::new();
-    let center = match way {
-        Way::Incoming => {
+    let center = match direction {
+        Direction::Incoming => {
             let center = Center::start(options, &[]);
             for number in 0..count {
                 nodes.push(describe(number).connect(center.address.as_str()).start().unwrap());
             }
             center
         }
-        Way::Outgoing => {
+        Direction::Outgoing => {
             for number in 0..count {
                 nodes.push(describe(number).bind("tcp://127.0.0.1:0").start().unwrap());
             }
@@ -111,11 +111,11 @@ async fn gather(options: &Options, way: Way, count: usize) -> (Center, Vec<Node>
     (center, nodes)
 }
 
-async fn measure(options: &Options, way: Way, count: usize, alone: f64) -> Point {
+async fn measure(options: &Options, direction: Direction, count: usize, baseline: f64) -> Point {
     let began = Instant::now();
-    let (center, nodes) = gather(options, way, count).await;
+    let (center, nodes) = start_mesh(options, direction, count).await;
     let joined = began.elapsed();
-    // Everybody is told of everybody else once.
+    // Wait for the one-time peer announcements.
     tokio::time::sleep(SETTLING).await;
     let idle = Duration::from_secs(if options.test { 1 } else { 5 });
     let before = Usage::of(center.pid()).unwrap();
@@ -128,11 +128,11 @@ async fn measure(options: &Options, way: Way, count: usize, alone: f64) -> Point
         let _reply: String = nodes[count / 2].request("center", ECHO, "hello").await.unwrap();
         latencies.record(u64::try_from(began.elapsed().as_nanos()).unwrap()).unwrap();
     }
-    let scenario = format!("{count} peers, {}", format!("{way:?}").to_lowercase());
+    let scenario = format!("{count} peers, {}", format!("{direction:?}").to_lowercase());
     let us = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
     let point = Point {
         peers: count,
-        kib: (resident - alone) * 1_024.0 / (count - 1) as f64,
+        kib: (resident - baseline) * 1_024.0 / (count - 1) as f64,
         idle_ms: used.cpu.as_secs_f64() / idle.as_secs_f64() * 1e3,
         p50_us: us(0.5),
         p99_us: us(0.99),

@@ -1,4 +1,4 @@
-//! A member and what it holds.
+//! A member's memory by number of keys and topics.
 
 use std::time::Instant;
 
@@ -11,10 +11,10 @@ use zmesh_testkit::processes::{DEADLINE, Processes};
 
 use super::{Options, print};
 
-/// Bytes of keys are 16, of values and records 128.
+/// Keys have 16 bytes. Values and records have 128.
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);
-/// Operations at once.
-const AT_ONCE: u64 = 256;
+/// The number of concurrent operations.
+const CONCURRENCY: u64 = 256;
 
 pub(crate) async fn run(options: &Options) {
     let counts: &[u64] =
@@ -28,9 +28,9 @@ pub(crate) async fn run(options: &Options) {
     }
 }
 
-/// The memory of a member that has done as much with one key as it then does with so many.
+/// Compares a member's memory after writing `count` keys with that after repeatedly writing one key.
 async fn keys(options: &Options, count: u64) {
-    // With one key, nothing grows after the history is full.
+    // With one key, memory stops growing once the history is full.
     let ((one, _), (many, micros)) =
         (filled_keys(count.min(1_000_000), true).await, filled_keys(count, false).await);
     let figures = [
@@ -51,7 +51,7 @@ async fn filled_keys(count: u64, is_same: bool) -> (f64, f64) {
         let (kv, number) = (kv.clone(), if is_same { 0 } else { number });
         async move { drop(kv.set(format!("key-{number:012}"), VALUE).await.unwrap()) }
     };
-    let micros = at_once(count, set).await;
+    let micros = run_concurrently(count, set).await;
     (memory(cluster.pid(0), "VmRSS").unwrap(), micros)
 }
 
@@ -65,10 +65,10 @@ async fn topics(options: &Options, count: u64) {
             topic.append(Record::new(VALUE)).await.unwrap();
         }
     };
-    // As many records in one topic, so that only the topics make the difference.
-    at_once(count, |_| append("one".to_owned())).await;
+    // The baseline has as many records in one topic, so that the difference is due to the topics.
+    run_concurrently(count, |_| append("one".to_owned())).await;
     let one = memory(cluster.pid(0), "VmRSS").unwrap();
-    let micros = at_once(count, |number| append(format!("topic-{number}"))).await;
+    let micros = run_concurrently(count, |number| append(format!("topic-{number}"))).await;
     let many = memory(cluster.pid(0), "VmRSS").unwrap();
     let figures = [
         ("resident_mib", many),
@@ -79,15 +79,15 @@ async fn topics(options: &Options, count: u64) {
     print(options, &format!("{count} topics"), &figures);
 }
 
-/// Does something so many times, some at once. Returns the microseconds for each.
-async fn at_once<F: Future<Output = ()> + Send + 'static>(
+/// Runs `work` `count` times with bounded concurrency. Returns the microseconds per call.
+async fn run_concurrently<F: Future<Output = ()> + Send + 'static>(
     count: u64,
     work: impl Fn(u64) -> F,
 ) -> f64 {
     let began = Instant::now();
     let mut running = JoinSet::new();
     for number in 0..count {
-        if number >= AT_ONCE {
+        if number >= CONCURRENCY {
             running.join_next().await.unwrap().unwrap();
         }
         running.spawn(work(number));
