@@ -523,7 +523,7 @@ async fn probes_report_why_they_fail() {
     let ready = request(&served, "GET", "/readyz", &[("Accept", "application/json")], b"").await;
     assert_eq!((ready.status, &ready.json()["ok"]), (503, &json!(false)));
     let text = String::from_utf8(get(&served, "/readyz").await.body).unwrap();
-    assert!(text.contains("[-] kv: waits for the other members: b\n"), "{text}");
+    assert!(text.contains("[-] kv: waiting for the other members: b\n"), "{text}");
 }
 
 #[tokio::test]

@@ -186,8 +186,8 @@ async fn limits_are_reported() {
     assert!(status == b'1' && message.ends_with("(nothing was done)"), "{message}");
 
     for (sent, expected) in [
-        (&b"\0\0\0\0\x01\0\0\0\x01k\xff\xff\xff\xff"[..], "a value has at most 8388608 bytes"),
-        (b"\0\0\0\0\x02\0\x01\0\0", "a key has at most 4096 bytes"),
+        (&b"\0\0\0\0\x01\0\0\0\x01k\xff\xff\xff\xff"[..], "a value must be at most 8388608 bytes"),
+        (b"\0\0\0\0\x02\0\x01\0\0", "a key must be at most 4096 bytes"),
         (b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n", "Unknown command number"),
     ] {
         let mut client = TcpStream::connect(server.address()).await.unwrap();
@@ -264,13 +264,13 @@ async fn errors_of_the_log_have_their_codes() {
         assert_eq!(appended, (Some(0x02), offset(number)));
     }
     assert_eq!(read(&mut client, 1).await, (Some(0x04), record("r1")));
-    error(read(&mut client, 3).await, Code::InvalidOffset, "the next record gets the offset 3");
+    error(read(&mut client, 3).await, Code::InvalidOffset, "the end offset is 3");
     cluster.log().topic("log").trim(1).await.unwrap();
     error(read(&mut client, 0).await, Code::RecordNotFound, "the oldest retained offset is 1");
     // An invalid packet does not affect the next one.
-    error(packet(&mut client, 0x01, b"?").await, Code::InvalidMessage, "no record");
+    error(packet(&mut client, 0x01, b"?").await, Code::InvalidMessage, "exactly one record");
     error(packet(&mut client, 0x20, &[0; 16]).await, Code::InvalidMessage, "over the mesh");
-    error(packet(&mut client, 0x77, b"").await, Code::InvalidMessage, "none that a client sends");
+    error(packet(&mut client, 0x77, b"").await, Code::InvalidMessage, "not a request type");
     assert_eq!(read(&mut client, 2).await, (Some(0x04), record("r2")));
     client.write_all(&[0; 4]).await.unwrap();
     let (kind, _) = packet(&mut client, 0x03, &offset(2)).await;

@@ -299,7 +299,7 @@ fn dump_and_restore_work_with_pipes() {
     };
     let (exit, message) = restore(&dump.stdout.replace("green", "grey"));
     assert_eq!(exit, Some(5), "{message}");
-    assert!(message.contains("standard input, line 5: the dump was changed"), "{message}");
+    assert!(message.contains("standard input, line 5: the dump was modified"), "{message}");
     assert!(message.contains("; nothing was written\n"), "{message}");
     assert_eq!(restore(&dump.stdout), (Some(0), String::new()));
     assert_eq!(other.run(&["kv", "get", "colour"]).stdout, "green");

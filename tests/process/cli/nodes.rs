@@ -421,7 +421,7 @@ fn incompatible_data_directory_is_refused() {
     };
     let other = failed(
         2,
-        "error: data was made for 2 groups of the log, not for 4: the number never changes\n  \
+        "error: data was created for 2 log groups, not 4: the number cannot change\n  \
          next: use --log-groups 2, or another --data-dir\n",
     );
     assert_eq!(serve(), other);
@@ -432,7 +432,7 @@ fn incompatible_data_directory_is_refused() {
     }
     let old = serve();
     assert_eq!((old.exit, old.stdout.as_str()), (2, ""));
-    let text = "error: data holds the files of a replica itself: they belong into data/kv (stop ";
+    let text = "error: data has a replica's files at the top level: move them to data/kv (stop ";
     assert!(old.stderr.starts_with(text), "{}", old.stderr);
 }
 

@@ -33,10 +33,10 @@ def test_killed_leader_is_seen_within_a_second(mesh: Mesh, page: Page) -> None:
         members = mesh.cluster(*(f"n{attempt}{number}" for number in range(3)))
         name = members[0].ask("GET", "/v1/status")["replica"]["leader"]
         page.goto(next(member for member in members if member is not mesh.nodes[name]).url)
-        expect(page.locator("#health")).to_have_text("All is well")
+        expect(page.locator("#health")).to_have_text("Healthy")
         mesh.nodes[name].process.kill()
         killed = time.monotonic()
-        while f"{name} does not answer" not in page.inner_text("#health"):
+        while f"{name} is not responding" not in page.inner_text("#health"):
             assert time.monotonic() < killed + 30
         took = time.monotonic() - killed
         expect(page.locator("#nodes")).to_contain_text("kv")
