@@ -1,4 +1,5 @@
-//! The per-message cost of the protocol layer: envelopes, payloads, the table of in-flight requests, and handler lookup. Single-threaded, without sockets.
+//! The per-message cost of the protocol layer: envelopes, payloads, the table of in-flight
+//! requests, and handler lookup. Single-threaded, without sockets.
 
 use std::time::Duration;
 

@@ -61,7 +61,8 @@ impl Group {
     }
 }
 
-/// Commits a batch of 128-byte writes on three replicas in one thread, including WAL encoding and checksums.
+/// Commits a batch of 128-byte writes on three replicas in one thread, including WAL encoding and
+/// checksums.
 #[divan::bench(args = [1, 64, 256])]
 fn commit(bencher: divan::Bencher<'_, '_>, writes: usize) {
     let (leader, mut group) = Group::elected();

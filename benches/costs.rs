@@ -1,8 +1,15 @@
-//! The cost of an operation to each process involved: context switches, system calls, allocations and CPU time.
+//! The cost of an operation to each process involved: context switches, system calls, allocations
+//! and CPU time.
 //!
-//! Three members and one client run as separate processes over loopback, with their WALs on one disk. Each case repeats one operation, and divides each process's resource usage by the number of operations. This includes idle work such as heartbeats. The counts hardly depend on machine load, except that concurrent operations share context switches and syncs, which the cases with 64 and 256 concurrent operations show.
+//! Three members and one client run as separate processes over loopback, with their WALs on one
+//! disk. Each case repeats one operation, and divides each process's resource usage by the number
+//! of operations. This includes idle work such as heartbeats. The counts hardly depend on machine
+//! load, except that concurrent operations share context switches and syncs, which the cases with
+//! 64 and 256 concurrent operations show.
 //!
-//! Context switches ("sleeps") and CPU time come from `/proc`. Counting system calls needs `perf` and tracing permission. Counting allocations also needs probes, which root creates once: in libc for the client, and in the binary for the members, which use jemalloc:
+//! Context switches ("sleeps") and CPU time come from `/proc`. Counting system calls needs `perf`
+//! and tracing permission. Counting allocations also needs probes, which root creates once: in libc
+//! for the client, and in the binary for the members, which use jemalloc:
 //!
 //! ```text
 //! perf probe -x /lib/x86_64-linux-gnu/libc.so.6 'malloc bytes=%di:u64'
@@ -13,7 +20,10 @@
 //! cargo bench --bench costs -- --payload 65536     the default is 128 bytes
 //! ```
 //!
-//! Unavailable counts are omitted. For payloads of 16 KiB or more, allocations large enough for the payload are counted separately: each is a buffer that the payload is copied or received into. Counting slows the processes down (each allocation traps), so CPU time is measured in a separate run, and latency is not reported.
+//! Unavailable counts are omitted. For payloads of 16 KiB or more, allocations large enough for the
+//! payload are counted separately: each is a buffer that the payload is copied or received into.
+//! Counting slows the processes down (each allocation traps), so CPU time is measured in a separate
+//! run, and latency is not reported.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]

@@ -1,8 +1,16 @@
-//! Benchmarks of topics: sequential and concurrent appends, the latency from a writer to a tailing reader, and reads of stored records. The baseline is an append directly to the disk.
+//! Benchmarks of topics: sequential and concurrent appends, the latency from a writer to a tailing
+//! reader, and reads of stored records. The baseline is an append directly to the disk.
 //!
-//! Three nodes run in this process, each on its own thread and with its WAL on the same disk. One client connects over loopback, and records have 128 bytes. Every append is synced on a quorum before it is acknowledged. Baselines and operations are interleaved in rounds, so that changes in machine speed affect all equally, and the results are medians over the rounds. Not measured: networks, several machines, a separate disk per node, large records. For many topics, only the memory is measured.
+//! Three nodes run in this process, each on its own thread and with its WAL on the same disk. One
+//! client connects over loopback, and records have 128 bytes. Every append is synced on a quorum
+//! before it is acknowledged. Baselines and operations are interleaved in rounds, so that changes
+//! in machine speed affect all equally, and the results are medians over the rounds. Not measured:
+//! networks, several machines, a separate disk per node, large records. For many topics, only the
+//! memory is measured.
 //!
-//! `cargo bench --bench log`, with `-- --test` for a quick run, or `-- --json` for one line of JSON. `-- --compaction` instead measures compaction speed, and its effect on appends to another topic in the same Raft group.
+//! `cargo bench --bench log`, with `-- --test` for a quick run, or `-- --json` for one line of
+//! JSON. `-- --compaction` instead measures compaction speed, and its effect on appends to another
+//! topic in the same Raft group.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
@@ -61,7 +69,8 @@ const KEYS: u64 = 1_000;
 /// The number of topics for the memory measurement.
 const TOPICS: u64 = 100_000;
 
-/// A replica's memory in bytes per topic with one record, including the index and allocator overhead. `None` if the system does not report memory usage.
+/// A replica's memory in bytes per topic with one record, including the index and allocator
+/// overhead. `None` if the system does not report memory usage.
 fn bytes_per_topic() -> Option<u64> {
     let before = resident(std::process::id())?;
     let mut machine = LogMachine::new();

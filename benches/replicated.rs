@@ -1,8 +1,14 @@
-//! The overhead of replication: quorum SET and linearizable GET on three processes, compared with a plain request and with the disk.
+//! The overhead of replication: quorum SET and linearizable GET on three processes, compared with a
+//! plain request and with the disk.
 //!
-//! One client process and three nodes run on one machine over loopback, with their WALs on one disk. Keys have 16 bytes and values 128. Every SET is synced on a quorum before it is acknowledged. Baselines and operations are interleaved in rounds, so that changes in machine speed affect all equally, and the results are medians over the rounds. Not measured: networks, several machines, a separate disk per node, large values.
+//! One client process and three nodes run on one machine over loopback, with their WALs on one
+//! disk. Keys have 16 bytes and values 128. Every SET is synced on a quorum before it is
+//! acknowledged. Baselines and operations are interleaved in rounds, so that changes in machine
+//! speed affect all equally, and the results are medians over the rounds. Not measured: networks,
+//! several machines, a separate disk per node, large values.
 //!
-//! `cargo bench --bench replicated`, with `-- --test` for a quick run, or `-- --json` for one line of JSON. `-- --sync` instead compares SET in the three sync modes, with one cluster per mode.
+//! `cargo bench --bench replicated`, with `-- --test` for a quick run, or `-- --json` for one line
+//! of JSON. `-- --sync` instead compares SET in the three sync modes, with one cluster per mode.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
@@ -85,7 +91,8 @@ async fn measure(rounds: usize, period: Duration) -> BTreeMap<(Operation, usize)
     samples
 }
 
-/// Measures SET with 1 and 64 clients in each sync mode, in interleaved rounds. This shows what the weaker modes save, not what they risk.
+/// Measures SET with 1 and 64 clients in each sync mode, in interleaved rounds. This shows what the
+/// weaker modes save, not what they risk.
 async fn compare_modes(rounds: usize, period: Duration) {
     const CLIENTS: [usize; 2] = [1, 64];
     let mut clusters = Vec::new();
@@ -181,7 +188,9 @@ struct Ratio {
     target: &'static str,
 }
 
-/// The targets are relative to etcd, but expressed relative to the disk, so that they can be checked without etcd. Measured on the same disk, an etcd put took 7.8 times as long as a disk append, and etcd completed 0.87 and 1.7 puts per disk append with 64 and 256 clients.
+/// The targets are relative to etcd, but expressed relative to the disk, so that they can be
+/// checked without etcd. Measured on the same disk, an etcd put took 7.8 times as long as a disk
+/// append, and etcd completed 0.87 and 1.7 puts per disk append with 64 and 256 clients.
 fn ratios(medians: &BTreeMap<(Operation, usize), Sample>) -> Vec<Ratio> {
     let of = |operation, clients| medians[&(operation, clients)];
     let disk = of(Operation::Disk, 1);

@@ -1,6 +1,11 @@
-//! The effect of one slow disk out of three on SET latency. The cases are: no slow disk, 50 ms extra per sync on a follower, and the same on the leader, measured from the start of the slowdown.
+//! The effect of one slow disk out of three on SET latency. The cases are: no slow disk, 50 ms
+//! extra per sync on a follower, and the same on the leader, measured from the start of the
+//! slowdown.
 //!
-//! Three processes and one client process run on one machine over loopback. All cases use one cluster and are interleaved, so that changes in machine speed affect all equally. A preloaded library slows down the disks. The results are medians over the rounds, and the ratio of each case's p99 to the baseline. Not measured: networks, several machines, failing disks.
+//! Three processes and one client process run on one machine over loopback. All cases use one
+//! cluster and are interleaved, so that changes in machine speed affect all equally. A preloaded
+//! library slows down the disks. The results are medians over the rounds, and the ratio of each
+//! case's p99 to the baseline. Not measured: networks, several machines, failing disks.
 //!
 //! `cargo bench --bench slow_disk`, with `-- --test` for a quick run.
 

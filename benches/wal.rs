@@ -1,8 +1,12 @@
-//! The overhead of the WAL over the disk. It compares appending and syncing a batch of entries with one plain write and `fdatasync` of the same size to a preallocated file.
+//! The overhead of the WAL over the disk. It compares appending and syncing a batch of entries with
+//! one plain write and `fdatasync` of the same size to a preallocated file.
 //!
-//! Both alternate batch by batch on the same file system, so that changes in disk speed affect both equally. The results are medians and their ratio. Not measured: reads, segment rotation (segments are large enough), anything above the WAL.
+//! Both alternate batch by batch on the same file system, so that changes in disk speed affect both
+//! equally. The results are medians and their ratio. Not measured: reads, segment rotation
+//! (segments are large enough), anything above the WAL.
 //!
-//! `cargo bench --bench wal`, with `-- --test` for a quick run, or `-- --dir DIR` for the file system to measure (default: the system's temporary directory).
+//! `cargo bench --bench wal`, with `-- --test` for a quick run, or `-- --dir DIR` for the file
+//! system to measure (default: the system's temporary directory).
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 

@@ -1,6 +1,10 @@
-//! The effect of 1,000 HTTP watchers and one metrics scrape per second on the store's write throughput.
+//! The effect of 1,000 HTTP watchers and one metrics scrape per second on the store's write
+//! throughput.
 //!
-//! There are three processes, and one client with 64 concurrent SETs over 10,000 keys. Each watcher has a connection to the leader and watches a separate key within that key range. One watched key changes every 10 ms, with or without watchers, and every change must be delivered. Rounds with and without watchers alternate.
+//! There are three processes, and one client with 64 concurrent SETs over 10,000 keys. Each watcher
+//! has a connection to the leader and watches a separate key within that key range. One watched key
+//! changes every 10 ms, with or without watchers, and every change must be delivered. Rounds with
+//! and without watchers alternate.
 //!
 //! `cargo bench --bench watchers`, with `-- --test` for a quick run.
 

@@ -1,6 +1,8 @@
 //! The command line: the command definitions and the runtime that every command runs in.
 //!
-//! Each command has one file, with its arguments and a `run` function. A command prints through [`Output`](output::Output), fails with a [`Failure`](failure::Failure), and never exits the process itself.
+//! Each command has one file, with its arguments and a `run` function. A command prints through
+//! [`Output`](output::Output), fails with a [`Failure`](failure::Failure), and never exits the
+//! process itself.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -298,7 +300,8 @@ fn command() -> clap::Command {
     fn adapt(command: clap::Command) -> clap::Command {
         let command = command.mut_args(|arg| {
             let duration = arg.get_value_names().is_some_and(|names| names == ["DURATION"]);
-            // Help must not depend on the environment, `-1s` is an invalid duration rather than an unknown flag, and values are case-insensitive (`--sync Always`).
+            // Help must not depend on the environment, `-1s` is an invalid duration rather than an
+            // unknown flag, and values are case-insensitive (`--sync Always`).
             let takes_value = arg.get_action().takes_values();
             let hyphen = duration || arg.is_allow_hyphen_values_set();
             arg.hide_env_values(true).allow_hyphen_values(hyphen).ignore_case(takes_value)
@@ -383,7 +386,8 @@ fn wait(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failur
 
 /// Waits for SIGINT or SIGTERM; never returns if the handlers cannot be installed.
 ///
-/// Before the first call, a signal terminates the process. After it, no signal is lost, whenever it arrives: the next call returns immediately.
+/// Before the first call, a signal terminates the process. After it, no signal is lost, whenever it
+/// arrives: the next call returns immediately.
 async fn interrupted() {
     static RECEIVED: OnceLock<watch::Receiver<bool>> = OnceLock::new();
     let mut received = RECEIVED.get_or_init(listen).clone();
@@ -410,7 +414,8 @@ fn listen() -> watch::Receiver<bool> {
     received
 }
 
-/// Reports a clap error. Help and version go to standard output and succeed; anything else is a usage error.
+/// Reports a clap error. Help and version go to standard output and succeed; anything else is a
+/// usage error.
 fn refuse_usage(error: &clap::Error, json: bool) -> ExitCode {
     if json && error.use_stderr() {
         let text = error.to_string();

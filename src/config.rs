@@ -1,6 +1,10 @@
 //! Configuration: loading, merging and validating settings.
 //!
-//! [`Settings`] holds the raw values from a file, `ZMESH_` environment variables or flags; every field is optional. [`Written`] merges these sources (flags override the environment, which overrides the file) and tracks the origin of each value. [`Written::resolve`] fills in defaults and validates each value and the constraints between values. The resulting [`Config`] needs no further validation.
+//! [`Settings`] holds the raw values from a file, `ZMESH_` environment variables or flags; every
+//! field is optional. [`Written`] merges these sources (flags override the environment, which
+//! overrides the file) and tracks the origin of each value. [`Written::resolve`] fills in defaults
+//! and validates each value and the constraints between values. The resulting [`Config`] needs no
+//! further validation.
 //!
 //! Only [`Written::read`] and [`Config::check_disk`] access the disk.
 
@@ -122,7 +126,8 @@ pub struct HeartbeatConfig {
 pub struct LimitsConfig {
     /// Maximum payload size in bytes; at most 1 GiB.
     pub payload_bytes_max: usize,
-    /// Maximum messages queued per peer. Like the byte limits, it applies separately to outgoing messages and to incoming messages waiting for handlers.
+    /// Maximum messages queued per peer. Like the byte limits, it applies separately to outgoing
+    /// messages and to incoming messages waiting for handlers.
     pub queue_messages_max: u32,
     /// Maximum bytes queued per peer; at least the maximum payload size.
     pub queue_bytes_max: u64,
@@ -149,7 +154,8 @@ impl LimitsConfig {
 pub struct ReplicaConfig {
     /// The data directory, with one subdirectory per replica.
     pub data_dir: PathBuf,
-    /// Names of the initial members, unique and sorted; empty if the node joins an existing cluster.
+    /// Names of the initial members, unique and sorted; empty if the node joins an existing
+    /// cluster.
     pub members: Vec<NodeId>,
     /// Number of Raft groups for the log, at most 16; 0 disables the log.
     pub log_groups: u16,
@@ -157,7 +163,8 @@ pub struct ReplicaConfig {
     pub join: bool,
     /// Interval between leader heartbeats; at most a third of the election timeout.
     pub heartbeat_interval: Duration,
-    /// Minimum election timeout. Each timeout is randomized between this value and twice this value.
+    /// Minimum election timeout. Each timeout is randomized between this value and twice this
+    /// value.
     pub election_timeout: Duration,
     /// Maximum time since a voter was last fully caught up for it to count as in sync.
     pub in_sync_lag_max: Duration,
@@ -185,7 +192,8 @@ pub struct ReplicaConfig {
     pub hash_interval: Duration,
 }
 
-/// The HTTP gateway. It works without a token only where every client that can reach it could also join the mesh.
+/// The HTTP gateway. It works without a token only where every client that can reach it could also
+/// join the mesh.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GatewayConfig {
     /// The listen address; always TCP.
@@ -246,7 +254,8 @@ impl Written {
     ///
     /// # Errors
     ///
-    /// [`ConfigError`] names the file, line and key. A file larger than [`FILE_BYTES_MAX`] is not read.
+    /// [`ConfigError`] names the file, line and key. A file larger than [`FILE_BYTES_MAX`] is not
+    /// read.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         file::read(path)
     }
@@ -290,7 +299,8 @@ impl Config {
         self.node.id.clone().unwrap_or_else(random_node_id)
     }
 
-    /// Returns the effective settings: the configured values or their defaults. A field is `None` if the setting has no value or belongs to a feature that is disabled on this node.
+    /// Returns the effective settings: the configured values or their defaults. A field is `None`
+    /// if the setting has no value or belongs to a feature that is disabled on this node.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
@@ -312,12 +322,14 @@ impl Config {
         }
     }
 
-    /// Renders the configuration as a file that [`Written::read`] accepts, with the origin of each value as a comment.
+    /// Renders the configuration as a file that [`Written::read`] accepts, with the origin of each
+    /// value as a comment.
     pub fn to_toml(&self) -> String {
         print::toml(self)
     }
 
-    /// Renders the configuration as JSON, nested by group and key, with `value` and `origin` for each key.
+    /// Renders the configuration as JSON, nested by group and key, with `value` and `origin` for
+    /// each key.
     pub fn to_json(&self) -> serde_json::Value {
         print::json(self)
     }

@@ -1,22 +1,37 @@
 //! The key-value store: a replicated map with history, conditions, watches, leases and locks.
 //!
-//! Keys and values are byte strings. Every response includes a revision, which increases with every change. The revision is the log index of the change, or higher in a store that continues another store's history. [`Kv`] is the client handle; the other items are its arguments and results, or the replicated state machine.
+//! Keys and values are byte strings. Every response includes a revision, which increases with every
+//! change. The revision is the log index of the change, or higher in a store that continues another
+//! store's history. [`Kv`] is the client handle; the other items are its arguments and results, or
+//! the replicated state machine.
 //!
 //! The guarantees of each operation, when it returns, and its prior art:
 //!
-//! - [`Kv::set`], [`Kv::clear`]: applied exactly once, regardless of retries. Returns once durable on a quorum and applied, or at the level set with [`Kv::with_acks`]. Based on Raft client sessions.
-//! - [`Set::if_revision`] and the other conditions: checked and applied atomically (compare-and-swap). Returns like `set`.
-//! - [`Kv::txn`]: applies one of two branches atomically, in one revision. Returns like `set`. Based on etcd.
+//! - [`Kv::set`], [`Kv::clear`]: applied exactly once, regardless of retries. Returns once durable
+//!   on a quorum and applied, or at the level set with [`Kv::with_acks`]. Based on Raft client
+//!   sessions.
+//! - [`Set::if_revision`] and the other conditions: checked and applied atomically
+//!   (compare-and-swap). Returns like `set`.
+//! - [`Kv::txn`]: applies one of two branches atomically, in one revision. Returns like `set`.
+//!   Based on etcd.
 //! - [`Kv::add`]: exact with any number of concurrent clients. Returns like `set`. Based on Redis.
-//! - [`Kv::get`], [`Kv::list`], [`Kv::count`]: see every previously acknowledged write. Return once a quorum has confirmed the leader (ReadIndex).
-//! - [`Get::at_least`]: sees every write up to a revision (a session guarantee). Returns once one replica has applied it.
+//! - [`Kv::get`], [`Kv::list`], [`Kv::count`]: see every previously acknowledged write. Return once
+//!   a quorum has confirmed the leader (ReadIndex).
+//! - [`Get::at_least`]: sees every write up to a revision (a session guarantee). Returns once one
+//!   replica has applied it.
 //! - [`Kv::get_stale`]: reads a possibly stale state, with its revision. Returns immediately.
-//! - [`Get::at`], [`Kv::history`]: read earlier states (multi-version concurrency control), or fail once those are compacted. Return like `get`.
-//! - [`Kv::watch`]: yields every change after a revision, in order and exactly once, or fails with [`Failure::Compacted`]. Returns when a change is available. Based on etcd.
-//! - [`Kv::grant`]: attached keys expire together, never early by the leader's clock, and late after a leader change. Returns like `set`. Based on the leases of Gray and Cheriton.
-//! - [`Kv::lock`], [`Kv::elect`]: the store recognizes one holder at a time, and [`Set::fenced_by`] rejects writes from earlier holders. Returns once the lock is held. Based on etcd's recipe, with Chubby's sequencers.
+//! - [`Get::at`], [`Kv::history`]: read earlier states (multi-version concurrency control), or fail
+//!   once those are compacted. Return like `get`.
+//! - [`Kv::watch`]: yields every change after a revision, in order and exactly once, or fails with
+//!   [`Failure::Compacted`]. Returns when a change is available. Based on etcd.
+//! - [`Kv::grant`]: attached keys expire together, never early by the leader's clock, and late
+//!   after a leader change. Returns like `set`. Based on the leases of Gray and Cheriton.
+//! - [`Kv::lock`], [`Kv::elect`]: the store recognizes one holder at a time, and [`Set::fenced_by`]
+//!   rejects writes from earlier holders. Returns once the lock is held. Based on etcd's recipe,
+//!   with Chubby's sequencers.
 //!
-//! Replicated durations are rounded down to milliseconds. Sizes are in bytes. Dropping a future never cancels a write; dropping a lock future leaves the lock's queue.
+//! Replicated durations are rounded down to milliseconds. Sizes are in bytes. Dropping a future
+//! never cancels a write; dropping a lock future leaves the lock's queue.
 
 pub use zmesh_node::kv::Error;
 pub use zmesh_node::kv::{

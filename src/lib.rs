@@ -1,12 +1,16 @@
 //! zmesh: brokerless messaging between services, with a replicated key-value store and log.
 //!
-//! A program starts a [`Node`], which connects to other nodes over ZeroMQ. Nodes send each other requests and one-way messages called ticks; a request to an absent peer fails immediately. Some nodes also run replicas of the store and of the log, which every node can use.
+//! A program starts a [`Node`], which connects to other nodes over ZeroMQ. Nodes send each other
+//! requests and one-way messages called ticks; a request to an absent peer fails immediately. Some
+//! nodes also run replicas of the store and of the log, which every node can use.
 //!
 //! # Where to start
 //!
 //! - **Messages**: build a [`Node`], register handlers, and send.
-//! - **State**: [`kv::Kv`] accesses the store from any node; [`replica::Replica`] runs a replica of it, or of a custom state machine ([`replica::Machine`]).
-//! - **Tests**: [`testing::TestCluster`] runs real nodes with real disks inside a test, which can kill and restart them.
+//! - **State**: [`kv::Kv`] accesses the store from any node; [`replica::Replica`] runs a replica of
+//!   it, or of a custom state machine ([`replica::Machine`]).
+//! - **Tests**: [`testing::TestCluster`] runs real nodes with real disks inside a test, which can
+//!   kill and restart them.
 //!
 //! ```
 //! use std::time::Duration;
@@ -70,9 +74,11 @@
 //!
 //! # General guarantees
 //!
-//! - Everything needs a tokio runtime, of any flavor. A node is one task on it, and its handlers run there too: move blocking work to `tokio::task::spawn_blocking`.
+//! - Everything needs a tokio runtime, of any flavor. A node is one task on it, and its handlers
+//!   run there too: move blocking work to `tokio::task::spawn_blocking`.
 //! - Every wait is bounded: requests and operations time out after 5 s by default.
-//! - A message is sent at most once. Dropping a future discards the response; it does not recall what was sent.
+//! - A message is sent at most once. Dropping a future discards the response; it does not recall
+//!   what was sent.
 //! - An error reports whether the operation may have taken effect: see [`Effect`].
 
 #![cfg_attr(docsrs, feature(doc_cfg))]

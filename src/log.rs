@@ -1,29 +1,51 @@
-//! The replicated log: durable, ordered topics whose records are stored once on each replica's disk.
+//! The replicated log: durable, ordered topics whose records are stored once on each replica's
+//! disk.
 //!
-//! A topic is a sequence of records. Each record has an immutable offset, counted from 0. [`Log`] is the client and works on any node; [`start`] runs a replica of one Raft group of topics. A topic is created by its first append or by [`Topic::create`].
+//! A topic is a sequence of records. Each record has an immutable offset, counted from 0. [`Log`]
+//! is the client and works on any node; [`start`] runs a replica of one Raft group of topics. A
+//! topic is created by its first append or by [`Topic::create`].
 //!
 //! # Guarantees
 //!
-//! - [`Topic::append`] and [`append_batch`](Topic::append_batch) return once the records are durable on a quorum and applied. Records are appended exactly once, atomically, and in call order per handle. [`append_at`](Topic::append_at) appends at the expected offset or not at all; [`append_with`](Topic::append_with) gives the guarantees of the requested acknowledgement level.
-//! - [`Topic::read`], [`view`](Topic::view), [`offset_at`](Topic::offset_at) and [`Cursor::load`] return after a quorum has confirmed the leader, so they see every previously acknowledged write.
-//! - [`Topic::tail`] yields only committed records, in order, without duplicates or gaps. A [compacted](Compaction) topic has gaps where a later record has the same key; the latest record of each key is retained.
-//! - [`Cursor::store`], [`Topic::trim`], [`delete`](Topic::delete) and other writes return once they are durable on a quorum and applied, and take effect exactly once.
+//! - [`Topic::append`] and [`append_batch`](Topic::append_batch) return once the records are
+//!   durable on a quorum and applied. Records are appended exactly once, atomically, and in call
+//!   order per handle. [`append_at`](Topic::append_at) appends at the expected offset or not at
+//!   all; [`append_with`](Topic::append_with) gives the guarantees of the requested acknowledgement
+//!   level.
+//! - [`Topic::read`], [`view`](Topic::view), [`offset_at`](Topic::offset_at) and [`Cursor::load`]
+//!   return after a quorum has confirmed the leader, so they see every previously acknowledged
+//!   write.
+//! - [`Topic::tail`] yields only committed records, in order, without duplicates or gaps. A
+//!   [compacted](Compaction) topic has gaps where a later record has the same key; the latest
+//!   record of each key is retained.
+//! - [`Cursor::store`], [`Topic::trim`], [`delete`](Topic::delete) and other writes return once
+//!   they are durable on a quorum and applied, and take effect exactly once.
 //!
-//! [`Error::effect`] reports whether a failed operation may have taken effect. There is no ordering across topics, although the topics of a Raft group share one Raft log. A lagging replica returns stale data, never incorrect data.
+//! [`Error::effect`] reports whether a failed operation may have taken effect. There is no ordering
+//! across topics, although the topics of a Raft group share one Raft log. A lagging replica returns
+//! stale data, never incorrect data.
 //!
 //! # Prior art
 //!
-//! Offsets, batches stored as sent, sparse indexes and retention come from Kafka; durable cursors and appends at an expected offset from Liftbridge; consumer groups with redelivery resemble those of NATS JetStream. Liftbridge's author also proposed using the Raft log as the message log, with offsets as an index into it.
+//! Offsets, batches stored as sent, sparse indexes and retention come from Kafka; durable cursors
+//! and appends at an expected offset from Liftbridge; consumer groups with redelivery resemble
+//! those of NATS JetStream. Liftbridge's author also proposed using the Raft log as the message
+//! log, with offsets as an index into it.
 //!
 //! # Limits
 //!
-//! There are up to 16 Raft groups, each with up to 100,000 topics and 100,000 cursors. A record is at most 8 MiB minus 1 KiB, and a batch holds at most 65,536 records. The index uses 40 bytes of memory for every few KiB of a topic, or for every batch if the topic's batches are interleaved with those of other topics.
+//! There are up to 16 Raft groups, each with up to 100,000 topics and 100,000 cursors. A record is
+//! at most 8 MiB minus 1 KiB, and a batch holds at most 65,536 records. The index uses 40 bytes of
+//! memory for every few KiB of a topic, or for every batch if the topic's batches are interleaved
+//! with those of other topics.
 
 pub use zmesh_node::log::Batch;
 pub use zmesh_node::log::{Answer, Dirty, InvalidAnswer, Page, TopicView};
 /// Consumer groups: several consumers share the records of a topic.
 ///
-/// Each record is delivered to one consumer at a time. It is redelivered if it is not acknowledged in time, or if its consumer leaves, times out or reports a failure. After too many attempts it becomes a dead letter. Delivery is at least once, so processing must be idempotent.
+/// Each record is delivered to one consumer at a time. It is redelivered if it is not acknowledged
+/// in time, or if its consumer leaves, times out or reports a failure. After too many attempts it
+/// becomes a dead letter. Delivery is at least once, so processing must be idempotent.
 pub mod groups {
     pub use zmesh_node::log::groups::Delivery;
     pub use zmesh_node::log::groups::Group;

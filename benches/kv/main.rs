@@ -1,8 +1,14 @@
-//! Benchmarks of the key-value store: the state machine in isolation, and each operation against three processes.
+//! Benchmarks of the key-value store: the state machine in isolation, and each operation against
+//! three processes.
 //!
-//! `machine`: no disk, network or replication. Each result is given for 1,000 and for 1,000,000 keys of 16 bytes with 128-byte values, to show what scales with the size of the store. It also reports the memory per key, the effect of a snapshot on concurrent writes, and the time to load a snapshot.
+//! `machine`: no disk, network or replication. Each result is given for 1,000 and for 1,000,000
+//! keys of 16 bytes with 128-byte values, to show what scales with the size of the store. It also
+//! reports the memory per key, the effect of a snapshot on concurrent writes, and the time to load
+//! a snapshot.
 //!
-//! `cluster`: three member processes and one client process on one machine, with every write synced on a quorum. Operations are measured in rounds. It also reports the time from a write until the last of many watchers receives it. Not measured: networks, several machines, large values.
+//! `cluster`: three member processes and one client process on one machine, with every write synced
+//! on a quorum. Operations are measured in rounds. It also reports the time from a write until the
+//! last of many watchers receives it. Not measured: networks, several machines, large values.
 //!
 //! `cargo bench --bench kv`, with `-- --test` for a quick run.
 

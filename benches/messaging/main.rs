@@ -1,6 +1,9 @@
 //! Messaging between two processes over loopback TCP, compared with raw libzmq of the same build.
 //!
-//! This process is the client of two echo servers, which are child processes of this binary: a raw ROUTER and a node. Each round runs a case against both, in alternating order. Only the ratio within a round is used, because absolute results mostly reflect the machine and its load. The result is the median over the rounds.
+//! This process is the client of two echo servers, which are child processes of this binary: a raw
+//! ROUTER and a node. Each round runs a case against both, in alternating order. Only the ratio
+//! within a round is used, because absolute results mostly reflect the machine and its load. The
+//! result is the median over the rounds.
 //!
 //! ```text
 //! cargo bench --bench messaging                    about a minute, a table
@@ -105,7 +108,8 @@ struct Case {
     name: &'static str,
     load: Load,
     bytes: usize,
-    /// For round trips, the maximum ratio to raw's latency. Otherwise, the minimum ratio to raw's throughput.
+    /// For round trips, the maximum ratio to raw's latency. Otherwise, the minimum ratio to raw's
+    /// throughput.
     target: f64,
 }
 

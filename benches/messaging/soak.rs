@@ -1,6 +1,7 @@
 //! A soak test that measures the longest gap between messages. A lost wake-up shows as a gap.
 //!
-//! A bug in readiness-driven socket handling can lose one wake-up in a million messages, and only at some window sizes, so shorter tests miss it.
+//! A bug in readiness-driven socket handling can lose one wake-up in a million messages, and only
+//! at some window sizes, so shorter tests miss it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! The etcd client: gRPC over HTTP/2, like the official clients. Slots share connections, with one stream per call.
+//! The etcd client: gRPC over HTTP/2, like the official clients. Slots share connections, with one
+//! stream per call.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;

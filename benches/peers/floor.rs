@@ -1,6 +1,9 @@
-//! The lower bound for a quorum operation on this machine: a round trip to a leader and one follower.
+//! The lower bound for a quorum operation on this machine: a round trip to a leader and one
+//! follower.
 //!
-//! Two processes run without a protocol, state or third member. For a write, both overwrite a file concurrently. For a read, the client queries two processes concurrently. Like zmesh, every process busy-polls briefly before it blocks.
+//! Two processes run without a protocol, state or third member. For a write, both overwrite a file
+//! concurrently. For a read, the client queries two processes concurrently. Like zmesh, every
+//! process busy-polls briefly before it blocks.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};

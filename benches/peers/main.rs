@@ -1,6 +1,13 @@
-//! Compares zmesh with other systems on the same workloads: raw libzmq, raw TCP, and three-process clusters of etcd, NATS, and Valkey or Redis, if they are in the `PATH`. docs/bench explains how to install them.
+//! Compares zmesh with other systems on the same workloads: raw libzmq, raw TCP, and three-process
+//! clusters of etcd, NATS, and Valkey or Redis, if they are in the `PATH`. docs/bench explains how
+//! to install them.
 //!
-//! Each round runs a case on every system in turn, in rotating order. Only ratios within a round are used, and the result is the median over the rounds. The other clusters stay up meanwhile, idle except for heartbeats. There is one client process, in which zmesh uses a single node for all operations. The other systems use one connection per concurrent operation, or pipeline their requests over `--connections` shared ones. Which is faster depends on the system. A Redis `WAIT` blocks its connection, so SETs never share one.
+//! Each round runs a case on every system in turn, in rotating order. Only ratios within a round
+//! are used, and the result is the median over the rounds. The other clusters stay up meanwhile,
+//! idle except for heartbeats. There is one client process, in which zmesh uses a single node for
+//! all operations. The other systems use one connection per concurrent operation, or pipeline their
+//! requests over `--connections` shared ones. Which is faster depends on the system. A Redis `WAIT`
+//! blocks its connection, so SETs never share one.
 //!
 //! ```text
 //! cargo bench --bench peers                       a few minutes, a table
@@ -12,7 +19,11 @@
 //! cargo bench --bench peers -- --plot out.svg     a chart of the ratios
 //! ```
 //!
-//! The guarantees differ. Redis with `appendfsync always` and `WAIT 1` has a write on the primary's disk and in one replica's memory. JetStream acknowledges once a quorum has written to its files, and syncs every two minutes, or every write in the rows marked `synced`. zmesh, like etcd, syncs on a quorum, except in the cases marked `not synced`, where zmesh and Redis sync once per second. A GET in JetStream or Redis queries only one process.
+//! The guarantees differ. Redis with `appendfsync always` and `WAIT 1` has a write on the primary's
+//! disk and in one replica's memory. JetStream acknowledges once a quorum has written to its files,
+//! and syncs every two minutes, or every write in the rows marked `synced`. zmesh, like etcd, syncs
+//! on a quorum, except in the cases marked `not synced`, where zmesh and Redis sync once per
+//! second. A GET in JetStream or Redis queries only one process.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::print_stderr, reason = "reports systems that are not installed")]
@@ -64,7 +75,8 @@ struct Options {
     /// How long each system runs per round.
     #[arg(long, value_parser = humantime::parse_duration, default_value = "500ms")]
     round: Duration,
-    /// The number of connections that another system's operations share. By default each has its own.
+    /// The number of connections that another system's operations share. By default each has its
+    /// own.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     connections: Option<u16>,
     /// The transport of zmesh.

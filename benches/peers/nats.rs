@@ -25,7 +25,8 @@ impl Protocol for Client {
         let words: Vec<&str> = line.split(' ').collect();
         Some(match words[0] {
             "PING" => Incoming::Respond(b"PONG\r\n"),
-            // The fields are subject, subscription, optional reply subject, header size (HMSG only), and total size.
+            // The fields are subject, subscription, optional reply subject, header size (HMSG
+            // only), and total size.
             "MSG" | "HMSG" => Incoming::Reply(block(reader, words.last()?.parse().ok()?).await?),
             "-ERR" => panic!("{line}"),
             _ => Incoming::Ignore,

@@ -1,4 +1,5 @@
-//! A pipelined connection that several slots share. Requests are batched into writes, and replies arrive in request order.
+//! A pipelined connection that several slots share. Requests are batched into writes, and replies
+//! arrive in request order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

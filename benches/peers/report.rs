@@ -12,7 +12,8 @@ pub(crate) struct Row {
     scenario: &'static str,
     peer: Peer,
     sample: Sample,
-    /// The per-round ratios of zmesh to this system, for throughput (higher is better) and p50 (lower is better). Each has the median, minimum and maximum.
+    /// The per-round ratios of zmesh to this system, for throughput (higher is better) and p50
+    /// (lower is better). Each has the median, minimum and maximum.
     rate: [f64; 3],
     p50: [f64; 3],
 }
@@ -121,7 +122,8 @@ pub(crate) fn print(options: &Options, rows: &[Row], versions: &str) {
     }
 }
 
-/// A bar chart of the throughput ratios on a logarithmic scale. Bars to the right mean that zmesh is faster.
+/// A bar chart of the throughput ratios on a logarithmic scale. Bars to the right mean that zmesh
+/// is faster.
 fn svg(rows: &[Row]) -> String {
     let rows: Vec<_> = rows.iter().filter(|row| !row.is_ours()).collect();
     let height = 26 * rows.len() + 50;

@@ -1,4 +1,5 @@
-//! libzmq: an XPUB socket, which is PUB that reports subscriptions, with unbounded queues so that nothing is dropped.
+//! libzmq: an XPUB socket, which is PUB that reports subscriptions, with unbounded queues so that
+//! nothing is dropped.
 
 use std::time::{Duration, Instant};
 

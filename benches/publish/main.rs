@@ -1,6 +1,10 @@
-//! Publish/subscribe compared with libzmq's PUB and SUB sockets and, if it is installed, `nats-server`.
+//! Publish/subscribe compared with libzmq's PUB and SUB sockets and, if it is installed,
+//! `nats-server`.
 //!
-//! One thread publishes 64-byte messages over loopback TCP, with one call per message. Each subscriber has its own connection and receives every message into its own buffer, and all subscribers share two threads. No message may be lost. The systems run in turn, and the result is the median of the per-round ratios.
+//! One thread publishes 64-byte messages over loopback TCP, with one call per message. Each
+//! subscriber has its own connection and receives every message into its own buffer, and all
+//! subscribers share two threads. No message may be lost. The systems run in turn, and the result
+//! is the median of the per-round ratios.
 //!
 //! `cargo bench --bench publish`, with `-- --test` for a quick run.
 
@@ -38,7 +42,8 @@ struct Subscribers {
 }
 
 impl Subscribers {
-    /// Runs `run` on each thread. It creates the given number of subscribers, signals readiness, and returns the time of the last message.
+    /// Runs `run` on each thread. It creates the given number of subscribers, signals readiness,
+    /// and returns the time of the last message.
     fn start(
         work: Work,
         run: impl Fn(usize, mpsc::Sender<()>) -> Instant + Clone + Send + 'static,

@@ -51,7 +51,8 @@ pub(crate) fn run(work: Work) -> Duration {
     })
 }
 
-/// The nanoseconds that a publisher needs to find that none of `patterns` wildcard patterns matches a message.
+/// The nanoseconds that a publisher needs to find that none of `patterns` wildcard patterns matches
+/// a message.
 pub(crate) async fn match_cost(patterns: usize, rounds: usize) -> f64 {
     const MESSAGES: u32 = 10_000;
     let (node, address) = publisher();

@@ -15,7 +15,8 @@ use super::MIB;
 /// The entry sizes in bytes.
 const ENTRIES: [usize; 2] = [128, 64 << 10];
 
-/// One result: the WAL size in MiB, the time to open it in milliseconds, and the peak memory in MiB.
+/// One result: the WAL size in MiB, the time to open it in milliseconds, and the peak memory in
+/// MiB.
 type Point = (f64, f64, f64);
 
 /// Measures and prints the results. Returns one series per entry size.
@@ -101,7 +102,8 @@ fn read(dir: &Path) -> Duration {
     began.elapsed()
 }
 
-/// Opens the WAL in a child process. Returns the milliseconds, the peak memory, and the memory afterwards.
+/// Opens the WAL in a child process. Returns the milliseconds, the peak memory, and the memory
+/// afterwards.
 fn open_in_child(dir: &Path) -> (f64, f64, f64) {
     let mut command = Command::new(std::env::current_exe().unwrap());
     let output = command.arg("--open").arg(dir).output().unwrap();

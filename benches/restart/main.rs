@@ -1,10 +1,16 @@
 //! The cost of restarts and snapshots, and their effect on concurrent clients.
 //!
-//! `log`: the time and peak memory to open a WAL of a given size in a child process, with many small or few large entries. The baseline reads and checksums the same files. They are in the page cache, as after a process crash. After a power failure, disk read time comes on top.
+//! `log`: the time and peak memory to open a WAL of a given size in a child process, with many
+//! small or few large entries. The baseline reads and checksums the same files. They are in the
+//! page cache, as after a process crash. After a power failure, disk read time comes on top.
 //!
-//! `member`: three processes and a topic of a given size. One member is killed and restarted, to measure its memory and the times until it is ready and until it has applied everything. Then it is killed again while the same amount is written once more, to measure its catch-up speed and the effect on concurrent writers.
+//! `member`: three processes and a topic of a given size. One member is killed and restarted, to
+//! measure its memory and the times until it is ready and until it has applied everything. Then it
+//! is killed again while the same amount is written once more, to measure its catch-up speed and
+//! the effect on concurrent writers.
 //!
-//! `snapshot`: three processes and a store with a million keys. It compares SET latency with and without a snapshot in progress, in the same run.
+//! `snapshot`: three processes and a store with a million keys. It compares SET latency with and
+//! without a snapshot in progress, in the same run.
 //!
 //! ```text
 //! cargo bench --bench restart                                  a few minutes
@@ -13,7 +19,8 @@
 //! cargo bench --bench restart -- --test                        small sizes, as a smoke test
 //! ```
 //!
-//! Everything runs on one machine with one disk. Not measured: networks, a separate disk per member.
+//! Everything runs on one machine with one disk. Not measured: networks, a separate disk per
+//! member.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]

@@ -26,7 +26,8 @@ pub(super) async fn run(keys: u64) {
         "{:>8} {:>10} {:>10} {:>10} {:>10} {:>10}",
         "clients", "snapshots", "p50 us", "p50 ratio", "p99 us", "p99 ratio"
     );
-    // With these limits, a snapshot starts as soon as the log has grown by the size of the last one.
+    // With these limits, a snapshot starts as soon as the log has grown by the size of the last
+    // one.
     let flags = ["--snapshot-entries", "1000", "--snapshot-bytes", "1MiB", "--log-groups", "0"];
     let cluster = Processes::start_with(3, &flags).await;
     let node = cluster.client("client", 0).await;

@@ -1,8 +1,12 @@
-//! Scalability: the memory of a node by number of peers, and of a member by number of keys and topics.
+//! Scalability: the memory of a node by number of peers, and of a member by number of keys and
+//! topics.
 //!
-//! `peers`: one node in a child process, and many peers in this process. Either the peers dial the node or the node dials them, and the only traffic is pings. It reports memory and file descriptors per peer, the CPU time of the idle node, and the round-trip time from one peer.
+//! `peers`: one node in a child process, and many peers in this process. Either the peers dial the
+//! node or the node dials them, and the only traffic is pings. It reports memory and file
+//! descriptors per peer, the CPU time of the idle node, and the round-trip time from one peer.
 //!
-//! `state`: the memory of a single member with many keys, and with many topics of one record each. Snapshots and the WAL use the default settings.
+//! `state`: the memory of a single member with many keys, and with many topics of one record each.
+//! Snapshots and the WAL use the default settings.
 //!
 //! ```text
 //! cargo bench --bench scale                                a few minutes

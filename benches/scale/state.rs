@@ -28,7 +28,8 @@ pub(crate) async fn run(options: &Options) {
     }
 }
 
-/// Compares a member's memory after writing `count` keys with that after repeatedly writing one key.
+/// Compares a member's memory after writing `count` keys with that after repeatedly writing one
+/// key.
 async fn keys(options: &Options, count: u64) {
     // With one key, memory stops growing once the history is full.
     let ((one, _), (many, micros)) =

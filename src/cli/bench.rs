@@ -1,6 +1,8 @@
-//! `zmesh bench`: measures the latency, throughput and resource use of a mesh or cluster against a baseline.
+//! `zmesh bench`: measures the latency, throughput and resource use of a mesh or cluster against a
+//! baseline.
 //!
-//! It starts a local multi-process cluster, unless `--connect` names a running one. The clients run in this process, so on a small machine they compete with the members for CPU time.
+//! It starts a local multi-process cluster, unless `--connect` names a running one. The clients run
+//! in this process, so on a small machine they compete with the members for CPU time.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -101,10 +103,12 @@ pub(super) struct Args {
     /// Number of clients; each is a separate node with its own connections.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(CLIENTS_MAX)))]
     clients: u16,
-    /// In-flight operations per client. Does not limit ticks, which have no reply: up to 1024 are always in flight.
+    /// In-flight operations per client. Does not limit ticks, which have no reply: up to 1024 are
+    /// always in flight.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=4096))]
     outstanding: u16,
-    /// Start this many operations per second across all clients, and measure latency from each scheduled start so that stalls are not hidden [default: closed loop; 1000 for failover].
+    /// Start this many operations per second across all clients, and measure latency from each
+    /// scheduled start so that stalls are not hidden [default: closed loop; 1000 for failover].
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
     /// Duration of the measurement.
@@ -131,7 +135,8 @@ pub(super) struct Args {
     /// Random seed for key selection.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
-    /// Repeat the measurement for each value of one parameter (clients, outstanding, payload, keys, rate or nodes), such as clients=1,16,64.
+    /// Repeat the measurement for each value of one parameter (clients, outstanding, payload, keys,
+    /// rate or nodes), such as clients=1,16,64.
     #[arg(long, value_name = "NAME=VALUE,...", value_parser = sweep)]
     sweep: Option<Sweep>,
     /// Write an SVG plot of latencies and throughput over time to this file.
@@ -152,7 +157,8 @@ pub(super) struct Args {
     /// Transport of the clients and the local cluster.
     #[arg(long, value_name = "KIND", value_enum, default_value_t)]
     transport: Kind,
-    /// Directory for the local cluster's data and logs, kept afterwards [default: a temporary directory].
+    /// Directory for the local cluster's data and logs, kept afterwards
+    /// [default: a temporary directory].
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -244,7 +250,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     report::finish(args, context, &reports, &panels)
 }
 
-/// Returns every measurement to run, with its cluster size. Invalid arguments are reported before anything starts.
+/// Returns every measurement to run, with its cluster size. Invalid arguments are reported before
+/// anything starts.
 fn plans(args: &Args, context: &Context) -> Result<Vec<(u16, Plan)>, Failure> {
     check(args, context)?;
     let values = args.sweep.as_ref().map_or_else(
@@ -487,7 +494,8 @@ impl Target {
         Ok((report, Panel { title, latencies, rows: recorder.rows().to_vec() }))
     }
 
-    /// Shows progress until the measurement ends or is interrupted. Returns the CPU time that each process had used at the end of the warm-up.
+    /// Shows progress until the measurement ends or is interrupted. Returns the CPU time that each
+    /// process had used at the end of the warm-up.
     async fn watch(
         &mut self,
         work: &mut Work,

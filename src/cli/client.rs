@@ -1,4 +1,5 @@
-//! A short-lived client node for one command. It does not listen; it dials the `--connect` addresses and discovers the rest of the mesh through gossip.
+//! A short-lived client node for one command. It does not listen; it dials the `--connect`
+//! addresses and discovers the rest of the mesh through gossip.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,8 @@ const COMMAND_PREFIX: &str = "cli-";
 pub(super) const VISITOR_LABEL: &str = "_site.visitor";
 /// Maximum time to wait for known nodes, which may be unreachable.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Discovery stops when no node has joined for this minimum time, or for this multiple of the first node's response time if that is longer.
+/// Discovery stops when no node has joined for this minimum time, or for this multiple of the first
+/// node's response time if that is longer.
 const SETTLE_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SETTLE_PAUSE_FACTOR: u32 = 8;
 
@@ -90,7 +92,8 @@ impl Client {
         }
     }
 
-    /// Whether `id` is linked to the first node but does not listen, so that this command cannot reach it.
+    /// Whether `id` is linked to the first node but does not listen, so that this command cannot
+    /// reach it.
     async fn only_dials(&self, id: &NodeId) -> bool {
         let status = status::ask(&self.node, &self.peer, self.time_left()).await;
         let peers = status.map(|status| status.peers).unwrap_or_default();
@@ -103,7 +106,8 @@ impl Client {
         wait.await.map_err(|_| self.absent(&format!("no node matches {filter}")))
     }
 
-    /// Waits until every node known to the first node has joined, or until none has joined for a while: a node that has just died stays known until its ghost timeout expires.
+    /// Waits until every node known to the first node has joined, or until none has joined for a
+    /// while: a node that has just died stays known until its ghost timeout expires.
     pub(super) async fn settle(&self) {
         let half = (self.time_left() / 2).min(SETTLE_TIMEOUT);
         let pause = (self.response_time * SETTLE_PAUSE_FACTOR).max(SETTLE_PAUSE_MIN);
@@ -174,7 +178,8 @@ pub(super) fn start_over(
     })
 }
 
-/// Returns the first node that responds at one of the addresses. Fails early if all of them refuse the connection.
+/// Returns the first node that responds at one of the addresses. Fails early if all of them refuse
+/// the connection.
 async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
     let mut events = node.events();
     let mut refusals = BTreeMap::new();
@@ -290,7 +295,8 @@ pub(super) async fn overviews(
     found
 }
 
-/// Returns the leader among these nodes and its term. If several claim leadership, the highest term wins.
+/// Returns the leader among these nodes and its term. If several claim leadership, the highest term
+/// wins.
 pub(super) fn leader(statuses: &BTreeMap<NodeId, Status>) -> Option<(NodeId, u64)> {
     let leaders = statuses.iter().filter_map(|(id, status)| Some((status.leads_in()?, id)));
     leaders.max().map(|(term, id)| (id.clone(), term))

@@ -1,6 +1,7 @@
 //! `zmesh check --online`: checks that the running replicas have the same state.
 //!
-//! It commits a mark, which is a no-op entry. Every member hashes its state as of that entry, and the hashes are compared. This works under load and costs one pass over the state.
+//! It commits a mark, which is a no-op entry. Every member hashes its state as of that entry, and
+//! the hashes are compared. This works under load and costs one pass over the state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +62,8 @@ async fn compare_service(client: &Client, service: &str) -> Result<Vec<Row>, Fai
                 if found.contains_key(node) {
                     continue;
                 }
-                // A lagging member has not reached the mark yet, and an unresponsive one may recover in time.
+                // A lagging member has not reached the mark yet, and an unresponsive one may
+                // recover in time.
                 let Ok(report) = admin.hashes(node, REPLY_TIMEOUT).await else { continue };
                 let at = report.hashes.into_iter().find(|at| at.index == index);
                 found.extend(at.map(|at| (node.clone(), at)));

@@ -1,4 +1,5 @@
-//! `zmesh config`: inspects a configuration without starting a node. Also loads the [`Config`] for every command that needs one.
+//! `zmesh config`: inspects a configuration without starting a node. Also loads the [`Config`] for
+//! every command that needs one.
 
 use std::path::PathBuf;
 
@@ -18,7 +19,8 @@ pub(super) struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// Merges the sources and validates the result, including the data directory and the log filter.
+    /// Merges the sources and validates the result, including the data directory and the log
+    /// filter.
     pub(super) fn resolve(&self, context: &Context) -> Result<Config, Failure> {
         let mut settings = self.settings.clone();
         settings.log = context.log.clone();

@@ -1,6 +1,9 @@
-//! `zmesh demo`: starts three processes, kills the leader under write load, and counts lost writes. With `--sites` it demonstrates two sites instead.
+//! `zmesh demo`: starts three processes, kills the leader under write load, and counts lost writes.
+//! With `--sites` it demonstrates two sites instead.
 //!
-//! The processes run `zmesh serve` from this binary in an attached [`LocalCluster`], so they exit with the demo however it ends. This process is a node without a listen address and acts as an ordinary client.
+//! The processes run `zmesh serve` from this binary in an attached [`LocalCluster`], so they exit
+//! with the demo however it ends. This process is a node without a listen address and acts as an
+//! ordinary client.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,7 +36,8 @@ const RATE: u32 = 1_000;
 /// Arguments of `zmesh demo`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Demonstrate two sites instead: a shop linked to a cloud, and what each can do during a partition.
+    /// Demonstrate two sites instead: a shop linked to a cloud, and what each can do during a
+    /// partition.
     #[arg(long, conflicts_with_all = ["seconds", "kills", "writers", "rate", "value_bytes", "transport"])]
     sites: bool,
     /// Number of nodes per site; an odd number of at least 3 survives the loss of its leader.
@@ -101,7 +105,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         peers_max: None,
     };
     let cluster = LocalCluster::create(&dir, &plan, true)?;
-    // However this function exits, it drops the cluster, which kills its processes, and then the directory.
+    // However this function exits, it drops the cluster, which kills its processes, and then the
+    // directory.
     tokio::select! {
         result = demonstrate(args, cluster, context) => result,
         () = interrupted() => Err(killed()),
@@ -112,7 +117,8 @@ fn killed() -> Failure {
     Failure::new(Exit::Refused, "interrupted; the nodes were killed")
 }
 
-/// Returns the interval between one writer's writes. A long interval would hide the failover, so it is rejected.
+/// Returns the interval between one writer's writes. A long interval would hide the failover, so it
+/// is rejected.
 fn interval(args: &Args) -> Result<Duration, Failure> {
     let interval = Duration::from_secs(1) * u32::from(args.writers) / args.rate;
     if interval <= INTERVAL_MAX {

@@ -1,6 +1,7 @@
 //! `zmesh doc`: JSON documents shared between programs.
 //!
-//! Documents are kept in the replicated store, so the guarantees of `zmesh kv` apply: any node accepts requests, and a write survives a leader change without being applied twice.
+//! Documents are kept in the replicated store, so the guarantees of `zmesh kv` apply: any node
+//! accepts requests, and a write survives a leader change without being applied twice.
 
 use serde_json::{Value, json};
 use zmesh::ErrorCode;

@@ -1,6 +1,7 @@
 //! `zmesh dump`: exports a cluster's data as text.
 //!
-//! The file is written under a temporary name until it is complete and synced, and never overwrites an existing file. A failed dump leaves nothing behind.
+//! The file is written under a temporary name until it is complete and synced, and never overwrites
+//! an existing file. A failed dump leaves nothing behind.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -35,7 +36,8 @@ pub(super) struct Args {
     /// Dump only keys with this prefix, and no topics.
     #[arg(long)]
     prefix: Option<String>,
-    /// Dump the keys as of this revision, and no topics. Restoring the dump with `zmesh restore --merge` reverts later changes to those keys.
+    /// Dump the keys as of this revision, and no topics. Restoring the dump with
+    /// `zmesh restore --merge` reverts later changes to those keys.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     revision: Option<u64>,
     #[command(flatten)]

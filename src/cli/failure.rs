@@ -1,6 +1,7 @@
 //! Command failures: a message, a suggested next step and an exit code.
 //!
-//! Exit codes are a stable interface for scripts: 0 success, 1 refused or not found, 2 invalid usage or configuration, 3 unreachable or timed out, 4 outcome unknown, 5 data corrupt.
+//! Exit codes are a stable interface for scripts: 0 success, 1 refused or not found, 2 invalid
+//! usage or configuration, 3 unreachable or timed out, 4 outcome unknown, 5 data corrupt.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -42,7 +43,8 @@ pub(crate) enum Exit {
 impl Exit {
     /// Maps an error code to an exit code.
     ///
-    /// `effect` is [`ErrorCode::effect`], except for read-only operations: a read that timed out has no uncertain outcome.
+    /// `effect` is [`ErrorCode::effect`], except for read-only operations: a read that timed out
+    /// has no uncertain outcome.
     pub(crate) fn of(code: ErrorCode, effect: Effect) -> Self {
         // An invalid subject is a usage error, whichever node rejects it.
         const CONFIGURATION: [ErrorCode; 4] = [
@@ -138,7 +140,8 @@ impl Failure {
         Self::new(Exit::Done, String::new())
     }
 
-    /// Turns a broken pipe into a silent non-zero exit. For commands that output data, scripts must be able to tell that some of it was not read.
+    /// Turns a broken pipe into a silent non-zero exit. For commands that output data, scripts must
+    /// be able to tell that some of it was not read.
     pub(crate) fn unread(mut self) -> Self {
         if self.exit == Exit::Done {
             self.exit = Exit::Refused;

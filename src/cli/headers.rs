@@ -9,7 +9,8 @@ use super::failure::{Exit, Failure};
 /// The headers to attach to a message or a record.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct HeaderArgs {
-    /// Header to attach, such as tenant=a; may be repeated. Nodes running older releases do not receive headers.
+    /// Header to attach, such as tenant=a; may be repeated. Nodes running older releases do not
+    /// receive headers.
     #[arg(long = "header", value_name = "NAME=VALUE")]
     pairs: Vec<Pair>,
 }

@@ -1,4 +1,5 @@
-//! `zmesh key`: generates keys and manages the allow-list. These commands only edit files; running nodes reload the allow-list themselves.
+//! `zmesh key`: generates keys and manages the allow-list. These commands only edit files; running
+//! nodes reload the allow-list themselves.
 
 use std::path::PathBuf;
 use std::time::SystemTime;

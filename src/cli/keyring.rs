@@ -1,6 +1,9 @@
-//! The keys of a running node. They are loaded at start, and the allow-list is reloaded whenever it changes.
+//! The keys of a running node. They are loaded at start, and the allow-list is reloaded whenever it
+//! changes.
 //!
-//! An invalid line in the allow-list never grants access, and only locks out the keys that it may refer to. It is reported repeatedly, in the log output and in the node's status, until it is fixed.
+//! An invalid line in the allow-list never grants access, and only locks out the keys that it may
+//! refer to. It is reported repeatedly, in the log output and in the node's status, until it is
+//! fixed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,9 +30,11 @@ const INVALID_LINES_LOGGED_MAX: usize = 10;
 /// The label that reports allow-list problems in the node's status.
 pub(super) const PROBLEM_LABEL: &str = "_keys.trouble";
 
-/// Disables core dumps, so that a crash cannot write the keys to disk or pass them to a crash handler.
+/// Disables core dumps, so that a crash cannot write the keys to disk or pass them to a crash
+/// handler.
 ///
-/// Linux pipes a full dump to a crash handler for any limit except one byte, which it treats as "no dump". That limit is also too small for a core file to be created.
+/// Linux pipes a full dump to a crash handler for any limit except one byte, which it treats as "no
+/// dump". That limit is also too small for a core file to be created.
 pub(super) fn forbid_core_dumps() {
     let maximum = getrlimit(Resource::Core).maximum.map_or(1, |maximum| maximum.min(1));
     let limit = Rlimit { current: Some(maximum), maximum: Some(maximum) };
@@ -108,7 +113,8 @@ impl Keyring {
         }
     }
 
-    /// Returns the keys that are currently valid. The file takes precedence over keys from peer addresses.
+    /// Returns the keys that are currently valid. The file takes precedence over keys from peer
+    /// addresses.
     pub(super) fn allowed(&self) -> AllowList {
         let mut list = self.given.clone();
         for (key, allowed) in self.listed.iter() {
@@ -141,7 +147,8 @@ impl Keyring {
         }
     }
 
-    /// Reloads the file if it has changed and is no longer being written, and returns whether there is anything new to report. An unreadable file changes nothing and is retried.
+    /// Reloads the file if it has changed and is no longer being written, and returns whether there
+    /// is anything new to report. An unreadable file changes nothing and is retried.
     fn reload(&mut self) -> bool {
         let version = file_version(&self.config.allow_list);
         let last = std::mem::replace(&mut self.last, version);

@@ -1,8 +1,11 @@
 //! `zmesh kv`: the command-line client of the replicated key-value store.
 //!
-//! Any node accepts requests and finds the leader. Values are printed verbatim, with a trailing newline only on a terminal; `--json` adds the revision and other metadata.
+//! Any node accepts requests and finds the leader. Values are printed verbatim, with a trailing
+//! newline only on a terminal; `--json` adds the revision and other metadata.
 //!
-//! A write is one Raft entry, and survives a leader change without being applied twice. Commands that write more open a session and close it before they exit: otherwise thousands of invocations would leave thousands of sessions behind and evict those of other clients.
+//! A write is one Raft entry, and survives a leader change without being applied twice. Commands
+//! that write more open a session and close it before they exit: otherwise thousands of invocations
+//! would leave thousands of sessions behind and evict those of other clients.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -74,7 +77,8 @@ pub(super) struct StateArgs {
 #[derive(Debug, clap::Args)]
 #[group(multiple = true)]
 pub(super) struct LimitsArgs {
-    /// Maximum total size of current keys and values, counting 100 extra bytes per key [default: 2GiB]. Writes over the limit are rejected; deletes always succeed.
+    /// Maximum total size of current keys and values, counting 100 extra bytes per key
+    /// [default: 2GiB]. Writes over the limit are rejected; deletes always succeed.
     #[arg(long, value_name = "SIZE")]
     bytes_max: Option<Size>,
     /// Maximum number of changes in the history; the oldest are discarded [default: 100000].
@@ -110,7 +114,8 @@ struct Fenced {
 /// The encoding of keys on the command line.
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct KeyCoding {
-    /// Encoding of the key argument; `--json` prints keys that are not UTF-8 in base64 and marks them.
+    /// Encoding of the key argument; `--json` prints keys that are not UTF-8 in base64 and marks
+    /// them.
     #[arg(long, value_name = "ENCODING", value_enum, default_value = "utf-8")]
     key_encoding: Coding,
 }
@@ -193,13 +198,15 @@ impl Store {
         Kv::new(&self.client.node).with_timeout(self.client.time_left())
     }
 
-    /// Returns a client for writes. With a fencing token, it is bound to the cluster that issued the token.
+    /// Returns a client for writes. With a fencing token, it is bound to the cluster that issued
+    /// the token.
     fn fenced_kv(&self, fenced: &Fenced) -> Kv {
         let cluster = fenced.fence_cluster.filter(|_| fenced.fence.is_some());
         cluster.map_or_else(|| self.kv(), |cluster| self.kv().of_cluster(cluster))
     }
 
-    /// Awaits a write started with `kv`, then closes its session, unless the outcome is unknown and the session is still needed.
+    /// Awaits a write started with `kv`, then closes its session, unless the outcome is unknown and
+    /// the session is still needed.
     pub(super) async fn write<T>(
         &self,
         kv: &Kv,
@@ -230,7 +237,8 @@ impl Store {
     }
 }
 
-/// Awaits a write. A signal cancels the wait but not the write, so the outcome is reported as unknown.
+/// Awaits a write. A signal cancels the wait but not the write, so the outcome is reported as
+/// unknown.
 async fn written<T>(
     write: impl IntoFuture<Output = Result<T, Error>>,
     interrupted: impl Future<Output = ()>,

@@ -1,8 +1,15 @@
 //! A local multi-process cluster: one `zmesh serve` process of this binary per node.
 //!
-//! A cluster is stored in a directory. `cluster.json` records its nodes and their processes, and each node has a subdirectory with its configuration (`zmesh.toml`), log output (`log`) and data. `cluster.json` is replaced atomically, so it can be read at any time; a lock file keeps two commands from modifying one cluster concurrently.
+//! A cluster is stored in a directory. `cluster.json` records its nodes and their processes, and
+//! each node has a subdirectory with its configuration (`zmesh.toml`), log output (`log`) and data.
+//! `cluster.json` is replaced atomically, so it can be read at any time; a lock file keeps two
+//! commands from modifying one cluster concurrently.
 //!
-//! Processes are attached or detached. Attached processes (`zmesh demo`, tests) exit when the [`LocalCluster`] is dropped, and when this process dies for any reason, because they watch a pipe from it. Detached processes (`zmesh cluster start`) keep running. Processes started by a value that is dropped without being [detached](LocalCluster::detach) are killed, so a failed start leaves nothing behind.
+//! Processes are attached or detached. Attached processes (`zmesh demo`, tests) exit when the
+//! [`LocalCluster`] is dropped, and when this process dies for any reason, because they watch a
+//! pipe from it. Detached processes (`zmesh cluster start`) keep running. Processes started by a
+//! value that is dropped without being [detached](LocalCluster::detach) are killed, so a failed
+//! start leaves nothing behind.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -45,7 +52,8 @@ pub(super) struct Plan {
     pub(super) nodes: u16,
     /// The failure detection preset.
     pub(super) preset: Preset,
-    /// The first of a run of consecutive ports. If it is `None` or one of the ports is in use, random free ports are chosen.
+    /// The first of a run of consecutive ports. If it is `None` or one of the ports is in use,
+    /// random free ports are chosen.
     pub(super) first_port: Option<u16>,
     /// The transport.
     pub(super) transport: Option<Kind>,
@@ -106,7 +114,8 @@ impl LocalNode {
 }
 
 impl LocalCluster {
-    /// Creates the files of a new cluster in `dir`, which is created if missing. Starts no processes.
+    /// Creates the files of a new cluster in `dir`, which is created if missing. Starts no
+    /// processes.
     pub(super) fn create(dir: &Path, plan: &Plan, attached: bool) -> Result<Self, LocalError> {
         Self::create_site(
             dir,
@@ -141,7 +150,8 @@ impl LocalCluster {
         Self::load(dir, attached, |dir| lock(dir).map(Some))
     }
 
-    /// Opens a cluster read-only. The state file is replaced atomically, so no lock is needed and other commands do not interfere.
+    /// Opens a cluster read-only. The state file is replaced atomically, so no lock is needed and
+    /// other commands do not interfere.
     pub(super) fn open_read_only(dir: &Path) -> Result<Self, LocalError> {
         Self::load(dir, false, |_| Ok(None))
     }
@@ -178,7 +188,8 @@ impl LocalCluster {
     ///
     /// # Errors
     ///
-    /// Fails for the first node that exits or is not ready within `within`. The error includes the tail of its log.
+    /// Fails for the first node that exits or is not ready within `within`. The error includes the
+    /// tail of its log.
     pub(super) async fn start(&mut self, within: Duration) -> Result<(), LocalError> {
         let stopped = self.state.nodes.iter().filter(|node| node.pid().is_none());
         let stopped: Vec<_> = stopped.map(|node| node.id.clone()).collect();
@@ -195,7 +206,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Sends SIGTERM to every node, and kills those that have not stopped within `within`. Returns the names of the killed nodes.
+    /// Sends SIGTERM to every node, and kills those that have not stopped within `within`. Returns
+    /// the names of the killed nodes.
     pub(super) async fn stop(&mut self, within: Duration) -> Result<Vec<NodeId>, LocalError> {
         let running: Vec<_> = self.state.nodes.iter().filter_map(running).collect();
         for (id, process) in &running {
@@ -284,7 +296,8 @@ impl LocalCluster {
         } else {
             command.stdin(Stdio::null());
         }
-        // Use a separate process group, so that Ctrl-C reaches only the parent, which stops the nodes.
+        // Use a separate process group, so that Ctrl-C reaches only the parent, which stops the
+        // nodes.
         command.process_group(0).stdout(Stdio::piped()).stderr(log);
         let mut child =
             command.spawn().map_err(|source| LocalError::io("start", &self.program, source))?;
@@ -454,7 +467,8 @@ fn configuration(
     settings.heartbeat.preset = Some(plan.preset);
     settings.replica.sync = plan.sync;
     settings.replica.read_leases = plan.read_leases.then_some(true);
-    // Relative to the node's working directory, so that the cluster directory can be moved or copied.
+    // Relative to the node's working directory, so that the cluster directory can be moved or
+    // copied.
     settings.replica.data_dir = Some(PathBuf::from("data"));
     settings.replica.members = Some(all.iter().map(|node| node.id.clone()).collect());
     Ok(Written::from(settings).resolve()?.to_toml())

@@ -1,8 +1,12 @@
 //! `zmesh lock`: runs a command while holding a lock, and terminates it if the lock is lost.
 //!
-//! The command receives the fencing token in `ZMESH_FENCE` and the issuing cluster in `ZMESH_FENCE_CLUSTER`. `zmesh kv` sends both with every write, so the store rejects writes from a command that outlives its lock. Other variables point the command to the cluster, and one marks its [`members`].
+//! The command receives the fencing token in `ZMESH_FENCE` and the issuing cluster in
+//! `ZMESH_FENCE_CLUSTER`. `zmesh kv` sends both with every write, so the store rejects writes from
+//! a command that outlives its lock. Other variables point the command to the cluster, and one
+//! marks its [`members`].
 //!
-//! The command runs as a separate [`job`], so that all processes it starts can be terminated with it. A [`watchdog`] does so if this process is killed.
+//! The command runs as a separate [`job`], so that all processes it starts can be terminated with
+//! it. A [`watchdog`] does so if this process is killed.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -66,7 +70,8 @@ pub(super) struct Args {
     /// Time after which the lock is released if its holder dies.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period_above_zero)]
     ttl: Period,
-    /// Maximum time to wait for the lock; 0s tries once [default: no limit, or the rest of --timeout if that flag is given].
+    /// Maximum time to wait for the lock; 0s tries once [default: no limit, or the rest of
+    /// --timeout if that flag is given].
     #[arg(long, value_name = "DURATION")]
     wait: Option<Period>,
     /// Exit with code 1 instead of waiting if the lock is held.
@@ -225,7 +230,8 @@ async fn supervise(
                 if change == Change::Paused {
                     job.watchdog.notify_pause();
                     job.pause();
-                    // If the renewal fails, the lock is lost and the command is terminated without being resumed.
+                    // If the renewal fails, the lock is lost and the command is terminated without
+                    // being resumed.
                     if guard.renew().await.is_ok() {
                         job.resume();
                     }
@@ -276,7 +282,8 @@ async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job,
     })
 }
 
-/// Sets the environment so that nested `zmesh` commands reach the same cluster, even from another directory.
+/// Sets the environment so that nested `zmesh` commands reach the same cluster, even from another
+/// directory.
 fn set_connection_env(command: &mut Command, connect: &Connect) {
     let absolute = |path: &str| {
         let path = std::path::absolute(path).ok()?.into_os_string().into_string().ok()?;
@@ -298,7 +305,8 @@ fn set_connection_env(command: &mut Command, connect: &Connect) {
     }
 }
 
-/// Forwards a signal, unless the command has already received it from the same sender: `systemctl stop` signals every process of a service, and `timeout` its whole process group.
+/// Forwards a signal, unless the command has already received it from the same sender:
+/// `systemctl stop` signals every process of a service, and `timeout` its whole process group.
 async fn forward(signal: Signal, signals: &mut Signals, job: &mut Job) {
     if signal != Signal::TSTP {
         tokio::time::sleep(SAME_SIGNAL).await;

@@ -1,6 +1,7 @@
 //! `zmesh log`: the command-line client for topics of the replicated log.
 //!
-//! Any node accepts requests and finds the leaders. Records are printed verbatim, one per line, prefixed with their offset, time and key on a terminal; `--json` prints all fields.
+//! Any node accepts requests and finds the leaders. Records are printed verbatim, one per line,
+//! prefixed with their offset, time and key on a terminal; `--json` prints all fields.
 
 use zmesh::log::groups::GroupError;
 use zmesh::log::{Error, Log};
@@ -83,7 +84,8 @@ impl Session {
         Ok(Self { client, log })
     }
 
-    /// Returns a log client that applies the full timeout to each operation, for long-running commands.
+    /// Returns a log client that applies the full timeout to each operation, for long-running
+    /// commands.
     fn long_running(&self) -> Log {
         Log::new(&self.client.node).with_timeout(self.client.timeout())
     }
@@ -99,7 +101,8 @@ impl Session {
         result.map_err(|error| error.into().failure(Effect::None, within))
     }
 
-    /// Awaits a change and closes the session. A signal cancels the wait but not the change, so the outcome is reported as unknown.
+    /// Awaits a change and closes the session. A signal cancels the wait but not the change, so the
+    /// outcome is reported as unknown.
     async fn change<T, E: Into<LogError>>(
         self,
         change: impl Future<Output = Result<T, E>>,
@@ -174,7 +177,8 @@ impl LogError {
     }
 }
 
-/// Waiting does not clear a limit, so limit errors count as refusals even though a later attempt may succeed.
+/// Waiting does not clear a limit, so limit errors count as refusals even though a later attempt
+/// may succeed.
 fn exit(code: ErrorCode, effect: Effect) -> Exit {
     let limits = [ErrorCode::GroupFull, ErrorCode::GroupLimit, ErrorCode::LogLimit];
     if limits.contains(&code) { Exit::Refused } else { Exit::of(code, effect) }

@@ -1,6 +1,8 @@
 //! Log output of the process, on standard error.
 //!
-//! A full disk, a closed reader or a stalled reader only causes lines to be dropped; a dedicated thread does the blocking writes. The number of dropped lines is logged once writes succeed again.
+//! A full disk, a closed reader or a stalled reader only causes lines to be dropped; a dedicated
+//! thread does the blocking writes. The number of dropped lines is logged once writes succeed
+//! again.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
@@ -44,7 +46,8 @@ pub(super) fn start(
         Failure::new(Exit::Refused, format!("cannot start the logging thread: {error}"))
             .next("raise the process limit")
     })?;
-    // Internal errors would be reported on standard error by a macro that panics if the write fails.
+    // Internal errors would be reported on standard error by a macro that panics if the write
+    // fails.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(|| &LINES);
     let lines = match format {
         LogFormat::Json => lines.json().boxed(),
@@ -72,7 +75,8 @@ pub(super) fn check(level: &str) -> Result<EnvFilter, Failure> {
     EnvFilter::try_new(filter).map_err(|error| refused(error.to_string()))
 }
 
-/// Repeats a directive for `zmesh::MODULE` for each crate of the workspace, so that filters use the public paths wherever a module is defined.
+/// Repeats a directive for `zmesh::MODULE` for each crate of the workspace, so that filters use the
+/// public paths wherever a module is defined.
 fn in_every_crate(directive: &str) -> Vec<String> {
     const CRATES: [&str; 7] =
         ["base", "node", "ports", "protocol", "server", "storage", "transport"];
@@ -81,7 +85,8 @@ fn in_every_crate(directive: &str) -> Vec<String> {
     aliases.chain([directive.to_owned()]).collect()
 }
 
-/// Normalizes one filter directive. A single word that is not a level is rejected, because it would be parsed as a target and disable logging for all other targets.
+/// Normalizes one filter directive. A single word that is not a level is rejected, because it would
+/// be parsed as a target and disable logging for all other targets.
 fn directive(text: &str) -> Result<String, String> {
     if text.contains(['[', '{']) {
         return Ok(text.to_owned());
@@ -158,7 +163,8 @@ impl Lines {
         }
     }
 
-    /// Records the result of a write. After a successful write, returns how many lines were dropped before it.
+    /// Records the result of a write. After a successful write, returns how many lines were dropped
+    /// before it.
     fn written(&self, is_written: bool) -> Option<u64> {
         let mut queue = self.queue.lock();
         queue.is_writing = false;
@@ -260,7 +266,8 @@ mod tests {
         }
     }
 
-    /// Only the line that does not fit is lost: the caller neither blocks nor fails, and the next line starts on a new line.
+    /// Only the line that does not fit is lost: the caller neither blocks nor fails, and the next
+    /// line starts on a new line.
     #[test]
     fn failed_write_drops_only_that_line() {
         let lines: &'static Lines = Box::leak(Box::new(Lines::new()));

@@ -1,6 +1,8 @@
 //! `zmesh member`: manages the membership of the replicated services.
 //!
-//! A node is a member of either all services of its cluster or none, so each change is applied to one service after another. Every change is idempotent: a command that stopped halfway is completed by running it again.
+//! A node is a member of either all services of its cluster or none, so each change is applied to
+//! one service after another. Every change is idempotent: a command that stopped halfway is
+//! completed by running it again.
 
 use std::time::Duration;
 
@@ -16,7 +18,8 @@ use super::output::Record;
 use super::progress::Progress;
 use super::{Connect, Context};
 
-/// Maximum lag, in entries, at which a member counts as caught up. Under load it always lags a little.
+/// Maximum lag, in entries, at which a member counts as caught up. Under load it always lags a
+/// little.
 const LAG_MAX: u64 = 1_000;
 /// Interval between polls of a member's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

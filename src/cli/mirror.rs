@@ -1,6 +1,7 @@
 //! `zmesh mirror`: continuously copies a topic or a key prefix from one cluster to another.
 //!
-//! The command connects to two clusters: the source with `--from`, and the target with `--connect`. It runs until interrupted. A second instance stands by until the first exits.
+//! The command connects to two clusters: the source with `--from`, and the target with `--connect`.
+//! It runs until interrupted. A second instance stands by until the first exits.
 
 use serde_json::json;
 use zmesh::mirror::{self, Mirror, MirrorError, Status, What};

@@ -1,6 +1,9 @@
-//! Normalizes arguments and environment variables: removes whitespace around list items, trailing commas, and the carriage returns in variables from a file saved on Windows.
+//! Normalizes arguments and environment variables: removes whitespace around list items, trailing
+//! commas, and the carriage returns in variables from a file saved on Windows.
 //!
-//! This runs before `clap`, which splits lists and reads variables without a hook to clean them up. A process cannot safely modify its own environment, so this one re-executes itself with the normalized environment and then finds nothing to change.
+//! This runs before `clap`, which splits lists and reads variables without a hook to clean them up.
+//! A process cannot safely modify its own environment, so this one re-executes itself with the
+//! normalized environment and then finds nothing to change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;

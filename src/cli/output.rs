@@ -1,6 +1,8 @@
 //! Formatting of standard output.
 //!
-//! Text is printed verbatim and records as a table with aligned columns. With `--json`, everything is printed as JSON, one object per line. Colours depend on `--color`, `NO_COLOR` and whether the output is a terminal.
+//! Text is printed verbatim and records as a table with aligned columns. With `--json`, everything
+//! is printed as JSON, one object per line. Colours depend on `--color`, `NO_COLOR` and whether the
+//! output is a terminal.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -52,7 +54,8 @@ impl Output {
             .map_err(|error| failure::stdout(&error))
     }
 
-    /// Writes bytes verbatim. On a terminal, appends a newline so that the prompt starts on its own line.
+    /// Writes bytes verbatim. On a terminal, appends a newline so that the prompt starts on its own
+    /// line.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
         let newline: &[u8] = if self.terminal { b"\n" } else { b"" };
         let mut stream = io::stdout().lock();

@@ -16,7 +16,8 @@ pub(super) struct Args {
     connect: Connect,
 }
 
-/// Prints one record per peer of the connected node, excluding this command, followed by the addresses that the node has no link to.
+/// Prints one record per peer of the connected node, excluding this command, followed by the
+/// addresses that the node has no link to.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let own = client.node.id().clone();
@@ -50,7 +51,8 @@ struct Row {
 }
 
 impl Row {
-    /// Builds the row for an address without a link. It has the peer fields too, for programs that expect them.
+    /// Builds the row for an address without a link. It has the peer fields too, for programs that
+    /// expect them.
     fn missing(unlinked: &Unlinked) -> Self {
         let peer = Peer {
             node: NodeId::new("-").expect("a dash is a valid node id"),

@@ -1,6 +1,7 @@
 //! `zmesh serve --print`: prints ticks to standard output, one per line.
 //!
-//! A dedicated thread does the writes, so that a slow reader cannot block the node. Ticks that do not fit into its queue are dropped with a warning.
+//! A dedicated thread does the writes, so that a slow reader cannot block the node. Ticks that do
+//! not fit into its queue are dropped with a warning.
 
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread;

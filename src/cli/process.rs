@@ -1,6 +1,8 @@
-//! Identifies a process that was started earlier, possibly by another command, even if its PID has been reused.
+//! Identifies a process that was started earlier, possibly by another command, even if its PID has
+//! been reused.
 //!
-//! PIDs are reused, but the pair of PID and start time is unique. Both are compared before every signal. [`all`] lists the process tree.
+//! PIDs are reused, but the pair of PID and start time is unique. Both are compared before every
+//! signal. [`all`] lists the process tree.
 
 use std::io;
 use std::time::Duration;

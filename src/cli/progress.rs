@@ -1,4 +1,5 @@
-//! Progress of long-running work: a bar on a terminal, periodic lines for a file or a pipe, and nothing with `--json`. It always goes to standard error, so that standard output is unaffected.
+//! Progress of long-running work: a bar on a terminal, periodic lines for a file or a pipe, and
+//! nothing with `--json`. It always goes to standard error, so that standard output is unaffected.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -36,7 +37,8 @@ impl Progress {
         Self { shown, clock: Clock::start() }
     }
 
-    /// Like [`new`](Self::new), but silent without a terminal, for commands that run as scheduled jobs.
+    /// Like [`new`](Self::new), but silent without a terminal, for commands that run as scheduled
+    /// jobs.
     pub(super) fn at_terminal(out: Output) -> Self {
         let progress = Self::new(out);
         match progress.shown {

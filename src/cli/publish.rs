@@ -18,7 +18,8 @@ pub(super) struct Args {
     /// Message, sent verbatim [default: empty]; `-` reads it from standard input.
     #[arg(allow_negative_numbers = true)]
     value: Option<String>,
-    /// Parse the message as JSON and send it as MessagePack, for subscribers that expect typed values.
+    /// Parse the message as JSON and send it as MessagePack, for subscribers that expect typed
+    /// values.
     #[arg(long)]
     message_pack: bool,
     /// Also append the message to this topic, for later subscribers.
@@ -30,7 +31,8 @@ pub(super) struct Args {
     connect: Connect,
 }
 
-/// Publishes the message through the first connected node. This command has no direct link to subscribers that do not listen, such as other CLI commands.
+/// Publishes the message through the first connected node. This command has no direct link to
+/// subscribers that do not listen, such as other CLI commands.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let value = match args.value.as_deref() {
         Some("-") => standard_input()?,

@@ -1,6 +1,8 @@
-//! `zmesh recover`: creates a new cluster from one member's data after a majority of members is permanently lost.
+//! `zmesh recover`: creates a new cluster from one member's data after a majority of members is
+//! permanently lost.
 //!
-//! That member may lack acknowledged writes, so recovery always requires confirmation. The old directories are left unchanged, and their members cannot join the new cluster.
+//! That member may lack acknowledged writes, so recovery always requires confirmation. The old
+//! directories are left unchanged, and their members cannot join the new cluster.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -91,7 +93,8 @@ fn copy_group_count(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Failu
     })
 }
 
-/// Returns the log groups that the directory is configured for but has no data of. They start empty.
+/// Returns the log groups that the directory is configured for but has no data of. They start
+/// empty.
 fn empty_groups(best: &Candidate) -> Vec<&'static str> {
     let groups = std::fs::read_to_string(best.dir.join(GROUPS_FILE)).unwrap_or_default();
     let groups = groups.trim().parse::<u16>().unwrap_or(0).min(log::GROUPS_MAX);

@@ -1,4 +1,5 @@
-//! Generates the CLI and configuration reference from the definitions, and checks that the pages under `docs/reference` are current.
+//! Generates the CLI and configuration reference from the definitions, and checks that the pages
+//! under `docs/reference` are current.
 
 use std::fmt::Write;
 

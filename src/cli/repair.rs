@@ -1,6 +1,7 @@
 //! `zmesh repair`: plans and applies repairs to a damaged data directory.
 //!
-//! Without `--apply` nothing is changed. Nothing is ever deleted: damaged files are quarantined under a name that ends in `.damaged-N`.
+//! Without `--apply` nothing is changed. Nothing is ever deleted: damaged files are quarantined
+//! under a name that ends in `.damaged-N`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,13 +26,17 @@ pub(super) struct Args {
     /// Apply the repairs; without this flag they are only listed.
     #[arg(long)]
     apply: bool,
-    /// Truncate the WAL at the damage, if that is past everything known to be committed and synced. May lose acknowledged entries: use only in a single-node cluster.
+    /// Truncate the WAL at the damage, if that is past everything known to be committed and synced.
+    /// May lose acknowledged entries: use only in a single-node cluster.
     #[arg(long, conflicts_with = "rejoin")]
     cut_unsynced: bool,
-    /// Quarantine the whole directory, so that on its next start the node rejoins and gets all data from the other members.
+    /// Quarantine the whole directory, so that on its next start the node rejoins and gets all data
+    /// from the other members.
     #[arg(long)]
     rejoin: bool,
-    /// Rejoin even if all files are intact. Use this if the directory or a file in it was restored from a backup or machine image and lacks writes that the node acknowledged later, or if its state has diverged. Such a node must not vote again under its old identity.
+    /// Rejoin even if all files are intact. Use this if the directory or a file in it was restored
+    /// from a backup or machine image and lacks writes that the node acknowledged later, or if its
+    /// state has diverged. Such a node must not vote again under its old identity.
     #[arg(long, requires = "rejoin")]
     even_if_sound: bool,
 }

@@ -38,7 +38,8 @@ pub(super) struct Message {
     /// Send to this node [default: the node reached by --connect].
     #[arg(long, value_name = "NAME", conflicts_with_all = ["any", "all"])]
     to: Option<NodeId>,
-    /// Send to one random node that matches a label filter, such as role=math,cores>=4; "" matches every node.
+    /// Send to one random node that matches a label filter, such as role=math,cores>=4; "" matches
+    /// every node.
     #[arg(long, value_name = "FILTER", conflicts_with = "all")]
     any: Option<Filter>,
     /// Send to every node that matches a label filter.

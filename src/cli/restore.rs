@@ -1,6 +1,7 @@
 //! `zmesh restore`: imports a dump into a cluster.
 //!
-//! The whole dump is validated before anything is written. A pipe can be read only once, so its contents are spooled to an unnamed temporary file.
+//! The whole dump is validated before anything is written. A pipe can be read only once, so its
+//! contents are spooled to an unnamed temporary file.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -32,9 +33,12 @@ const BUFFER_BYTES: usize = 1 << 20;
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.default_value("1h")))]
 pub(super) struct Args {
-    /// Dump file, or `-` for standard input. It is fully validated before anything is written; piped input is spooled to TMPDIR, or /var/tmp by default.
+    /// Dump file, or `-` for standard input. It is fully validated before anything is written;
+    /// piped input is spooled to TMPDIR, or /var/tmp by default.
     file: PathBuf,
-    /// Restore into a non-empty cluster. Keys in the dump overwrite existing keys. A non-empty topic must match the start of the dump's topic, as after an interrupted restore, and receives the remaining records.
+    /// Restore into a non-empty cluster. Keys in the dump overwrite existing keys. A non-empty
+    /// topic must match the start of the dump's topic, as after an interrupted restore, and
+    /// receives the remaining records.
     #[arg(long)]
     merge: bool,
     #[command(flatten)]

@@ -1,12 +1,24 @@
-//! `zmesh serve`: runs one node, with its replicas if it has a data directory, until it is signalled.
+//! `zmesh serve`: runs one node, with its replicas if it has a data directory, until it is
+//! signalled.
 //!
 //! # Contract with the parent process
 //!
-//! - Standard output carries exactly one line, written once the node is bound and accepts requests: `ready node=NAME address=ADDRESS`, or with `--json` `{"ready":true,"node":"NAME","address":"ADDRESS"}`. A replica that does not sync every write adds ` sync=MODE`, or `"sync":"MODE"`; a node with HTTP adds ` http=HOST:PORT`, or `"http":"HOST:PORT"`, and likewise for `redis`, `tcp_kv` and `tcp_log`. Only `--print` adds further output: one line per tick. Otherwise the parent may close its end of the pipe. Log output goes to standard error.
-//! - The line does not wait for a leader: a replica that restarts on its own is ready but has no quorum. Writes wait for a quorum until their deadline.
-//! - SIGTERM, SIGINT and SIGHUP stop the node gracefully: it stops accepting requests, finishes those in flight, transfers leadership, syncs and closes the WAL, notifies its peers, and exits with code 0. Under `nohup`, SIGHUP is ignored.
-//! - With `--exit-with-parent`, EOF on standard input acts like SIGTERM. The parent holds the other end of the pipe, which closes however the parent dies.
-//! - A fatal replica error ends the process: exit code 5 if its files are damaged, 2 if the directory belongs to another node or is in use, 1 if the disk failed.
+//! - Standard output carries exactly one line, written once the node is bound and accepts requests:
+//!   `ready node=NAME address=ADDRESS`, or with `--json`
+//!   `{"ready":true,"node":"NAME","address":"ADDRESS"}`. A replica that does not sync every write
+//!   adds ` sync=MODE`, or `"sync":"MODE"`; a node with HTTP adds ` http=HOST:PORT`, or
+//!   `"http":"HOST:PORT"`, and likewise for `redis`, `tcp_kv` and `tcp_log`. Only `--print` adds
+//!   further output: one line per tick. Otherwise the parent may close its end of the pipe. Log
+//!   output goes to standard error.
+//! - The line does not wait for a leader: a replica that restarts on its own is ready but has no
+//!   quorum. Writes wait for a quorum until their deadline.
+//! - SIGTERM, SIGINT and SIGHUP stop the node gracefully: it stops accepting requests, finishes
+//!   those in flight, transfers leadership, syncs and closes the WAL, notifies its peers, and exits
+//!   with code 0. Under `nohup`, SIGHUP is ignored.
+//! - With `--exit-with-parent`, EOF on standard input acts like SIGTERM. The parent holds the other
+//!   end of the pipe, which closes however the parent dies.
+//! - A fatal replica error ends the process: exit code 5 if its files are damaged, 2 if the
+//!   directory belongs to another node or is in use, 1 if the disk failed.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -55,7 +67,8 @@ pub(super) struct Args {
     /// Stop when standard input is closed, so that the node does not outlive its parent process.
     #[arg(long)]
     exit_with_parent: bool,
-    /// Print ticks whose subject matches, such as metrics.> (* matches one word, > all remaining words).
+    /// Print ticks whose subject matches, such as metrics.> (* matches one word, > all remaining
+    /// words).
     #[arg(long, value_name = "PATTERN", value_parser = pattern)]
     print: Option<String>,
     #[command(flatten)]
@@ -108,7 +121,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         None => warn_if_insecure(&config),
     }
     let host = config.replica.as_ref().map(|replica| host(&node, replica)).transpose()?;
-    // Replicas open their directories when their tasks first run. Yield so that a node whose directory is rejected never reports ready.
+    // Replicas open their directories when their tasks first run. Yield so that a node whose
+    // directory is rejected never reports ready.
     tokio::task::yield_now().await;
     let http = Http::start(&node, host.as_ref(), &config, build(&config))?;
     let tcp = Tcp::start(&node, host.as_ref(), &config, &http)?;
@@ -383,7 +397,8 @@ fn failure(stopped: &Stopped, config: Option<&ReplicaConfig>) -> Failure {
     }
 }
 
-/// Waits for a shutdown request. Created before the node starts, so that an early signal is not lost.
+/// Waits for a shutdown request. Created before the node starts, so that an early signal is not
+/// lost.
 #[derive(Debug)]
 pub(super) struct Stop {
     interrupt: tokio::signal::unix::Signal,
@@ -441,7 +456,8 @@ impl Stop {
 
 /// Drops `held` when `reader` reaches EOF or fails. The data is discarded.
 ///
-/// This uses a dedicated thread: the read may be blocked when the node stops for another reason, and unlike a runtime task, a thread does not delay shutdown.
+/// This uses a dedicated thread: the read may be blocked when the node stops for another reason,
+/// and unlike a runtime task, a thread does not delay shutdown.
 fn drop_at_eof(mut reader: impl Read + Send + 'static, held: mpsc::Sender<()>) {
     std::thread::spawn(move || {
         // EOF and an error both mean that the parent is gone.
@@ -487,7 +503,8 @@ mod tests {
         tokio::time::timeout(DEADLINE, stop.requested()).await.unwrap()
     }
 
-    /// However the parent dies, its end of the pipe closes; data written before that is ignored. A signal has the same effect, even if it arrives before the wait starts.
+    /// However the parent dies, its end of the pipe closes; data written before that is ignored. A
+    /// signal has the same effect, even if it arrives before the wait starts.
     #[tokio::test]
     async fn parent_exit_and_signals_request_a_stop() {
         let (reader, mut writer) = io::pipe().unwrap();

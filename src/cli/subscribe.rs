@@ -18,7 +18,8 @@ use super::{Connect, Context, interrupted};
 /// Arguments of `zmesh subscribe`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Subject pattern: `*` matches one word, and a final `>` all remaining words, as in 'orders.>'.
+    /// Subject pattern: `*` matches one word, and a final `>` all remaining words, as in
+    /// 'orders.>'.
     pattern: String,
     /// Join this queue group, whose subscribers share the messages.
     #[arg(long, value_name = "NAME")]
@@ -32,7 +33,8 @@ pub(super) struct Args {
     /// Read the messages from this topic, to which `publish --keep` appends them.
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["group", "policy"])]
     topic: Option<String>,
-    /// Start position in the topic: `first`, `latest` (the last message of each subject), `now`, or an offset.
+    /// Start position in the topic: `first`, `latest` (the last message of each subject), `now`, or
+    /// an offset.
     #[arg(long, value_name = "WHERE", default_value = "latest", value_parser = history)]
     from: History,
     /// Exit after this many messages.

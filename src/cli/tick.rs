@@ -1,4 +1,5 @@
-//! `zmesh tick`: sends a one-way message to one node, to any matching node, or to all matching nodes.
+//! `zmesh tick`: sends a one-way message to one node, to any matching node, or to all matching
+//! nodes.
 
 use serde_json::json;
 use zmesh::{NodeId, TickError};

@@ -1,4 +1,5 @@
-//! The macro behind `settings.rs`. For each group of settings it generates a struct with one optional field per setting, and for each setting with a default an accessor of the same name.
+//! The macro behind `settings.rs`. For each group of settings it generates a struct with one
+//! optional field per setting, and for each setting with a default an accessor of the same name.
 
 /// Declares all groups of settings.
 macro_rules! settings {

@@ -1,6 +1,7 @@
 //! Shell: Reads a configuration file and records the line number of each key.
 //!
-//! Files are limited to 1 MiB, so that a wrong path (a disk image, a log file) is rejected before it is read into memory. Errors name the file, and the line and key where applicable.
+//! Files are limited to 1 MiB, so that a wrong path (a disk image, a log file) is rejected before
+//! it is read into memory. Errors name the file, and the line and key where applicable.
 
 use std::fs::File;
 use std::io::Read;

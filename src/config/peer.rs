@@ -9,7 +9,8 @@ use crate::{Address, NodeId};
 
 /// The address of a node to join, optionally with its name: `[NAME@]ADDRESS`.
 ///
-/// If the address includes a key, the name identifies the key's owner and the key is added to the allow-list.
+/// If the address includes a key, the name identifies the key's owner and the key is added to the
+/// allow-list.
 ///
 /// # Examples
 ///

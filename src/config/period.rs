@@ -28,7 +28,8 @@ impl Period {
     ///
     /// # Errors
     ///
-    /// A message that shows the accepted format. `5M` is rejected because it can mean minutes or months.
+    /// A message that shows the accepted format. `5M` is rejected because it can mean minutes or
+    /// months.
     pub fn read(text: &str) -> Result<Self, String> {
         if let Some(number) = number_before_m(text) {
             return Err(format!(

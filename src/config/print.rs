@@ -44,7 +44,8 @@ pub(super) fn json(config: &Config) -> Value {
     Value::Object(object)
 }
 
-/// Renders a JSON value as TOML. Numbers, booleans, arrays and strings have the same syntax in both, except that TOML requires DEL to be escaped.
+/// Renders a JSON value as TOML. Numbers, booleans, arrays and strings have the same syntax in
+/// both, except that TOML requires DEL to be escaped.
 fn toml_value(value: &Value) -> String {
     match value {
         Value::Array(values) => {

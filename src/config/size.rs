@@ -1,6 +1,8 @@
 //! Human-readable byte sizes: `512`, `64KiB`, `10M`, `1.5 GB`.
 //!
-//! Printed sizes parse back to exactly the same number, which rules out crates that round. `KiB`, `MiB`, `GiB`, `TiB` and `K`, `M`, `G`, `T` are powers of 1,024; `kB`, `MB`, `GB`, `TB` are powers of 1,000.
+//! Printed sizes parse back to exactly the same number, which rules out crates that round. `KiB`,
+//! `MiB`, `GiB`, `TiB` and `K`, `M`, `G`, `T` are powers of 1,024; `kB`, `MB`, `GB`, `TB` are
+//! powers of 1,000.
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,7 +27,8 @@ const PRINTED: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1
 /// The accepted format, worded to follow "expected" in error messages.
 const EXPECTED: &str = "a size such as `64MiB` (units B, kB, MB, GB, KiB, MiB, GiB)";
 
-/// Returns the bytes per unit, ignoring case. A single letter is a power of 1,024, as in `dd`, `head` and systemd.
+/// Returns the bytes per unit, ignoring case. A single letter is a power of 1,024, as in `dd`,
+/// `head` and systemd.
 fn factor(unit: &str) -> Option<u64> {
     Some(match unit.to_ascii_lowercase().as_str() {
         "" | "b" | "byte" | "bytes" => 1,

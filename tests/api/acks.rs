@@ -1,4 +1,5 @@
-//! Acknowledgement levels on real nodes, sockets and disks, under failures: each reply guarantees exactly the level that it reports.
+//! Acknowledgement levels on real nodes, sockets and disks, under failures: each reply guarantees
+//! exactly the level that it reports.
 #![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::path::Path;
@@ -151,7 +152,8 @@ async fn levels_on_the_wire_are_as_documented() {
 
 // ---- one follower is down ------------------------------------------------------------------
 
-/// Only writes that require three in-sync replicas are refused, within the lag limit and without effect. They succeed once the third replica is back.
+/// Only writes that require three in-sync replicas are refused, within the lag limit and without
+/// effect. They succeed once the third replica is back.
 #[tokio::test]
 async fn with_one_follower_down_only_all_of_three_is_refused() {
     let mut cluster = start().await;
@@ -173,7 +175,8 @@ async fn with_one_follower_down_only_all_of_three_is_refused() {
     assert_eq!(write(&kv, ALL_OF_THREE, "again").await, AckLevel::All, "waits for the third");
 }
 
-/// An `all` write that is in flight when a replica fails is committed, and the reply reports that. The client retries and reaches its level once the replica is back. The write is applied once.
+/// An `all` write that is in flight when a replica fails is committed, and the reply reports that.
+/// The client retries and reaches its level once the replica is back. The write is applied once.
 #[tokio::test]
 async fn write_for_all_survives_a_follower_restart() {
     let mut cluster = start().await;
@@ -194,7 +197,9 @@ async fn write_for_all_survives_a_follower_restart() {
 
 // ---- the quorum is lost --------------------------------------------------------------------
 
-/// With two of three replicas down, no write is acknowledged at a level that needs a quorum. Writes that the remaining replica accepts are on its disk, and dropped unacknowledged writes are counted.
+/// With two of three replicas down, no write is acknowledged at a level that needs a quorum. Writes
+/// that the remaining replica accepts are on its disk, and dropped unacknowledged writes are
+/// counted.
 #[tokio::test]
 async fn without_a_quorum_accepted_writes_are_on_the_leaders_disk() {
     let mut cluster = start().await;
@@ -252,7 +257,8 @@ async fn acknowledged_write_survives_a_leader_crash() {
     }
 }
 
-/// An accepted write is on the leader's disk even if the leader dies immediately. Replication is not guaranteed, but afterwards either all replicas have the write or none does.
+/// An accepted write is on the leader's disk even if the leader dies immediately. Replication is
+/// not guaranteed, but afterwards either all replicas have the write or none does.
 #[tokio::test]
 async fn accepted_write_is_on_the_disk_of_a_crashed_leader() {
     let mut cluster = start().await;
@@ -273,7 +279,8 @@ async fn accepted_write_is_on_the_disk_of_a_crashed_leader() {
     }
 }
 
-/// A leadership transfer loses no accepted write, and replies during the transfer are accurate: a write reported as successful has taken effect.
+/// A leadership transfer loses no accepted write, and replies during the transfer are accurate: a
+/// write reported as successful has taken effect.
 #[tokio::test]
 async fn leadership_transfer_under_load_loses_no_accepted_write() {
     let cluster = start().await;
@@ -299,7 +306,8 @@ async fn leadership_transfer_under_load_loses_no_accepted_write() {
         let (transferred, ()) = tokio::join!(transfer, writing);
         match transferred {
             Ok(_) => transfers += 1,
-            // On a busy machine the transfer may not complete within an election timeout. The target is then excluded for 40 s, which is at most 400 rounds.
+            // On a busy machine the transfer may not complete within an election timeout. The
+            // target is then excluded for 40 s, which is at most 400 rounds.
             Err(error) => {
                 assert_eq!(error.code(), ErrorCode::MemberLags, "{error}");
                 tokio::time::sleep(Duration::from_millis(100)).await;

@@ -1,4 +1,5 @@
-//! Key compaction on real nodes: the disk space of superseded records is reclaimed, and readers miss no other record, even if nodes are killed.
+//! Key compaction on real nodes: the disk space of superseded records is reclaimed, and readers
+//! miss no other record, even if nodes are killed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -82,7 +83,9 @@ fn check(found: &[Stored], written: u64) {
     assert_eq!(last, (written - KEYS..written).collect::<Vec<_>>());
 }
 
-/// A topic with a hundred keys that are rewritten repeatedly does not fill the disk. Both a tailing reader and later readers on any replica see the last value of every key, even though leaders are killed.
+/// A topic with a hundred keys that are rewritten repeatedly does not fill the disk. Both a tailing
+/// reader and later readers on any replica see the last value of every key, even though leaders are
+/// killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: replicates 80,000 records"]
 async fn last_record_of_each_key_survives_leader_crashes() {

@@ -272,7 +272,8 @@ async fn replaced_consumer_gets_an_error() {
     assert_eq!(differs.code(), ErrorCode::GroupDiffers);
 }
 
-/// A prefetched record is not delivered after its ack timeout: another consumer may have processed it by then.
+/// A prefetched record is not delivered after its ack timeout: another consumer may have processed
+/// it by then.
 #[tokio::test]
 async fn expired_prefetched_record_is_not_delivered() {
     let cluster = cluster().await;
@@ -292,7 +293,8 @@ async fn expired_prefetched_record_is_not_delivered() {
     assert_eq!(slow.next().await.unwrap().offset, appended.first);
 }
 
-/// Consumer groups are deleted with their topic, and delivery numbers restart in a recreated topic. An ack for the old record must not settle the new one.
+/// Consumer groups are deleted with their topic, and delivery numbers restart in a recreated topic.
+/// An ack for the old record must not settle the new one.
 #[tokio::test]
 async fn delivery_of_a_deleted_topic_settles_nothing_in_the_recreated_one() {
     let cluster = cluster().await;

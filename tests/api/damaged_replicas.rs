@@ -1,4 +1,5 @@
-//! Corrupt replicas on real nodes, sockets and disks: they detect and report the corruption, and it does not spread.
+//! Corrupt replicas on real nodes, sockets and disks: they detect and report the corruption, and it
+//! does not spread.
 //!
 //! No test sleeps for a fixed time: each waits for a condition with a deadline.
 
@@ -45,7 +46,8 @@ impl Machine for Counter {
     }
 }
 
-/// A replica whose state diverges from the majority cannot trust its own responses. It stops and refuses to restart on the same files, while the others continue.
+/// A replica whose state diverges from the majority cannot trust its own responses. It stops and
+/// refuses to restart on the same files, while the others continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_replica_stops_permanently() {
     let created = AtomicUsize::new(0);
@@ -83,7 +85,9 @@ async fn diverged_replica_stops_permanently() {
     assert!(again.reason.contains("must no longer be used"), "{}", again.reason);
 }
 
-/// A WAL segment that is not being read is corrupted on the leader's disk. The leader's scrub finds it. The leader transfers leadership but keeps voting, so a quorum remains when another member fails.
+/// A WAL segment that is not being read is corrupted on the leader's disk. The leader's scrub finds
+/// it. The leader transfers leadership but keeps voting, so a quorum remains when another member
+/// fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_finds_corruption_transfers_leadership_and_keeps_voting() {
     let options = Options {
@@ -129,7 +133,8 @@ async fn leader_that_finds_corruption_transfers_leadership_and_keeps_voting() {
     assert_eq!(kv.get("key-7").await.unwrap().unwrap().value, vec![7; 200]);
 }
 
-/// A false positive would stop a healthy replica. The state hashes of the store and the log are compared continuously during writes, snapshot creation and installation, and member restarts.
+/// A false positive would stop a healthy replica. The state hashes of the store and the log are
+/// compared continuously during writes, snapshot creation and installation, and member restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_hashes_match_across_writes_snapshots_and_restarts() {
     let options = Options {

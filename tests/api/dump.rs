@@ -1,4 +1,5 @@
-//! Backup round trips: a dump of any cluster content restores into an empty cluster, even if the restore is interrupted and rerun.
+//! Backup round trips: a dump of any cluster content restores into an empty cluster, even if the
+//! restore is interrupted and rerun.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
@@ -265,7 +266,8 @@ async fn compact(cluster: &TestCluster, topic: &Topic) {
     until("compacted", is_less).await;
 }
 
-/// Records compacted since a complete or partial restore do not count as a difference, but a different record does.
+/// Records compacted since a complete or partial restore do not count as a difference, but a
+/// different record does.
 #[tokio::test]
 async fn restore_runs_again_over_a_compacted_topic() {
     const RECORDS: u64 = 60;

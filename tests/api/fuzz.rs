@@ -1,6 +1,10 @@
-//! Runs every entry point of [`targets`] on the inputs in `fuzz/corpus` and on mutations of them, each reproducible from its seed. `ZMESH_FUZZ_INPUTS` sets the mutations per target [default: 100, or 2,000 in the full tier], and `ZMESH_FUZZ_SEED` the first seed [default: 0].
+//! Runs every entry point of [`targets`] on the inputs in `fuzz/corpus` and on mutations of them,
+//! each reproducible from its seed. `ZMESH_FUZZ_INPUTS` sets the mutations per target
+//! [default: 100, or 2,000 in the full tier], and `ZMESH_FUZZ_SEED` the first seed [default: 0].
 //!
-//! The fuzzers in `fuzz/` are coverage-guided, with limits of 512 MiB and one second per input: `cargo +nightly fuzz run TARGET -- -rss_limit_mb=512 -timeout=1`. Any toolchain can check that they compile: `cargo check` in `fuzz/`.
+//! The fuzzers in `fuzz/` are coverage-guided, with limits of 512 MiB and one second per input:
+//! `cargo +nightly fuzz run TARGET -- -rss_limit_mb=512
+//! -timeout=1`. Any toolchain can check that they compile: `cargo check` in `fuzz/`.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,6 +1,9 @@
-//! Unauthenticated and malicious peers against a running node. Whatever they send, the node serves its peers, runs no handler that it should not, counts what it drops, and uses bounded memory.
+//! Unauthenticated and malicious peers against a running node. Whatever they send, the node serves
+//! its peers, runs no handler that it should not, counts what it drops, and uses bounded memory.
 //!
-//! The attackers use libzmq directly, or raw TCP. They encode envelopes with this crate and then corrupt them. Each test ends with a valid message, so that a node that drops everything fails too.
+//! The attackers use libzmq directly, or raw TCP. They encode envelopes with this crate and then
+//! corrupt them. Each test ends with a valid message, so that a node that drops everything fails
+//! too.
 //!
 //! Each test has its own process, because it measures resident memory.
 
@@ -28,7 +31,8 @@ use zmesh_testkit::rerun_in_own_process;
 
 /// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Allowed memory growth during one test, even with concurrent tests: far below the sizes that attackers claim or send.
+/// Allowed memory growth during one test, even with concurrent tests: far below the sizes that
+/// attackers claim or send.
 const GROWTH_BYTES_MAX: u64 = 192 * 1024 * 1024;
 
 /// The payload that the typed handler expects.
@@ -231,7 +235,8 @@ fn handshake(id: &str, incarnation: u64) -> Greeting {
     Identity::new("zmesh", id.parse().unwrap(), Incarnation(incarnation)).greeting()
 }
 
-/// Inputs 15 and 16: a valid request with any header byte flipped, truncated at every length, or with trailing bytes.
+/// Inputs 15 and 16: a valid request with any header byte flipped, truncated at every length, or
+/// with trailing bytes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_envelopes_are_dropped_and_counted() {
     if rerun_in_own_process() {
@@ -276,7 +281,8 @@ async fn damaged_envelopes_are_dropped_and_counted() {
     assert_eq!((target.orders(), target.all_rejected()), (1, sent + 1), "the rest is dropped");
 }
 
-/// Input 10: another node's routing id. A second connection with that id is ignored, and the first one keeps working.
+/// Input 10: another node's routing id. A second connection with that id is ignored, and the first
+/// one keeps working.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routing_id_of_a_peer_cannot_be_hijacked() {
     if rerun_in_own_process() {
@@ -298,7 +304,8 @@ async fn routing_id_of_a_peer_cannot_be_hijacked() {
     assert_eq!(target.orders(), 1);
 }
 
-/// Inputs 17 to 23: payloads that would exhaust the stack or memory of a naive decoder, or that do not match the handler's type. Each is refused with an error code.
+/// Inputs 17 to 23: payloads that would exhaust the stack or memory of a naive decoder, or that do
+/// not match the handler's type. Each is refused with an error code.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_payloads_are_refused_before_the_handler() {
     if rerun_in_own_process() {
@@ -445,7 +452,8 @@ async fn only_joined_peers_are_served() {
     let code = ErrorCode::from_number(answer.code);
     assert_eq!((answer.kind, code), (Kind::Error, ErrorCode::ProtocolNotReady));
     assert_eq!(target.orders(), 1);
-    // On the same connection a replay is a new request: the mesh guarantees at-most-once delivery per send, and leaves deduplication to callers that number their requests, as `replica` does.
+    // On the same connection a replay is a new request: the mesh guarantees at-most-once delivery
+    // per send, and leaves deduplication to callers that number their requests, as `replica` does.
     member.send(&captured);
     assert_eq!(member.receive().kind, Kind::Reply);
     assert_eq!(target.orders(), 2);

@@ -1,6 +1,9 @@
-//! Unauthenticated clients against the listener. Whatever a TCP client sends, the transport serves its peers, delivers only messages with a well-formed routing id and one body, and uses bounded memory.
+//! Unauthenticated clients against the listener. Whatever a TCP client sends, the transport serves
+//! its peers, delivers only messages with a well-formed routing id and one body, and uses bounded
+//! memory.
 //!
-//! The attacks share one test because memory is measured per process. ZMTP's greeting and commands are encoded by hand, since no library would send malformed ones.
+//! The attacks share one test because memory is measured per process. ZMTP's greeting and commands
+//! are encoded by hand, since no library would send malformed ones.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -17,7 +20,8 @@ use zmesh_testkit::rerun_in_own_process;
 const DEADLINE: Duration = Duration::from_secs(20);
 /// How long an attacker waits to be disconnected; libzmq's handshake timeout is three seconds.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
-/// Allowed memory growth over all attacks. It covers 300 half-open connections and allocator overhead, and is far below the sizes that attackers claim or send.
+/// Allowed memory growth over all attacks. It covers 300 half-open connections and allocator
+/// overhead, and is far below the sizes that attackers claim or send.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 
 /// A listener under attack, and the number of its next legitimate peer.
@@ -252,7 +256,8 @@ async fn malformed_input_neither_stops_nor_passes_nor_bloats_a_listener() {
     assert!(counters.accepted >= 700, "{counters:?}");
 }
 
-/// libzmq buffers the frames of a message until the last one arrives, and no limit applies to that. Once it delivers them, they are discarded in small batches and no memory is retained.
+/// libzmq buffers the frames of a message until the last one arrives, and no limit applies to that.
+/// Once it delivers them, they are discarded in small batches and no memory is retained.
 #[tokio::test]
 async fn message_of_many_frames_is_dropped_without_blocking_others() {
     let mut target = Target::new();

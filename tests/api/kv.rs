@@ -1,4 +1,5 @@
-//! The key-value store on real nodes, sockets and disks: watches across leader failures, lost locks, leases, conditions, limits and follower reads.
+//! The key-value store on real nodes, sockets and disks: watches across leader failures, lost
+//! locks, leases, conditions, limits and follower reads.
 //!
 //! No test sleeps for a fixed time: each waits for a condition with a deadline.
 #![expect(clippy::disallowed_methods, reason = "checks that a lease did not expire early")]

@@ -1,4 +1,5 @@
-//! Topics on real nodes: acknowledged records are stored once and in order, even if nodes are killed.
+//! Topics on real nodes: acknowledged records are stored once and in order, even if nodes are
+//! killed.
 #![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::sync::Arc;
@@ -69,7 +70,8 @@ async fn read_all(topic: &Topic) -> Vec<Stored> {
     }
 }
 
-/// Headers are preserved by every append and read API, and are invisible to readers of earlier releases.
+/// Headers are preserved by every append and read API, and are invisible to readers of earlier
+/// releases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headers_stay_with_their_record() {
     let cluster = cluster(1).await;
@@ -104,7 +106,8 @@ async fn headers_stay_with_their_record() {
     assert_eq!(page.batches[1].records, plain.records);
 }
 
-/// No record is lost, duplicated or reordered while leaders are killed, neither for the writer nor for a tailing reader.
+/// No record is lost, duplicated or reordered while leaders are killed, neither for the writer nor
+/// for a tailing reader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_are_stored_once_and_in_order_across_leader_crashes() {
     let mut cluster = cluster(1).await;
@@ -183,7 +186,8 @@ async fn join_in_order<F: Future + Unpin>(mut all: Vec<F>) -> Vec<F::Output> {
     .await
 }
 
-/// Concurrent appends share batches. Each returns its own offset, and a refused record does not fail the others.
+/// Concurrent appends share batches. Each returns its own offset, and a refused record does not
+/// fail the others.
 #[tokio::test]
 async fn concurrent_appends_are_batched_and_each_gets_its_offset() {
     let cluster = cluster(1).await;
@@ -250,7 +254,8 @@ async fn append_is_acknowledged_at_the_requested_level() {
     }
 }
 
-/// A tail waits for its topic to be created, can be served by the local replica, and does not continue into a recreated topic of the same name.
+/// A tail waits for its topic to be created, can be served by the local replica, and does not
+/// continue into a recreated topic of the same name.
 #[tokio::test]
 async fn tail_waits_for_its_topic_and_ends_with_it() {
     let cluster = cluster(1).await;
@@ -284,7 +289,8 @@ async fn tail_waits_for_its_topic_and_ends_with_it() {
     }
 }
 
-/// Offsets restart in a recreated topic. A client with an offset of the deleted topic gets an error, and neither skips records of the new topic nor modifies it.
+/// Offsets restart in a recreated topic. A client with an offset of the deleted topic gets an
+/// error, and neither skips records of the new topic nor modifies it.
 #[tokio::test]
 async fn offset_of_a_deleted_topic_is_invalid_in_the_recreated_one() {
     let cluster = cluster(1).await;
@@ -412,7 +418,8 @@ async fn check_skips_trimmed_records(topic: &Topic) {
     }
 }
 
-/// Records beyond a topic's retention limits are removed automatically, and retained records keep their position, also on disk.
+/// Records beyond a topic's retention limits are removed automatically, and retained records keep
+/// their position, also on disk.
 #[tokio::test]
 async fn retention_removes_records_by_count_and_by_age() {
     let cluster = cluster(1).await;
@@ -436,7 +443,8 @@ async fn retention_removes_records_by_count_and_by_age() {
     assert_eq!(aged.append(record(5)).await.unwrap().first, 5, "offsets restarted");
 }
 
-/// An idle topic does not pin WAL space that other topics have released: its records are relocated and stay readable.
+/// An idle topic does not pin WAL space that other topics have released: its records are relocated
+/// and stay readable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: replicates 40 MiB"]
 async fn idle_topic_does_not_fill_the_disk() {
@@ -493,7 +501,8 @@ async fn cursors_and_records_survive_a_cluster_restart() {
     assert_eq!(topic.offset_at(u64::MAX).await.unwrap(), 20);
 }
 
-/// Topics are cheap: thousands share a few Raft groups, each is located by its name, and all are listed in order.
+/// Topics are cheap: thousands share a few Raft groups, each is located by its name, and all are
+/// listed in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: creates 10,000 topics"]
 async fn ten_thousand_topics_in_four_raft_groups() {

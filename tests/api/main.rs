@@ -1,5 +1,5 @@
-//! Tests of the library: nodes and clusters in this process, wire formats, storage, fuzz targets and
-//! project rules.
+//! Tests of the library: nodes and clusters in this process, wire formats, storage, fuzz targets
+//! and project rules.
 //!
 //! These tests share one process. A test that measures or changes process-wide state must call
 //! [`zmesh_testkit::rerun_in_own_process`].

@@ -1,4 +1,5 @@
-//! Snapshots and membership changes on real nodes, sockets and disks: lagging and new members catch up, and all three members are replaced under load without losing a write.
+//! Snapshots and membership changes on real nodes, sockets and disks: lagging and new members catch
+//! up, and all three members are replaced under load without losing a write.
 //!
 //! No test sleeps for a fixed time: each waits for a condition with a deadline.
 
@@ -94,7 +95,8 @@ impl Load {
     }
 }
 
-/// The entries that a follower lacks were compacted. It receives a snapshot in parts while writes continue, and then the later entries.
+/// The entries that a follower lacks were compacted. It receives a snapshot in parts while writes
+/// continue, and then the later entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_follower_catches_up_by_snapshot_under_load() {
     let mut cluster = cluster().await;
@@ -201,7 +203,8 @@ async fn every_member_is_replaced_under_load_and_no_acknowledged_write_is_lost()
     }
 }
 
-/// A member that was down while another node joined and became leader does not know that node as a member. It must still accept the leader's messages, or it would never learn of the change.
+/// A member that was down while another node joined and became leader does not know that node as a
+/// member. It must still accept the leader's messages, or it would never learn of the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_follows_a_leader_that_joined_while_it_was_down() {
     let mut cluster = cluster().await;
@@ -229,7 +232,8 @@ async fn member_follows_a_leader_that_joined_while_it_was_down() {
     assert!(own.ends_with(b"the change"));
 }
 
-/// A member that was down while another one rejoined with a new data directory and became leader knows only its old raft id. It must accept the leader's messages under the new id.
+/// A member that was down while another one rejoined with a new data directory and became leader
+/// knows only its old raft id. It must accept the leader's messages under the new id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_follows_a_leader_whose_directory_was_replaced_while_it_was_down() {
     let mut cluster = cluster().await;
@@ -273,7 +277,8 @@ async fn member_follows_a_leader_whose_directory_was_replaced_while_it_was_down(
     until("followed the new directory", follows).await;
 }
 
-/// After a restart from snapshots, no member remembers an earlier removal. The data directory itself shows that it belonged to a member.
+/// After a restart from snapshots, no member remembers an earlier removal. The data directory
+/// itself shows that it belonged to a member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_directory_is_recognised_after_a_snapshot_and_a_cluster_restart() {
     let mut cluster = cluster().await;
@@ -308,7 +313,8 @@ async fn removed_directory_is_recognised_after_a_snapshot_and_a_cluster_restart(
     assert_eq!(refused.unwrap_err().code(), ErrorCode::MemberUnknown);
 }
 
-/// A removed member is not notified of later leaders: it knows only the leader at the time of its removal.
+/// A removed member is not notified of later leaders: it knows only the leader at the time of its
+/// removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_members_that_still_run_direct_clients_to_the_leader() {
     let cluster = cluster().await;

@@ -1,6 +1,7 @@
 //! Nodes on real sockets, using only the public API.
 //!
-//! No test sleeps for a fixed time: each waits for an event, with a deadline that only a broken node misses. Where a time bound is guaranteed, the test asserts it.
+//! No test sleeps for a fixed time: each waits for an event, with a deadline that only a broken
+//! node misses. Where a time bound is guaranteed, the test asserts it.
 
 use std::error::Error;
 use std::future::IntoFuture;
@@ -356,7 +357,8 @@ async fn panic_of_a_handler_fails_its_request_and_nothing_else() {
     assert_eq!(server.status().counters.handler_panics, 5);
 }
 
-/// While the first message's handler waits, the next message from the same peer waits too, but a message from another peer does not.
+/// While the first message's handler waits, the next message from the same peer waits too, but a
+/// message from another peer does not.
 #[tokio::test]
 async fn messages_are_handled_in_order_per_peer_and_concurrently_across_peers() {
     let server = start("server");
@@ -386,7 +388,8 @@ async fn messages_are_handled_in_order_per_peer_and_concurrently_across_peers() 
     assert_eq!(bounded(two).await.unwrap(), Ok(2));
 }
 
-/// The backlog of a slow handler also has a byte limit: ten thousand messages of the maximum size would take 80 GB.
+/// The backlog of a slow handler also has a byte limit: ten thousand messages of the maximum size
+/// would take 80 GB.
 #[tokio::test]
 async fn backlog_of_a_slow_handler_has_a_byte_limit() {
     let server = start("server");

@@ -248,7 +248,8 @@ async fn keys_match_the_source_across_failures() {
     wait_for_same_keys(&source, &target).await;
     running.abort();
 
-    // An outage longer than the history: keys cleared in the meantime are removed from the target too.
+    // An outage longer than the history: keys cleared in the meantime are removed from the target
+    // too.
     source.clear("users/8").await.unwrap();
     set(1, "old").await;
     set(1_000, "new").await;

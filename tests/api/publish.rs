@@ -259,7 +259,8 @@ async fn invalid_arguments_are_refused_immediately() {
     assert!(matches!(large, Err(PublishError::Invalid(_))));
 }
 
-/// Nothing is sent to a node that does not advertise support: an earlier release would drop and count it.
+/// Nothing is sent to a node that does not advertise support: an earlier release would drop and
+/// count it.
 #[tokio::test]
 async fn nodes_without_pubsub_support_receive_nothing() {
     let nodes = mesh(&["new", "old"]).await;
@@ -275,7 +276,8 @@ async fn nodes_without_pubsub_support_receive_nothing() {
     assert!(matches!(via, Err(PublishError::TakesNoPart { .. })));
 }
 
-// ---- history ---------------------------------------------------------------------------------------
+// ---- history
+// ---------------------------------------------------------------------------------------
 
 /// Headers are delivered with the message, also through a relay and from the history topic.
 #[tokio::test]
@@ -335,7 +337,8 @@ async fn late_subscribers_receive_the_history() {
     assert!(matches!(few, Err(SubscribeError::TooManySubjects { subjects: 2 })), "{few:?}");
 }
 
-// ---- a network that loses messages -----------------------------------------------------------------
+// ---- a network that loses messages
+// -----------------------------------------------------------------
 
 fn simulated(network: &Network, name: &str, seed: u64) -> (Builder, Station) {
     let transport = network.transport(Options::default());
@@ -344,7 +347,8 @@ fn simulated(network: &Network, name: &str, seed: u64) -> (Builder, Station) {
     (builder.transport(transport), station)
 }
 
-/// Drops messages and breaks and restores links. Each message must be delivered once and in order, or be reported as missed, without resubscribing.
+/// Drops messages and breaks and restores links. Each message must be delivered once and in order,
+/// or be reported as missed, without resubscribing.
 async fn lose_and_reconnect(seed: u64) {
     let network = Network::new(seed);
     let address: Address = "inproc://reader".parse().unwrap();
@@ -449,7 +453,8 @@ async fn blocking_subscriber_loses_nothing_from_several_publishers() {
     }
 }
 
-/// Regardless of how messages are batched into bursts, each subscriber gets its messages in order, including the last ones before a stop.
+/// Regardless of how messages are batched into bursts, each subscriber gets its messages in order,
+/// including the last ones before a stop.
 #[tokio::test]
 async fn bursts_behave_like_single_messages() {
     let nodes = mesh(&["a", "b", "c"]).await;

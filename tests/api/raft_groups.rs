@@ -1,4 +1,5 @@
-//! Several Raft groups per node: their messages share frames, and state machines that keep their data in the Raft log lose none of it across membership changes.
+//! Several Raft groups per node: their messages share frames, and state machines that keep their
+//! data in the Raft log lose none of it across membership changes.
 //!
 //! No test sleeps for a fixed time: each waits for a condition with a deadline.
 
@@ -44,7 +45,8 @@ fn sent(cluster: &TestCluster) -> (u64, u64) {
     })
 }
 
-/// Nine idle Raft groups send nine times the heartbeats of one, but not nine times the frames. All Raft groups of a node tick together, so heartbeats to one node share a frame, as do the replies.
+/// Nine idle Raft groups send nine times the heartbeats of one, but not nine times the frames. All
+/// Raft groups of a node tick together, so heartbeats to one node share a frame, as do the replies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_of_idle_raft_groups_share_frames() {
     let long = Duration::from_secs(30);
@@ -77,7 +79,8 @@ async fn append(client: &Client, from: usize, count: usize) {
     }
 }
 
-/// A late member receives all retained messages although the Raft log was partly compacted, and serves them after the old members are removed.
+/// A late member receives all retained messages although the Raft log was partly compacted, and
+/// serves them after the old members are removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_in_the_log_outlive_the_members_that_accepted_them() {
     const NAME: &str = NAMES[0];
@@ -136,7 +139,8 @@ async fn messages_in_the_log_outlive_the_members_that_accepted_them() {
     assert_eq!(answer.response, RETAINED.to_string());
 }
 
-/// `TestCluster` can run the log: its Raft groups run next to the store, are discovered by label, have one directory each, and survive a restart.
+/// `TestCluster` can run the log: its Raft groups run next to the store, are discovered by label,
+/// have one directory each, and survive a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_with_log_groups_keeps_topics_over_a_restart() {
     let mut cluster = TestCluster::builder(3).log_groups(4).start().await.unwrap();

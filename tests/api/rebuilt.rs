@@ -1,4 +1,5 @@
-//! A cluster is rebuilt from empty directories on the same nodes while clients keep running. Their state from the old cluster is never mistaken for state of the new one.
+//! A cluster is rebuilt from empty directories on the same nodes while clients keep running. Their
+//! state from the old cluster is never mistaken for state of the new one.
 //!
 //! No test sleeps for a fixed time: each waits for a condition with a deadline.
 
@@ -35,7 +36,8 @@ fn code<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorCode {
     result.unwrap_err().code()
 }
 
-/// Session ids are small numbers that the new cluster reuses. With sequence numbers from the old cluster, a write could get the cached response of another client's write.
+/// Session ids are small numbers that the new cluster reuses. With sequence numbers from the old
+/// cluster, a write could get the cached response of another client's write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_write_acknowledged_after_the_rebuild_is_applied_once() {
     let mut cluster = TestCluster::start(1).await.unwrap();

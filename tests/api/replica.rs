@@ -1,4 +1,5 @@
-//! Replicas of the key-value store on real nodes, sockets and disks, in one process: client guarantees, behaviour under failures, and input from non-members.
+//! Replicas of the key-value store on real nodes, sockets and disks, in one process: client
+//! guarantees, behaviour under failures, and input from non-members.
 //!
 //! No test sleeps for a fixed time: each waits for a condition with a deadline.
 #![expect(clippy::disallowed_methods, reason = "measures how long a caller waited")]
@@ -124,7 +125,8 @@ async fn keys_and_values_are_any_bytes_within_their_limits() {
     invalid(kv.set("k", vec![0; VALUE_BYTES_MAX + 1]).await.unwrap_err());
 }
 
-/// The largest accepted write reaches every disk: an entry too large for any message would block all later writes. With their framing, key and value exceed any application payload.
+/// The largest accepted write reaches every disk: an entry too large for any message would block
+/// all later writes. With their framing, key and value exceed any application payload.
 #[tokio::test]
 async fn largest_key_and_value_are_replicated() {
     let cluster = TestCluster::start(3).await.unwrap();
@@ -241,7 +243,8 @@ async fn writes_continue_across_successive_leader_failures() {
     }
 }
 
-/// After a graceful stop of the leader, a new one takes over before any election timeout could expire.
+/// After a graceful stop of the leader, a new one takes over before any election timeout could
+/// expire.
 #[tokio::test]
 async fn stopping_leader_transfers_leadership_first() {
     let timeout = Duration::from_secs(4);
@@ -294,7 +297,8 @@ async fn reads_are_monotonic_across_a_leader_change() {
     tokio::time::timeout(DEADLINE, reading).await.unwrap().unwrap();
 }
 
-/// Without a quorum nothing is acknowledged. Callers get an error in time, which states correctly whether the write may have taken effect.
+/// Without a quorum nothing is acknowledged. Callers get an error in time, which states correctly
+/// whether the write may have taken effect.
 #[tokio::test]
 async fn minority_refuses_in_time_and_reports_whether_it_proposed() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -330,7 +334,8 @@ async fn minority_refuses_in_time_and_reports_whether_it_proposed() {
     assert!(found == "before" || found == "proposed", "{found:?}");
 }
 
-/// The leader brings a restarted follower up to date while writes continue, and reports the progress in its status.
+/// The leader brings a restarted follower up to date while writes continue, and reports the
+/// progress in its status.
 #[tokio::test]
 async fn restarted_follower_catches_up_under_load() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -396,7 +401,8 @@ async fn every_acknowledged_write_survives_a_restart_of_all_nodes() {
 
 // ---- directories ---------------------------------------------------------------------------
 
-/// A member that lost its disk has lost its votes. Letting it vote again could elect a leader without the acknowledged writes, so it must not rejoin, and the others must not depend on it.
+/// A member that lost its disk has lost its votes. Letting it vote again could elect a leader
+/// without the acknowledged writes, so it must not rejoin, and the others must not depend on it.
 #[tokio::test]
 async fn member_with_a_wiped_directory_stays_out_and_does_not_vote() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -447,7 +453,8 @@ async fn member_that_lost_only_its_wal_does_not_rejoin() {
     assert!(reason.contains("was formed without this directory"), "{reason}");
 }
 
-/// One member may bootstrap, and a second lose its disk, before the third has seen all members. The first then gives the third the initial membership, since the second no longer can.
+/// One member may bootstrap, and a second lose its disk, before the third has seen all members. The
+/// first then gives the third the initial membership, since the second no longer can.
 #[tokio::test]
 async fn member_that_missed_the_bootstrap_learns_the_initial_membership() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -472,7 +479,8 @@ async fn member_that_missed_the_bootstrap_learns_the_initial_membership() {
     kv.set("k", "two are enough").await.unwrap();
 }
 
-/// Two processes on one WAL would be two voters with one identity, as would a WAL used under another name.
+/// Two processes on one WAL would be two voters with one identity, as would a WAL used under
+/// another name.
 #[tokio::test]
 async fn directory_in_use_or_of_another_node_is_refused() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -495,7 +503,8 @@ async fn directory_in_use_or_of_another_node_is_refused() {
 
 // ---- before bootstrap and after shutdown ---------------------------------------------------
 
-/// Nothing can be proposed until all initial members have been seen. Callers get that error within their own deadline, instead of waiting for the cluster to form.
+/// Nothing can be proposed until all initial members have been seen. Callers get that error within
+/// their own deadline, instead of waiting for the cluster to form.
 #[tokio::test]
 async fn forming_replica_answers_within_the_deadline_that_nothing_was_proposed() {
     let dir = tempfile::tempdir().unwrap();
@@ -531,7 +540,8 @@ async fn forming_replica_answers_within_the_deadline_that_nothing_was_proposed()
     kv.set("k", "v").await.unwrap();
 }
 
-/// A stopped replica on a running node must turn clients absent immediately: the node returns `NoReplica` and removes its labels, so that clients use another member.
+/// A stopped replica on a running node must turn clients absent immediately: the node returns
+/// `NoReplica` and removes its labels, so that clients use another member.
 #[tokio::test]
 async fn stopped_replica_refuses_clients_immediately() {
     let cluster = TestCluster::start(3).await.unwrap();
@@ -637,7 +647,8 @@ async fn frames_of_a_non_member_are_refused_and_counted() {
     cluster.kv().set("k", "v").await.unwrap();
 }
 
-/// A node that takes a member's name and replays or corrupts the frames it receives cannot disrupt the others: a frame is bound to one receiver in one cluster, and every field is validated.
+/// A node that takes a member's name and replays or corrupts the frames it receives cannot disrupt
+/// the others: a frame is bound to one receiver in one cluster, and every field is validated.
 #[tokio::test]
 async fn garbled_and_replayed_frames_under_a_members_name_do_no_harm() {
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -705,7 +716,8 @@ async fn status_names_the_members_and_the_leader() {
     }
 }
 
-/// A node that runs a replica needs no link to another one as a client, whether it leads or follows. Its middleware does not apply to traffic between replicas.
+/// A node that runs a replica needs no link to another one as a client, whether it leads or
+/// follows. Its middleware does not apply to traffic between replicas.
 #[tokio::test]
 async fn node_uses_its_local_replica_and_middleware_does_not_intercept_replication() {
     let cluster = TestCluster::start(3).await.unwrap();

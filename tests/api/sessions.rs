@@ -1,6 +1,8 @@
-//! Retry-safe writes on real nodes: a counter that several clients increment stays exact while leaders are killed and replies are lost.
+//! Retry-safe writes on real nodes: a counter that several clients increment stays exact while
+//! leaders are killed and replies are lost.
 //!
-//! `ZMESH_KILLS=1000 cargo test --test api sessions::counter` kills that many leaders instead of the usual few.
+//! `ZMESH_KILLS=1000 cargo test --test api sessions::counter` kills that many leaders instead of
+//! the usual few.
 #![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::io::Read;
@@ -87,7 +89,8 @@ async fn leader(cluster: &TestCluster) -> usize {
     }
 }
 
-/// Increments until stopped and returns the number of increments. Results must strictly increase: a repeated one would belong to another increment.
+/// Increments until stopped and returns the number of increments. Results must strictly increase: a
+/// repeated one would belong to another increment.
 async fn increment_until(client: Client, stop: Arc<AtomicBool>, done: Arc<AtomicU64>) -> u64 {
     let (mut increments, mut last) = (0, 0);
     while !stop.load(Ordering::SeqCst) {
@@ -101,7 +104,8 @@ async fn increment_until(client: Client, stop: Arc<AtomicBool>, done: Arc<Atomic
     increments
 }
 
-/// Any replica answers a waiting query once its condition holds, or with the current state at the deadline.
+/// Any replica answers a waiting query once its condition holds, or with the current state at the
+/// deadline.
 #[tokio::test]
 async fn waiting_query_is_answered_when_its_condition_holds_or_at_its_deadline() {
     let cluster = cluster().await;
@@ -208,7 +212,8 @@ async fn wait_for_feature_level(client: &Client) {
     }
 }
 
-/// A short-lived client adds one log entry per write. A long-lived one adds one more, for its session.
+/// A short-lived client adds one log entry per write. A long-lived one adds one more, for its
+/// session.
 #[tokio::test]
 async fn write_is_one_entry_of_the_log() {
     let cluster = cluster().await;
@@ -230,7 +235,8 @@ async fn write_is_one_entry_of_the_log() {
     assert_eq!(indexes, [1, 2, 3, 4, 5, 6, 7, 8, 10, 11], "the ninth write opens a session");
 }
 
-/// A client that lost a reply retries on other nodes and under later leaders, and gets the same outcome.
+/// A client that lost a reply retries on other nodes and under later leaders, and gets the same
+/// outcome.
 #[tokio::test]
 async fn command_with_an_id_is_applied_once_across_nodes_and_leaders() {
     let mut cluster = cluster().await;
@@ -277,7 +283,8 @@ async fn write_with_an_idempotency_key_is_applied_once_by_several_clients() {
     assert_eq!(count(&client()).await, 2);
 }
 
-/// If a session has ended, a command that was not applied in it is transparently retried in a new one.
+/// If a session has ended, a command that was not applied in it is transparently retried in a new
+/// one.
 #[tokio::test]
 async fn command_of_an_ended_session_is_applied_in_a_new_one() {
     let cluster = cluster().await;

@@ -111,7 +111,8 @@ async fn nodes_of_two_sites_reach_each_other_and_are_not_linked() {
     assert_eq!(received.recv().await, Some(("api".to_owned(), 100)));
 }
 
-/// The caller learns which node failed, with which code, and whether the request may have had an effect.
+/// The caller learns which node failed, with which code, and whether the request may have had an
+/// effect.
 #[tokio::test]
 async fn errors_are_the_same_across_hops_as_within_a_site() {
     let Sites { hub, api, gateway, till } = sites().await;
@@ -241,7 +242,9 @@ async fn site_stays_connected_while_one_of_its_uplinks_is_up() {
     assert!(matches!(second.uplink(), Some(Uplink::Joined { .. })));
 }
 
-/// Three nodes each have an uplink to the next. The last to connect is refused, since a route to it already exists; if all connect concurrently, one backs off. Either way all nodes reach each other.
+/// Three nodes each have an uplink to the next. The last to connect is refused, since a route to it
+/// already exists; if all connect concurrently, one backs off. Either way all nodes reach each
+/// other.
 #[tokio::test]
 async fn cycle_of_hubs_is_broken() {
     let dir = tempfile::tempdir().unwrap();
@@ -287,7 +290,8 @@ async fn full_hub_redirects_to_another_one() {
     until("the first node has reconnected", async || greet(&first, "second").await.ok()).await;
 }
 
-/// With keys, a node may speak only for itself, unless the allow-list names others. This never makes a node a member of another site's Raft groups.
+/// With keys, a node may speak only for itself, unless the allow-list names others. This never
+/// makes a node a member of another site's Raft groups.
 #[tokio::test]
 async fn hub_speaks_only_for_the_nodes_in_the_allow_list() {
     let names = ["hub", "api", "gateway", "till", "mole"];

@@ -1,4 +1,5 @@
-//! Replicas that do not sync every write: the levels they report, what a process crash and a power loss lose, and how they recover.
+//! Replicas that do not sync every write: the levels they report, what a process crash and a power
+//! loss lose, and how they recover.
 #![expect(clippy::disallowed_methods, reason = "polls for a condition with a deadline")]
 
 use std::time::{Duration, Instant};
@@ -50,7 +51,8 @@ async fn members(cluster: &TestCluster, number: usize) -> Vec<(String, u64, bool
     members.map(|member| (member.node.to_string(), member.raft_id, member.voter)).collect()
 }
 
-/// Waits until all three members are voters and node `number` has a raft id other than `not`. Returns that id.
+/// Waits until all three members are voters and node `number` has a raft id other than `not`.
+/// Returns that id.
 async fn until_voter(cluster: &TestCluster, number: usize, not: u64) -> u64 {
     let id = cluster.id(number).to_string();
     let mut found = 0;
@@ -107,7 +109,8 @@ async fn killed_replica_keeps_its_identity_and_data() {
     }
 }
 
-/// The machines lose power one at a time, including the leader's. Each replica rejoins with a new raft id and votes again, and no acknowledged write is lost.
+/// The machines lose power one at a time, including the leader's. Each replica rejoins with a new
+/// raft id and votes again, and no acknowledged write is lost.
 #[tokio::test]
 async fn replica_rejoins_with_a_new_identity_after_power_loss() {
     let mut cluster = start(SyncMode::Never).await;
@@ -161,7 +164,8 @@ async fn gracefully_stopped_replica_is_not_in_doubt() {
     assert_eq!(members(&cluster, cluster.leader().await.unwrap()).await, raft_ids);
 }
 
-/// If all machines lose power together, no replica can be trusted. They report that and do not rejoin, and their directories stay unchanged so that an operator can recover from one.
+/// If all machines lose power together, no replica can be trusted. They report that and do not
+/// rejoin, and their directories stay unchanged so that an operator can recover from one.
 #[tokio::test]
 async fn cluster_wide_power_loss_leaves_replicas_in_doubt_and_unchanged() {
     let mut cluster = start(SyncMode::Never).await;
@@ -239,7 +243,8 @@ async fn second_power_loss_while_rejoining_is_survived() {
     }
 }
 
-/// Power fails repeatedly before the new identity replaces the old one. It does not matter which of the earlier identities is the member.
+/// Power fails repeatedly before the new identity replaces the old one. It does not matter which of
+/// the earlier identities is the member.
 #[tokio::test]
 async fn repeated_power_loss_before_the_replacement_is_survived() {
     let mut cluster = start(SyncMode::Never).await;

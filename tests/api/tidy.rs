@@ -1,6 +1,8 @@
 //! Checks the project rules that ARCHITECTURE.md states.
 //!
-//! Cargo enforces the layers between crates; these tests enforce those within a crate. They also check that pure modules do no I/O, that platform code stays in one module, that every file has a header, and that links in the documentation resolve.
+//! Cargo enforces the layers between crates; these tests enforce those within a crate. They also
+//! check that pure modules do no I/O, that platform code stays in one module, that every file has a
+//! header, and that links in the documentation resolve.
 
 mod imports;
 

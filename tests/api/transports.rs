@@ -48,7 +48,8 @@ async fn requests_are_answered_between_all_transports() {
     }
 }
 
-/// No complete message arrives in either direction for a minute, yet neither end times out the other.
+/// No complete message arrives in either direction for a minute, yet neither end times out the
+/// other.
 #[tokio::test(start_paused = true)]
 async fn large_messages_over_a_slow_link_count_as_activity() {
     let network = Network::new(1);
@@ -150,7 +151,8 @@ async fn lost_server_is_detected_immediately() {
     }
 }
 
-/// Messages sent before a stop arrive, followed by the goodbye: a dropped transport must leave nothing in its buffers.
+/// Messages sent before a stop arrive, followed by the goodbye: a dropped transport must leave
+/// nothing in its buffers.
 #[tokio::test]
 async fn messages_of_a_stopping_node_arrive_before_its_goodbye() {
     const TICKS: u64 = 1_000;

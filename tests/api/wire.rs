@@ -1,4 +1,6 @@
-//! The wire format. These tests check every table and test vector of `docs/internals/wire.md` and `docs/internals/wire-store.md` against the code, so that the two cannot drift apart. They also check that malformed input is refused.
+//! The wire format. These tests check every table and test vector of `docs/internals/wire.md` and
+//! `docs/internals/wire-store.md` against the code, so that the two cannot drift apart. They also
+//! check that malformed input is refused.
 
 use std::time::Duration;
 

@@ -22,7 +22,8 @@ async fn scenario(name: &'static str) -> Scenario {
     Scenario::start(name, Requirements { shims: true, ..Requirements::default() }).await
 }
 
-/// A leader whose syncs take 50 ms only slows down writers, or is replaced. Elections do not repeat, few operations time out, and the rest of the process stays responsive.
+/// A leader whose syncs take 50 ms only slows down writers, or is replaced. Elections do not
+/// repeat, few operations time out, and the rest of the process stays responsive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn slow_disk_only_slows_writes() {
@@ -100,7 +101,8 @@ async fn acknowledged_writes_are_lost_without_syncs() {
     assert_eq!(kv.get("key").await.unwrap(), None);
 }
 
-/// Each file of a follower gets a flipped bit or is truncated. The follower refuses to start, repairs the file, or does not need it. The other members lose nothing.
+/// Each file of a follower gets a flipped bit or is truncated. The follower refuses to start,
+/// repairs the file, or does not need it. The other members lose nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn damaged_files_of_one_member_lose_no_data() {
@@ -139,7 +141,8 @@ async fn damaged_files_of_one_member_lose_no_data() {
     scenario.end().await;
 }
 
-/// Flips a bit in every non-empty file. With `truncates`, some files are truncated instead. Returns the number of damaged files.
+/// Flips a bit in every non-empty file. With `truncates`, some files are truncated instead. Returns
+/// the number of damaged files.
 fn damage_all(dir: &Path, rng: &mut fastrand::Rng, truncates: bool) -> usize {
     let mut damaged = 0;
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -231,7 +234,8 @@ impl Drop for SmallDisk {
 /// Far more large writes than the files can hold.
 const WRITES_MAX: usize = 2_000;
 
-/// With all disks full, writes fail with `NO_SPACE` and reads are served. Once space is freed, writes resume without a restart.
+/// With all disks full, writes fail with `NO_SPACE` and reads are served. Once space is freed,
+/// writes resume without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: needs root and mount"]
 async fn full_disks_refuse_writes_until_space_is_freed() {

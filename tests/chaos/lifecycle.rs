@@ -66,7 +66,8 @@ async fn kill_members(name: &'static str, requirements: Requirements) {
     scenario.end().await;
 }
 
-/// Kills and restarts the leader. Returns the failover time as seen by a client that is connected to all members.
+/// Kills and restarts the leader. Returns the failover time as seen by a client that is connected
+/// to all members.
 async fn kill_leader(scenario: &mut Scenario) -> Duration {
     let members = scenario.cluster.count();
     let witness = scenario.load.nodes[0].clone();
@@ -90,7 +91,8 @@ async fn suspended_leader_is_replaced_and_resumes_safely() {
     let (mut ghosts, mut attempts) =
         (Vec::new(), Attempts::new("the suspended leader was not detected in time"));
     for round in 0..rounds(2) {
-        // A process that is not polled for 10 s also loses its connections. If all pauses were that long, the history would be too large for the linearizability checker.
+        // A process that is not polled for 10 s also loses its connections. If all pauses were that
+        // long, the history would be too large for the linearizability checker.
         let pause_max = if is_long() && round % 10 == 0 { 30_000 } else { 4_000 };
         let pause = ms(scenario.rng.u64(100..pause_max));
         suspend_leader(&scenario, async |_| tokio::time::sleep(pause).await).await;
@@ -128,7 +130,8 @@ async fn until_ghost(events: &mut Events, id: &str) {
     tokio::time::timeout(DEADLINE, seen).await.expect("the peer leaves as a ghost");
 }
 
-/// Every process is suspended and resumed hundreds of times, and receives a thousand signals per second. Interrupted system calls must not cause errors.
+/// Every process is suspended and resumed hundreds of times, and receives a thousand signals per
+/// second. Interrupted system calls must not cause errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn signal_storm_causes_no_errors() {
@@ -182,7 +185,9 @@ async fn rolling_restart_fails_no_operation() {
     scenario.end().await;
 }
 
-/// A rolling upgrade from an older build, in which both builds share data directories and communicate. A rollback is possible while one member still runs the older build. After that, the members use features that it does not support.
+/// A rolling upgrade from an older build, in which both builds share data directories and
+/// communicate. A rollback is possible while one member still runs the older build. After that, the
+/// members use features that it does not support.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_leaves_no_outcome_unknown() {
     let Some(older) = older_build() else {
@@ -207,7 +212,8 @@ async fn rolling_upgrade_leaves_no_outcome_unknown() {
     scenario.end().await;
 }
 
-/// Restarts members one at a time, with this build or `build`. Returns the numbers of operations with an unknown outcome and with no effect.
+/// Restarts members one at a time, with this build or `build`. Returns the numbers of operations
+/// with an unknown outcome and with no effect.
 async fn roll(
     scenario: &mut Scenario,
     members: Range<usize>,
@@ -257,7 +263,8 @@ fn port(scenario: &Scenario, number: usize) -> u16 {
     text.rsplit_once(':').unwrap().1.parse().unwrap()
 }
 
-/// A member that lost its disk is rejected while its old identity is still a member, and can join again after its removal. This happens under load, and no data is lost.
+/// A member that lost its disk is rejected while its old identity is still a member, and can join
+/// again after its removal. This happens under load, and no data is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn wiped_member_is_replaced_under_load() {
@@ -276,7 +283,8 @@ async fn wiped_member_is_replaced_under_load() {
     scenario.end().await;
 }
 
-/// Replaces a member whose data directory is lost or damaged, as an operator would: removes it, and adds it again with an empty directory.
+/// Replaces a member whose data directory is lost or damaged, as an operator would: removes it, and
+/// adds it again with an empty directory.
 pub(crate) async fn replace(scenario: &mut Scenario, number: usize) {
     let id: NodeId = scenario.cluster.id(number).parse().unwrap();
     for service in SERVICES {

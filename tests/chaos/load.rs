@@ -90,12 +90,14 @@ impl Load {
         self.trace.line(what);
     }
 
-    /// The longest gap between responses of the store since the previous call. The log is excluded, because it has a separate leader that may be unaffected.
+    /// The longest gap between responses of the store since the previous call. The log is excluded,
+    /// because it has a separate leader that may be unaffected.
     pub(crate) fn longest_gap(&self) -> Duration {
         Duration::from_millis(self.longest_gap.swap(0, Ordering::Relaxed))
     }
 
-    /// Waits until `operations` more operations have succeeded, on both the store and the log. Returns the elapsed time.
+    /// Waits until `operations` more operations have succeeded, on both the store and the log.
+    /// Returns the elapsed time.
     pub(crate) async fn wait_for_progress(&self, operations: u64) -> Duration {
         let (begin, before) = (self.clock.now(), self.oracle.counts());
         loop {
@@ -157,7 +159,8 @@ impl Load {
         self.oracle.counts()
     }
 
-    /// Waits for the final state as long as there is progress. After a long run, the consumer group has a large backlog.
+    /// Waits for the final state as long as there is progress. After a long run, the consumer group
+    /// has a large backlog.
     async fn wait_for_final_state(&self) -> FinalState {
         let mut last = Box::pin(final_state(self.nodes[0].clone(), self.trace.clone()));
         let mut delivered = 0;

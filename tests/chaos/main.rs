@@ -1,6 +1,7 @@
 //! Chaos tests: real processes under load, with process, network, disk and clock faults.
 //!
-//! Each scenario injects one kind of fault repeatedly. Afterwards all services must recover, and the history must pass the oracle that also checks the cluster simulation.
+//! Each scenario injects one kind of fault repeatedly. Afterwards all services must recover, and
+//! the history must pass the oracle that also checks the cluster simulation.
 //!
 //! ```text
 //! cargo test --test chaos                                                        two short scenarios

@@ -1,4 +1,5 @@
-//! Network namespaces. Each process has a separate interface that can be unplugged, and the kernel drops packets without notifying either side.
+//! Network namespaces. Each process has a separate interface that can be unplugged, and the kernel
+//! drops packets without notifying either side.
 
 use std::process::{Command, Stdio};
 
@@ -71,9 +72,11 @@ impl Namespaces {
         assert!(ip(&format!("-n {name} route add blackhole {host}/32")));
     }
 
-    /// Drops this fraction of each member's inbound and outbound packets. Returns false if the kernel does not support it.
+    /// Drops this fraction of each member's inbound and outbound packets. Returns false if the
+    /// kernel does not support it.
     pub(crate) fn lose(&self, share: f64) -> bool {
-        // Classic BPF: load a random number, pass the packet (0) if it is above this threshold, and otherwise drop it (2).
+        // Classic BPF: load a random number, pass the packet (0) if it is above this threshold, and
+        // otherwise drop it (2).
         let lost = share * f64::from(u32::MAX);
         let program = format!("4,32 0 0 {RANDOM},53 1 0 {lost:.0},6 0 0 2,6 0 0 0");
         let lose = |device: &str, way: &str| {

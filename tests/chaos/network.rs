@@ -17,7 +17,8 @@ async fn scenario(name: &'static str) -> Scenario {
     Scenario::start(name, Requirements { proxies: true, ..Requirements::default() }).await
 }
 
-/// The majority keeps serving whichever member is partitioned, in one direction or both, and no operation exceeds its timeout.
+/// The majority keeps serving whichever member is partitioned, in one direction or both, and no
+/// operation exceeds its timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn majority_serves_during_partitions() {

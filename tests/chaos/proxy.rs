@@ -1,6 +1,8 @@
 //! A TCP proxy that injects faults between processes, independently in each direction.
 //!
-//! A process dials the proxy, and the proxy dials the peer. Data is queued until it is due, so latency does not reduce throughput. A cut loses no accepted data: it arrives late, or is lost together with the connection.
+//! A process dials the proxy, and the proxy dials the peer. Data is queued until it is due, so
+//! latency does not reduce throughput. A cut loses no accepted data: it arrives late, or is lost
+//! together with the connection.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Processes that are killed while their disks are full, and lost clusters that are restored from a dump.
+//! Processes that are killed while their disks are full, and lost clusters that are restored from a
+//! dump.
 
 use std::path::{Path, PathBuf};
 

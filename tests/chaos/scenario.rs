@@ -168,7 +168,8 @@ impl Scenario {
         self.load.wait_for_progress(OPERATIONS_PER_STEP).await
     }
 
-    /// Waits until the load has made progress, and returns the longest gap between responses of the store.
+    /// Waits until the load has made progress, and returns the longest gap between responses of the
+    /// store.
     pub(crate) async fn longest_gap(&self, after: &str) -> Duration {
         self.load.longest_gap();
         self.wait_for_progress(after).await;
@@ -233,7 +234,8 @@ impl Attempts {
         Self { one_in, ..self }
     }
 
-    /// Repeats `attempt` until it returns true. A busy machine can cause an occasional failure, but not in every attempt, nor frequently in a long run.
+    /// Repeats `attempt` until it returns true. A busy machine can cause an occasional failure, but
+    /// not in every attempt, nor frequently in a long run.
     pub(crate) async fn until_success(&mut self, mut attempt: impl AsyncFnMut() -> bool) {
         for _ in 0..ATTEMPTS {
             self.made += 1;
@@ -252,7 +254,8 @@ impl Attempts {
     }
 }
 
-/// Prints statistics of durations that should not exceed `longest`. In a long run, asserts this for the 99th percentile, with a 50 % margin for a busy machine.
+/// Prints statistics of durations that should not exceed `longest`. In a long run, asserts this for
+/// the 99th percentile, with a 50 % margin for a busy machine.
 pub(crate) fn check_durations(what: &str, mut times: Vec<Duration>, longest: Duration) {
     times.sort();
     let at = |part: usize| times[(times.len() - 1) * part / 100];

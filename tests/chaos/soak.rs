@@ -1,4 +1,5 @@
-//! Tens of thousands of messages. Each is delivered once, rejected at the sender, or counted as dropped, even when connections break.
+//! Tens of thousands of messages. Each is delivered once, rejected at the sender, or counted as
+//! dropped, even when connections break.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,6 +1,8 @@
-//! Three real processes under load that are killed, paused and restarted. Acknowledged writes survive, writes continue with two of three members, and no read is stale.
+//! Three real processes under load that are killed, paused and restarted. Acknowledged writes
+//! survive, writes continue with two of three members, and no read is stale.
 //!
-//! Tests run one at a time, since two clusters on the same cores would slow each other down. No test sleeps for a fixed time.
+//! Tests run one at a time, since two clusters on the same cores would slow each other down. No
+//! test sleeps for a fixed time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,7 +101,8 @@ fn kv(client: &Node) -> Kv {
     Kv::new(client).with_timeout(TIMEOUT)
 }
 
-/// Whichever process is killed, at any point, the cluster fails over within seconds and loses no acknowledged write. The process then recovers from its disk.
+/// Whichever process is killed, at any point, the cluster fails over within seconds and loses no
+/// acknowledged write. The process then recovers from its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leader_and_killed_follower_lose_no_acknowledged_write() {
     survive_crashes(&[]).await;
@@ -136,7 +139,8 @@ async fn survive_crashes(arguments: &[&str]) {
     load.verify(&kv(&client)).await;
 }
 
-/// A paused process is unaware that time has passed. The others must not wait for it, and on resuming it must discover that its state is stale before it answers any client.
+/// A paused process is unaware that time has passed. The others must not wait for it, and on
+/// resuming it must discover that its state is stale before it answers any client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_leader_is_replaced_and_serves_no_stale_read_when_it_resumes() {
     let _exclusive = ONE_AT_A_TIME.lock().await;
@@ -183,7 +187,8 @@ async fn paused_leader_is_replaced_and_serves_no_stale_read_when_it_resumes() {
     load.verify(&writer).await;
 }
 
-/// After all processes are killed together, their disks have all data, and a new client needs only one address to reach it. A process whose directory was wiped is not a member and exits.
+/// After all processes are killed together, their disks have all data, and a new client needs only
+/// one address to reach it. A process whose directory was wiped is not a member and exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_recover_from_disk_except_a_wiped_one() {
     let _exclusive = ONE_AT_A_TIME.lock().await;
@@ -213,7 +218,9 @@ async fn all_members_recover_from_disk_except_a_wiped_one() {
     assert_eq!(fresh_kv.get("k").await.unwrap().unwrap().value, "two of three go on");
 }
 
-/// Without a sync before each reply, killed processes still lose nothing, since the page cache has their writes. A machine crash is different, and is simulated with a marker from another boot: the replica then rejoins with a new identity, and no data is lost.
+/// Without a sync before each reply, killed processes still lose nothing, since the page cache has
+/// their writes. A machine crash is different, and is simulated with a marker from another boot:
+/// the replica then rejoins with a new identity, and no data is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsynced_processes_lose_nothing_when_killed_and_rejoin_when_in_doubt() {
     let _exclusive = ONE_AT_A_TIME.lock().await;

@@ -32,7 +32,8 @@ fn assert_nothing_left(dir: &Path) {
     assert!(left.is_empty(), "{left:?}");
 }
 
-/// The project's core guarantee in one command: the leader is killed, and no acknowledged write is lost.
+/// The project's core guarantee in one command: the leader is killed, and no acknowledged write is
+/// lost.
 #[test]
 fn leader_dies_twice_and_no_acknowledged_write_is_lost() {
     let dir = tempfile::tempdir().unwrap();

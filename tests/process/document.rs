@@ -14,7 +14,8 @@ async fn next(changes: &mut Changes) -> Result<Change, Error> {
     tokio::time::timeout(DEADLINE, changes.next()).await.expect("a change in time")
 }
 
-/// Edits a document until stopped. Returns the acknowledged items and those with an unknown outcome.
+/// Edits a document until stopped. Returns the acknowledged items and those with an unknown
+/// outcome.
 async fn edit(document: Document, who: &'static str, stop: Arc<AtomicBool>) -> [Vec<String>; 2] {
     let (mut acknowledged, mut unknown) = (Vec::new(), Vec::new());
     for number in 0.. {
@@ -36,7 +37,8 @@ async fn open(node: &Node) -> Document {
     Documents::new(node).with_timeout(DEADLINE).open("plan").await.unwrap()
 }
 
-/// The leader is killed while two clients edit. Both see every acknowledged change once, in the same order.
+/// The leader is killed while two clients edit. Both see every acknowledged change once, in the
+/// same order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_crash_loses_no_acknowledged_change() {
     // A long election timeout avoids spurious leader changes on a busy machine.

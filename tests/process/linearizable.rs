@@ -1,11 +1,15 @@
-//! Checks that the store is linearizable while its processes are killed and paused. Clients of three real processes record a history, and a checker searches for an order that explains it, both per key and for multi-key transactions.
+//! Checks that the store is linearizable while its processes are killed and paused. Clients of
+//! three real processes record a history, and a checker searches for an order that explains it,
+//! both per key and for multi-key transactions.
 //!
 //! ```text
 //! cargo test --test process linearizable                                           two faults; six in the full tier
 //! ZMESH_TEST_FAULTS=100 ZMESH_TEST_SEED=7 cargo test --test process linearizable   longer
 //! ```
 //!
-//! A history that is not linearizable is saved for other checkers as JSON lines, one per operation: `client`, `key`, `action` (`{"read":VALUE}` or `{"write":VALUE}`; null means absent), and `start` and `end` in nanoseconds. `end` is missing if the outcome is unknown.
+//! A history that is not linearizable is saved for other checkers as JSON lines, one per operation:
+//! `client`, `key`, `action` (`{"read":VALUE}` or `{"write":VALUE}`; null means absent), and
+//! `start` and `end` in nanoseconds. `end` is missing if the outcome is unknown.
 
 use std::path::PathBuf;
 use std::sync::Arc;

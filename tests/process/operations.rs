@@ -1,4 +1,5 @@
-//! Follows the advice in error messages and the README's operating instructions verbatim on real processes. They must work and lose no acknowledged write.
+//! Follows the advice in error messages and the README's operating instructions verbatim on real
+//! processes. They must work and lose no acknowledged write.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -68,7 +69,8 @@ fn find_value(data_dir: &Path, value: &[u8]) -> Option<(PathBuf, Vec<u8>, usize)
     Some((file, bytes, at))
 }
 
-/// Waits until a member has stored a value: the quorum that acknowledged it may not include that member.
+/// Waits until a member has stored a value: the quorum that acknowledged it may not include that
+/// member.
 #[expect(clippy::disallowed_methods, reason = "polls, since file changes are not signalled")]
 fn wait_until_stored(data_dir: &Path, value: &[u8]) {
     let began = std::time::Instant::now();
@@ -92,7 +94,8 @@ async fn voter_raft_id(kv: &Kv, name: &str) -> Option<String> {
     Some(member.raft_id.clone())
 }
 
-/// Waits until a member votes with a raft id other than `before`. Then kills another member, so that the quorum depends on it.
+/// Waits until a member votes with a raft id other than `before`. Then kills another member, so
+/// that the quorum depends on it.
 async fn assert_votes_again(processes: &mut Processes, back: usize, before: &str, kv: &Kv) {
     let name = processes.id(back).to_owned();
     let votes = async {
@@ -107,7 +110,8 @@ async fn assert_votes_again(processes: &mut Processes, back: usize, before: &str
     kv.set("after", "it").await.expect("the rejoined member completes the quorum");
 }
 
-/// A member's file is corrupted. Its error leads to the commands that restore the member, and writes acknowledged before and during the outage are present.
+/// A member's file is corrupted. Its error leads to the commands that restore the member, and
+/// writes acknowledged before and during the outage are present.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_member_is_restored_by_following_its_error() {
     let mut processes = Processes::start(3).await;
@@ -135,7 +139,8 @@ async fn corrupt_member_is_restored_by_following_its_error() {
     }
 }
 
-/// A directory restored from a copy looks intact but lacks what its member has acknowledged since. One flag quarantines it, and the member rejoins instead of voting with stale state.
+/// A directory restored from a copy looks intact but lacks what its member has acknowledged since.
+/// One flag quarantines it, and the member rejoins instead of voting with stale state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_restored_from_a_copy_rejoins_without_its_stale_state() {
     let mut processes = Processes::start(3).await;
@@ -192,7 +197,8 @@ impl Local {
         local
     }
 
-    /// Runs a README command with this cluster's addresses. A trailing `&` runs it in the background.
+    /// Runs a README command with this cluster's addresses. A trailing `&` runs it in the
+    /// background.
     fn run(&mut self, line: &str) -> String {
         let line = line.replace("tcp://127.0.0.1:7704", "tcp://127.0.0.1:0");
         let line = line.replace("tcp://127.0.0.1:7700", &self.address);
@@ -244,7 +250,8 @@ fn procedures() -> Vec<String> {
     all.map(|line| line.split(" #").next().unwrap().trim_end().to_owned()).collect()
 }
 
-/// Runs the README's backup and repair commands in order, each after the failure that it addresses. At the end, all acknowledged writes are present.
+/// Runs the README's backup and repair commands in order, each after the failure that it addresses.
+/// At the end, all acknowledged writes are present.
 #[test]
 fn backups_and_repairs_work_as_documented() {
     let _ports = zmesh_testkit::default_ports();

@@ -102,7 +102,8 @@ impl Drop for Node {
     }
 }
 
-/// One trace covers the whole path of a write: from the HTTP client, through a node without a store, to the commit on another node.
+/// One trace covers the whole path of a write: from the HTTP client, through a node without a
+/// store, to the commit on another node.
 #[test]
 fn trace_of_a_write_leads_from_http_to_the_commit() {
     let (collector, spans) = collector();

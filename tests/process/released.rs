@@ -1,6 +1,12 @@
-//! Compatibility with the released build 3c3161b: its stored data opens completely, and its members can be upgraded to this build one by one.
+//! Compatibility with the released build 3c3161b: its stored data opens completely, and its members
+//! can be upgraded to this build one by one.
 //!
-//! The files are in `tests/data/released`. `3c3161b/data.tar.xz` was created with that build's own commands. It holds the directories of three members with keys, leases, topics, cursors and consumer groups, after a graceful stop (`stopped`) and after `kill -9` under load (`killed`); a dump of the same cluster; and key files, an allow-list and a configuration. `3c3161b/content.jsonl` is that build's output for them; `ZMESH_RELEASED_WRITE=zmesh` regenerates it with the named binary.
+//! The files are in `tests/data/released`. `3c3161b/data.tar.xz` was created with that build's own
+//! commands. It holds the directories of three members with keys, leases, topics, cursors and
+//! consumer groups, after a graceful stop (`stopped`) and after `kill -9` under load (`killed`); a
+//! dump of the same cluster; and key files, an allow-list and a configuration.
+//! `3c3161b/content.jsonl` is that build's output for them; `ZMESH_RELEASED_WRITE=zmesh`
+//! regenerates it with the named binary.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Authentication and authorization in a cluster with keys. Real processes with encrypted links face attempts by unauthenticated peers, clients and revoked nodes.
+//! Authentication and authorization in a cluster with keys. Real processes with encrypted links
+//! face attempts by unauthenticated peers, clients and revoked nodes.
 
 use std::future::poll_fn;
 use std::os::unix::fs::PermissionsExt;
@@ -53,7 +54,8 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// A client with an unknown key, or with the wrong key in the address, is refused with a reason and is logged. The cluster keeps working.
+/// A client with an unknown key, or with the wrong key in the address, is refused with a reason and
+/// is logged. The cluster keeps working.
 #[tokio::test]
 async fn unauthenticated_peers_are_refused() {
     let cluster = Processes::start_with_keys(3).await;
@@ -195,7 +197,8 @@ async fn send_raft_frame(pair: &KeyPair, address: &Address) {
     tokio::time::sleep(Duration::from_millis(200)).await;
 }
 
-/// Revoking a key at runtime immediately disconnects its holder, who can rejoin once the key is allowed again.
+/// Revoking a key at runtime immediately disconnects its holder, who can rejoin once the key is
+/// allowed again.
 #[tokio::test]
 async fn revoked_members_are_disconnected_immediately() {
     let cluster = Processes::start_with_keys(3).await;
@@ -221,7 +224,8 @@ async fn revoked_members_are_disconnected_immediately() {
     }
 }
 
-/// A key of any role is served for less than a second after its revocation, at any point in the allow-list polling interval.
+/// A key of any role is served for less than a second after its revocation, at any point in the
+/// allow-list polling interval.
 #[tokio::test]
 async fn nothing_of_a_revoked_key_is_accepted_a_second_later() {
     const LATEST: Duration = Duration::from_secs(1);
@@ -238,7 +242,8 @@ async fn nothing_of_a_revoked_key_is_accepted_a_second_later() {
     }
 }
 
-/// Revokes keys one by one over more than a second. Returns, for each key, how long after revocation its last request was answered, observing it for `watched`.
+/// Revokes keys one by one over more than a second. Returns, for each key, how long after
+/// revocation its last request was answered, observing it for `watched`.
 async fn served_after_revocation(cluster: &Processes, watched: Duration) -> Vec<Duration> {
     const BETWEEN: Duration = Duration::from_millis(150);
     let mut guests = Vec::new();

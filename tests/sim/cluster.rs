@@ -1,4 +1,6 @@
-//! Simulation of complete nodes in virtual time. The real mesh, consensus, disk format, store, log, consumer groups and client library run on runtimes with paused clocks, over an in-memory network and in-memory disks.
+//! Simulation of complete nodes in virtual time. The real mesh, consensus, disk format, store, log,
+//! consumer groups and client library run on runtimes with paused clocks, over an in-memory network
+//! and in-memory disks.
 //!
 //! A run is fully determined by its seed, down to the bytes sent.
 //!
@@ -120,7 +122,8 @@ fn assert_coverage(reports: &[Report]) -> String {
     sums.join(", ")
 }
 
-/// Seeds that once revealed a bug. Any code change alters the run of a seed, so the bugs also have dedicated tests, listed in docs/internals/testing.md.
+/// Seeds that once revealed a bug. Any code change alters the run of a seed, so the bugs also have
+/// dedicated tests, listed in docs/internals/testing.md.
 const REGRESSION_SEEDS: [(u64, &str); 8] = [
     (396, "a record was delivered after its acknowledgement timeout"),
     (1_050, "a lost label update was never detected"),
@@ -172,7 +175,8 @@ fn planted_mistakes_are_caught() {
     }
 }
 
-/// With this seed, a topic is recreated while a cursor update is in flight to members at feature level 1.
+/// With this seed, a topic is recreated while a cursor update is in flight to members at feature
+/// level 1.
 #[test]
 #[ignore = "full tier: simulates one more cluster"]
 fn cursor_of_a_former_topic_is_undone() {

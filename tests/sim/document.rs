@@ -1,4 +1,6 @@
-//! Simulation of shared documents in virtual time. Three real members and four clients run over a network that delays and loses messages, while the host is killed repeatedly. At the end all clients must have the same document, with every acknowledged change exactly once.
+//! Simulation of shared documents in virtual time. Three real members and four clients run over a
+//! network that delays and loses messages, while the host is killed repeatedly. At the end all
+//! clients must have the same document, with every acknowledged change exactly once.
 //!
 //! ```text
 //! cargo test --test sim document::                                          1 seed; 20 in the full tier

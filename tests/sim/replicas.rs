@@ -1,6 +1,9 @@
-//! Deterministic simulation of replicas: real cores and stores on in-memory disks, a network that delays, drops, duplicates and partitions, nodes that crash and pause, and clients that read and write.
+//! Deterministic simulation of replicas: real cores and stores on in-memory disks, a network that
+//! delays, drops, duplicates and partitions, nodes that crash and pause, and clients that read and
+//! write.
 //!
-//! A run is fully determined by its seed. During the fault phase only safety is checked. Then all faults are healed, and a write must reach every member within a bounded time.
+//! A run is fully determined by its seed. During the fault phase only safety is checked. Then all
+//! faults are healed, and a write must reach every member within a bounded time.
 //!
 //! - `ZMESH_SEED=n cargo test --test sim replicas::` runs one seed of every plan.
 //! - `ZMESH_SEEDS=n cargo test --test sim replicas::` runs n seeds instead of the default number.
@@ -20,7 +23,8 @@ fn seeds() -> u64 {
     scale(4, 80)
 }
 
-/// Runs `plan` with the seeds that the environment selects. Panics with the command that reproduces the first failure.
+/// Runs `plan` with the seeds that the environment selects. Panics with the command that reproduces
+/// the first failure.
 fn run(test: &str, plan: Plan, seeds: u64) {
     let number =
         |name| std::env::var(name).ok().map(|n: String| n.parse::<u64>().expect("a number"));
@@ -37,7 +41,8 @@ fn run(test: &str, plan: Plan, seeds: u64) {
     }
 }
 
-/// The first seed that violates an invariant. A WAL that refuses to open after a disk fault is behaving correctly, so that counts only if the driver itself discarded the entries.
+/// The first seed that violates an invariant. A WAL that refuses to open after a disk fault is
+/// behaving correctly, so that counts only if the driver itself discarded the entries.
 fn first_failure(plan: Plan, seeds: u64) -> Option<(u64, String)> {
     let failure = |seed| World::run(seed, plan).err().map(|failure| (seed, failure));
     let refused = plan.mutant != Some(Mutant::CompactTooMuch);
@@ -63,7 +68,8 @@ fn membership_changes_satisfy_all_invariants() {
     run("membership_changes_satisfy_all_invariants", Plan::changing(), seeds() / 2);
 }
 
-/// Without a sync before each response, committed entries survive successive power failures, because each affected replica rejoins under a new Raft id. Every such replica must rejoin.
+/// Without a sync before each response, committed entries survive successive power failures,
+/// because each affected replica rejoins under a new Raft id. Every such replica must rejoin.
 #[test]
 fn unsynced_replicas_satisfy_all_invariants() {
     run("unsynced_replicas_satisfy_all_invariants", Plan::unsynced(3), seeds());
@@ -93,7 +99,9 @@ fn retries_through_sessions_are_applied_once() {
     assert!(named > 50 && forgotten > 0, "{named}, {forgotten}");
 }
 
-/// Every leader, and eventually every member, can read the entries that the state machine refers to. That includes members that were down, started late, or joined after the oldest entry was written.
+/// Every leader, and eventually every member, can read the entries that the state machine refers
+/// to. That includes members that were down, started late, or joined after the oldest entry was
+/// written.
 #[test]
 fn log_keeps_what_the_machine_refers_to() {
     let test = "log_keeps_what_the_machine_refers_to";
@@ -149,7 +157,8 @@ fn most_runs_install_snapshots() {
 #[test]
 #[ignore = "full tier: counts over 12 runs"]
 fn diverged_replica_stops_itself() {
-    // A snapshot could copy the diverged state to another replica, which would make it the majority.
+    // A snapshot could copy the diverged state to another replica, which would make it the
+    // majority.
     let plan = Plan { snapshot_entries: u64::MAX, ..Plan::voters(3) };
     let plan = Plan { mutant: Some(Mutant::Diverge), ..plan };
     let failures = (0..12).filter_map(|seed| World::run(seed, plan).err());

@@ -1,4 +1,5 @@
-//! Tests of the core with real stores on in-memory disks: which operations complete, when, and with what effect.
+//! Tests of the core with real stores on in-memory disks: which operations complete, when, and with
+//! what effect.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -531,7 +532,8 @@ fn follower_that_was_away_is_repaired_and_reported() {
     assert!(status.repair.entries >= 40, "{status:?}");
 }
 
-/// A far-behind follower receives entries in batches. Reading them all in one go would delay the leader's heartbeats and buffer data that no follower can accept yet.
+/// A far-behind follower receives entries in batches. Reading them all in one go would delay the
+/// leader's heartbeats and buffer data that no follower can accept yet.
 #[test]
 fn far_behind_follower_catches_up_in_batches() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -590,7 +592,8 @@ fn write_until_refused(cluster: &mut Cluster, leader: u64) -> (u32, ReplicaError
     panic!("the disk was never full");
 }
 
-/// A follower with a full disk must still vote when the leader fails, and catch up once space is freed.
+/// A follower with a full disk must still vote when the leader fails, and catch up once space is
+/// freed.
 #[test]
 fn follower_with_a_full_disk_keeps_voting() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -613,7 +616,8 @@ fn follower_with_a_full_disk_keeps_voting() {
     assert!(matches!(cluster.answer(successor, 1_001), Some(Ok(_))), "it did not catch up");
 }
 
-/// A follower learns that entries are committed before it has written them. Its disk may hold other entries at those indexes, which must not count as committed if it stops now.
+/// A follower learns that entries are committed before it has written them. Its disk may hold other
+/// entries at those indexes, which must not count as committed if it stops now.
 #[test]
 fn commit_is_durable_as_far_as_the_log_is() {
     let (mut cluster, leader) = Cluster::elected(3);

@@ -1,6 +1,8 @@
 //! The error codes shared by the wire, the command line and the documentation.
 //!
-//! Each layer has its own error enum. Whatever crosses a boundary (a reply, an exit code, a line of JSON) carries an [`ErrorCode`], whose number and name never change, and an [`Effect`], which indicates whether a retry is safe.
+//! Each layer has its own error enum. Whatever crosses a boundary (a reply, an exit code, a line of
+//! JSON) carries an [`ErrorCode`], whose number and name never change, and an [`Effect`], which
+//! indicates whether a retry is safe.
 
 use std::fmt;
 
@@ -26,7 +28,8 @@ macro_rules! error_codes {
         }
 
         impl ErrorCode {
-            /// Whether the operation definitely took effect, although not every requested guarantee was met. It must not be retried.
+            /// Whether the operation definitely took effect, although not every requested guarantee
+            /// was met. It must not be retried.
             pub const fn is_applied(self) -> bool {
                 matches!(self, Self::NotOnAll)
             }

@@ -1,6 +1,8 @@
 //! The names and numbers that identify nodes, processes and requests.
 //!
-//! A [`NodeId`] is chosen by the operator and survives restarts. An [`Incarnation`] is chosen at random at every process start, so that a restarted node is not mistaken for the previous one. A [`RequestId`] distinguishes the requests of one incarnation.
+//! A [`NodeId`] is chosen by the operator and survives restarts. An [`Incarnation`] is chosen at
+//! random at every process start, so that a restarted node is not mistaken for the previous one. A
+//! [`RequestId`] distinguishes the requests of one incarnation.
 //!
 //! Pure: random numbers are passed in.
 

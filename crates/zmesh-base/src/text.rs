@@ -1,6 +1,8 @@
-//! Decodes text files: UTF-8 or UTF-16, with or without a byte order mark, and with Unix, Windows or classic Mac line endings.
+//! Decodes text files: UTF-8 or UTF-16, with or without a byte order mark, and with Unix, Windows
+//! or classic Mac line endings.
 //!
-//! All hand-written input to zmesh is read through this module, so that no file is rejected or misread because of how an editor saved it. Pure.
+//! All hand-written input to zmesh is read through this module, so that no file is rejected or
+//! misread because of how an editor saved it. Pure.
 
 use zeroize::Zeroizing;
 
@@ -69,7 +71,8 @@ impl Encoding {
     }
 }
 
-/// Decodes a file that starts with an ASCII character, as all files that zmesh reads do. The result has `\n` line endings and no byte order mark.
+/// Decodes a file that starts with an ASCII character, as all files that zmesh reads do. The result
+/// has `\n` line endings and no byte order mark.
 ///
 /// # Errors
 ///
@@ -82,7 +85,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     Ok(if text.contains('\r') { with_unix_ends(&Zeroizing::new(text)) } else { text })
 }
 
-/// Like [`decode`], but falls back to Latin-1, the usual encoding before UTF-8. For files in which only comments may contain non-ASCII characters.
+/// Like [`decode`], but falls back to Latin-1, the usual encoding before UTF-8. For files in which
+/// only comments may contain non-ASCII characters.
 pub fn decode_any(bytes: &[u8]) -> String {
     decode(bytes).unwrap_or_else(|_| {
         let mut text = Zeroizing::new(String::with_capacity(bytes.len() * 2));
@@ -136,7 +140,8 @@ mod tests {
         }
     }
 
-    /// Rejecting a file is better than silently corrupting a name. In a comment, wrong characters are harmless.
+    /// Rejecting a file is better than silently corrupting a name. In a comment, wrong characters
+    /// are harmless.
     #[test]
     fn invalid_bytes_are_rejected_with_their_offset() {
         for (bytes, offset) in [

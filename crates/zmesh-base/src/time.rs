@@ -98,7 +98,8 @@ impl Wall {
         Self(None)
     }
 
-    /// A simulated clock that starts at this time since the Unix epoch, advances with the runtime's clock, and can be adjusted.
+    /// A simulated clock that starts at this time since the Unix epoch, advances with the runtime's
+    /// clock, and can be adjusted.
     pub fn set_by_hand(since_1970: Duration) -> Self {
         let start_ms = AtomicU64::new(millis(since_1970));
         Self(Some(Arc::new(Simulated { clock: Clock::start(), start_ms })))

@@ -1,6 +1,8 @@
-//! Shell: A node: a participant in the mesh that sends requests and ticks to its peers and handles theirs.
+//! Shell: A node: a participant in the mesh that sends requests and ticks to its peers and handles
+//! theirs.
 //!
-//! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver` and `dispatch` are the shell around it.
+//! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver`
+//! and `dispatch` are the shell around it.
 
 mod any;
 mod body;
@@ -161,7 +163,9 @@ impl Node {
         self.handle.address.as_ref()
     }
 
-    /// Returns another handle to this node, which adds `headers` instead of this handle's headers to every request, tick and published message. [`Request::header`] adds headers to a single message.
+    /// Returns another handle to this node, which adds `headers` instead of this handle's headers
+    /// to every request, tick and published message. [`Request::header`] adds headers to a single
+    /// message.
     ///
     /// Peers with an earlier release of zmesh get the messages without headers.
     ///
@@ -194,11 +198,14 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`RequestError`] describes the failure; [`RequestError::effect`] reports whether the handler may have run. The request fails immediately if the peer has not joined, the queue is full or the payload is invalid.
+    /// [`RequestError`] describes the failure; [`RequestError::effect`] reports whether the handler
+    /// may have run. The request fails immediately if the peer has not joined, the queue is full or
+    /// the payload is invalid.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops the reply. The handler [is notified](Peer::cancelled) but not stopped.
+    /// Dropping the future drops the reply. The handler [is notified](Peer::cancelled) but not
+    /// stopped.
     pub fn request<P, R>(&self, to: impl AsRef<str>, subject: &str, payload: &P) -> Request<R>
     where
         P: Serialize + ?Sized,
@@ -219,18 +226,23 @@ impl Node {
         self.new_request(target, subject, self.raw(payload), calls::bytes)
     }
 
-    /// Addresses any one matching peer, for requests and ticks; [`Any::choose`] sets how it is picked.
+    /// Addresses any one matching peer, for requests and ticks; [`Any::choose`] sets how it is
+    /// picked.
     pub fn any(&self, filter: Filter) -> Any {
         Any::new(self.clone(), filter)
     }
 
     /// Sends a request to one of the peers that match; [`Request::choose`] sets how it is picked.
     ///
-    /// If the request had no effect, because the peer is busy, has no handler, is draining or left before it was sent, it fails over to the next matching peer until the deadline. This node is a candidate if the filter [includes it](Filter::with_self), or the choice is [sticky](Choice::Sticky).
+    /// If the request had no effect, because the peer is busy, has no handler, is draining or left
+    /// before it was sent, it fails over to the next matching peer until the deadline. This node is
+    /// a candidate if the filter [includes it](Filter::with_self), or the choice is
+    /// [sticky](Choice::Sticky).
     ///
     /// # Errors
     ///
-    /// The error from the last peer that was tried, as for [`request`](Self::request), or [`RequestError::NoNodesMatchFilter`].
+    /// The error from the last peer that was tried, as for [`request`](Self::request), or
+    /// [`RequestError::NoNodesMatchFilter`].
     pub fn request_any<P, R>(&self, filter: &Filter, subject: &str, payload: &P) -> Request<R>
     where
         P: Serialize + ?Sized,
@@ -240,12 +252,13 @@ impl Node {
         self.new_request(target, subject, self.message_pack(payload), calls::typed)
     }
 
-    /// Sends a request to every matching peer, and waits for all of them. This node is excluded, unless the filter [includes it](Filter::with_self).
+    /// Sends a request to every matching peer, and waits for all of them. This node is excluded,
+    /// unless the filter [includes it](Filter::with_self).
     ///
     /// # Errors
     ///
-    /// [`RequestError::NoNodesMatchFilter`] if no peer matches. Otherwise there is one result for each peer,
-    /// in the order of their ids.
+    /// [`RequestError::NoNodesMatchFilter`] if no peer matches. Otherwise there is one result for
+    /// each peer, in the order of their ids.
     pub fn request_all<P, R>(&self, filter: &Filter, subject: &str, payload: &P) -> RequestAll<R>
     where
         P: Serialize + ?Sized,
@@ -340,7 +353,8 @@ impl Node {
         self.send_tick(to.as_ref(), subject, &self.raw(payload), false)
     }
 
-    /// Sends a one-way message to one matching peer, and returns its id. If a peer's queue is full, the next peer is tried.
+    /// Sends a one-way message to one matching peer, and returns its id. If a peer's queue is full,
+    /// the next peer is tried.
     ///
     /// # Errors
     ///
@@ -372,12 +386,13 @@ impl Node {
         Err(refused)
     }
 
-    /// Sends a one-way message to every peer that matches; returns for how many of them it was queued.
+    /// Sends a one-way message to every peer that matches; returns for how many of them it was
+    /// queued.
     ///
     /// # Errors
     ///
-    /// [`TickError::NoNodesMatchFilter`] if no peer matches; the error of the first peer if it was queued for
-    /// none. If only some of the queues are full, the number is lower.
+    /// [`TickError::NoNodesMatchFilter`] if no peer matches; the error of the first peer if it was
+    /// queued for none. If only some of the queues are full, the number is lower.
     pub fn tick_all<P>(
         &self,
         filter: &Filter,
@@ -406,7 +421,9 @@ impl Node {
         self.handle.shared.with(|core, now| core.choose_all(now, filter, with_self))
     }
 
-    /// Declares that messages are waiting on another local operation, which ends within `at_most`; pass zero when it has ended. [Busy polling](Builder::busy_poll) does not count that time as idle.
+    /// Declares that messages are waiting on another local operation, which ends within `at_most`;
+    /// pass zero when it has ended. [Busy polling](Builder::busy_poll) does not count that time as
+    /// idle.
     #[cfg(feature = "replica")]
     pub(crate) fn expect_pause(&self, at_most: Duration) {
         self.handle.shared.lock().pause = Some(at_most);
@@ -422,7 +439,8 @@ impl Node {
         self.send_tick(to.as_ref(), subject, &Ok(Body::raw(payload, Headers::new())), true)
     }
 
-    /// Like [`system_tick`](Self::system_tick), but only if the peer currently has this label; otherwise the error is [`TickError::NoNodesMatchFilter`].
+    /// Like [`system_tick`](Self::system_tick), but only if the peer currently has this label;
+    /// otherwise the error is [`TickError::NoNodesMatchFilter`].
     pub(crate) fn system_tick_if_announced(
         &self,
         to: &NodeId,
@@ -457,7 +475,8 @@ impl Node {
         self.handle.shared.begin_burst(burst)
     }
 
-    /// Lets `write` append `bytes` bytes to the last burst; returns false if that is full or already queued.
+    /// Lets `write` append `bytes` bytes to the last burst; returns false if that is full or
+    /// already queued.
     pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         self.handle.shared.extend_burst(bytes, write)
     }
@@ -485,19 +504,23 @@ impl Node {
         self.handle.shared.with(|core, now| core.connect(now, address))
     }
 
-    /// Replaces the allow-list: only peers on the new list may connect. Peers that have joined with other keys are disconnected immediately. This has no effect on a node without keys, or one that was started without a list.
+    /// Replaces the allow-list: only peers on the new list may connect. Peers that have joined with
+    /// other keys are disconnected immediately. This has no effect on a node without keys, or one
+    /// that was started without a list.
     pub fn allow(&self, allowed: AllowList) {
         self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
     }
 
-    /// Closes the link to an address and stops dialing it; the peer there leaves with the reason `stopped`.
+    /// Closes the link to an address and stops dialing it; the peer there leaves with the reason
+    /// `stopped`.
     pub fn disconnect(&self, address: &Address) {
         self.handle.shared.with(|core, now| core.disconnect(now, address));
     }
 
     /// Replaces the labels that are announced to all current and future peers.
     ///
-    /// Labels that start with `_` are reserved for the system: those in `labels` are ignored, and the current ones are kept.
+    /// Labels that start with `_` are reserved for the system: those in `labels` are ignored, and
+    /// the current ones are kept.
     ///
     /// # Errors
     ///
@@ -509,7 +532,8 @@ impl Node {
             all.retain(|name, _| of_system(name));
             all.extend(labels.into_iter().filter(|(name, _)| !of_system(name)));
             all.insert(PUBLISH_LABEL.to_owned(), self.incarnation().to_string());
-            // These are optional: without them the node has no pub/sub, and receives large messages unsplit.
+            // These are optional: without them the node has no pub/sub, and receives large messages
+            // unsplit.
             if all.len() > LABELS_MAX {
                 all.retain(|name, _| !name.starts_with(PUBLISH_LABEL) && name != PARTS_LABEL);
             }
@@ -623,7 +647,9 @@ impl Node {
 
     // ---- the node itself -------------------------------------------------------------------
 
-    /// Subscribes to future events, such as joins, leaves, label changes, and errors that are not returned to a caller. A lagging subscriber is notified of how many events it missed, and should resynchronize from [`peers`](Self::peers).
+    /// Subscribes to future events, such as joins, leaves, label changes, and errors that are not
+    /// returned to a caller. A lagging subscriber is notified of how many events it missed, and
+    /// should resynchronize from [`peers`](Self::peers).
     pub fn events(&self) -> Events {
         let receiver = self.handle.shared.events.subscribe();
         Events::new(receiver, self.is_stopped())
@@ -701,7 +727,9 @@ impl Node {
         self.handle.shared.read(|core| core.is_stopped())
     }
 
-    /// Sends a goodbye to every peer, fails the requests in flight and closes every socket. Requests that handlers are working on are not answered: use [`drain`](Self::drain) to finish them first.
+    /// Sends a goodbye to every peer, fails the requests in flight and closes every socket.
+    /// Requests that handlers are working on are not answered: use [`drain`](Self::drain) to finish
+    /// them first.
     ///
     /// Returns when everything is closed, within 2 s regardless of the peers. Idempotent.
     ///

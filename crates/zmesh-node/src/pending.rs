@@ -10,11 +10,13 @@ use parking_lot::Mutex;
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Holds at most one future. A clone starts empty. The lock is never contended: it only makes the owner `Sync`.
+/// Holds at most one future. A clone starts empty. The lock is never contended: it only makes the
+/// owner `Sync`.
 pub(crate) struct Pending<T>(Mutex<Option<Boxed<T>>>);
 
 impl<T> Pending<T> {
-    /// Polls the stored future, or creates one with `start` if there is none. The future is dropped once it completes.
+    /// Polls the stored future, or creates one with `start` if there is none. The future is dropped
+    /// once it completes.
     pub(crate) fn poll<F>(&mut self, cx: &mut Context<'_>, start: impl FnOnce() -> F) -> Poll<T>
     where
         F: Future<Output = T> + Send + 'static,

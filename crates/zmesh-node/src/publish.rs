@@ -1,14 +1,21 @@
 //! Brokerless publish/subscribe.
 //!
-//! [`Node::subscribe`] subscribes a node to subjects, and [`Node::publish`] sends a message to all subscribers of its subject.
+//! [`Node::subscribe`] subscribes a node to subjects, and [`Node::publish`] sends a message to all
+//! subscribers of its subject.
 //!
-//! - **The first message is not lost.** A subscription is established when every linked publisher has confirmed it. A node that joins later is notified immediately.
-//! - **Subscriptions survive a reconnect.** A publisher remembers a disconnected subscriber for five minutes, and reports how many messages it missed when it returns.
-//! - **Every loss is reported** to the subscriber at its position in the stream ([`Loss`]), and counted at the publisher ([`Node::subscribers`]).
-//! - Messages of one publisher arrive in order, each once. A node does not receive its own messages, unless it opts in with [`Subscribe::echo`].
+//! - **The first message is not lost.** A subscription is established when every linked publisher
+//!   has confirmed it. A node that joins later is notified immediately.
+//! - **Subscriptions survive a reconnect.** A publisher remembers a disconnected subscriber for
+//!   five minutes, and reports how many messages it missed when it returns.
+//! - **Every loss is reported** to the subscriber at its position in the stream ([`Loss`]), and
+//!   counted at the publisher ([`Node::subscribers`]).
+//! - Messages of one publisher arrive in order, each once. A node does not receive its own
+//!   messages, unless it opts in with [`Subscribe::echo`].
 //! - **A slow subscriber chooses** the overflow policy: [`OnSlow`]. Its queue is bounded.
 //!
-//! A message reaches the subscriptions that exist when it is published. For later subscribers it can be persisted in a topic of the log: [`Publish::keep`], [`Subscribe::history`]. Nodes of earlier builds do not support pub/sub, and are sent nothing.
+//! A message reaches the subscriptions that exist when it is published. For later subscribers it
+//! can be persisted in a topic of the log: [`Publish::keep`], [`Subscribe::history`]. Nodes of
+//! earlier builds do not support pub/sub, and are sent nothing.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -63,9 +70,11 @@ use service::Service;
 use crate::node::Node;
 
 impl Node {
-    /// Sends a message to all subscribers of its subject; await it to get their number. Zero is not an error.
+    /// Sends a message to all subscribers of its subject; await it to get their number. Zero is not
+    /// an error.
     ///
-    /// A queue group counts as one. Subscribers whose queue is full are not included, but the loss is counted. Publishing waits only for subscribers that use [`OnSlow::Block`].
+    /// A queue group counts as one. Subscribers whose queue is full are not included, but the loss
+    /// is counted. Publishing waits only for subscribers that use [`OnSlow::Block`].
     ///
     /// # Errors
     ///
@@ -73,7 +82,8 @@ impl Node {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future skips the subscribers that it is still waiting for, and counts that as a loss.
+    /// Dropping the future skips the subscribers that it is still waiting for, and counts that as a
+    /// loss.
     pub fn publish<P: Serialize + ?Sized>(&self, subject: &str, payload: &P) -> Publish {
         Publish::new(self.clone(), subject, self.message_pack(payload))
     }
@@ -83,7 +93,9 @@ impl Node {
         Publish::new(self.clone(), subject, self.raw(payload))
     }
 
-    /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest, as for handlers. Await it to get the [`Subscription`], which every linked publisher has then confirmed.
+    /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest,
+    /// as for handlers. Await it to get the [`Subscription`], which every linked publisher has then
+    /// confirmed.
     ///
     /// # Errors
     ///
@@ -92,7 +104,8 @@ impl Node {
         Subscribe::new(self.clone(), pattern)
     }
 
-    /// The subscriptions that this node serves, with their counts of sent and lost messages. Includes its own subscriptions with [`Subscribe::echo`].
+    /// The subscriptions that this node serves, with their counts of sent and lost messages.
+    /// Includes its own subscriptions with [`Subscribe::echo`].
     pub fn subscribers(&self) -> Vec<SubscriberView> {
         Service::of(self).subscribers(self)
     }

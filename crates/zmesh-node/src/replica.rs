@@ -4,12 +4,18 @@
 //!
 //! 1. pass in all pending inputs: frames, proposals, reads;
 //! 2. call [`Core::turn`] with the current time;
-//! 3. until no work is left: send [`Core::take_frames`], deliver [`Core::take_done`], and then either call [`Core::apply`], or pass the result of [`Core::take_persist`] to [`Store::persist`] and call [`Core::persisted`]. A leader applies first, because clients wait for that while its followers write. A follower writes first, because the leader waits for that;
+//! 3. until no work is left: send [`Core::take_frames`], deliver [`Core::take_done`], and then
+//!    either call [`Core::apply`], or pass the result of [`Core::take_persist`] to
+//!    [`Store::persist`] and call [`Core::persisted`]. A leader applies first, because clients wait
+//!    for that while its followers write. A follower writes first, because the leader waits for
+//!    that;
 //! 4. sleep until [`Core::poll_timeout`] or the next input.
 //!
 //! [`Replica`] is such a driver, on a [`Node`](crate::node::Node) and a real disk.
 //!
-//! [`settle`] implements step 3 for a driver that writes on its own thread, including the snapshot work of [`do_file_work`]. [`Core::take_job`] returns work that must not block a turn. It may run on another thread, and its result may be passed in with any later turn.
+//! [`settle`] implements step 3 for a driver that writes on its own thread, including the snapshot
+//! work of [`do_file_work`]. [`Core::take_job`] returns work that must not block a turn. It may run
+//! on another thread, and its result may be passed in with any later turn.
 
 mod ack;
 mod admin;
@@ -134,7 +140,8 @@ pub use status::{
 #[cfg(feature = "replica")]
 pub use turn::{do_file_work, settle};
 
-/// Client sessions, which make writes safe to retry: [submissions](session::Submission) and their outcomes.
+/// Client sessions, which make writes safe to retry: [submissions](session::Submission) and their
+/// outcomes.
 pub mod session {
     #[cfg(feature = "replica")]
     pub use super::sessions::{SessionLimits, Sessions};

@@ -1,11 +1,20 @@
 //! Meshes that span sites: nodes behind NAT, and data centres connected through a few nodes.
 //!
-//! A *site* is an ordinary mesh: its nodes are all linked to each other. One of them dials a node of another site, its *hub* ([`Builder::uplink`]). Through these two nodes, every node of either site reaches every other with the same API: requests, ticks, pub/sub and label filters. Nodes behind NAT never have to be dialed, and all names stay the same.
+//! A *site* is an ordinary mesh: its nodes are all linked to each other. One of them dials a node
+//! of another site, its *hub* ([`Builder::uplink`]). Through these two nodes, every node of either
+//! site reaches every other with the same API: requests, ticks, pub/sub and label filters. Nodes
+//! behind NAT never have to be dialed, and all names stay the same.
 //!
-//! - **Errors are preserved.** A request's deadline applies end to end. An error of the remote node keeps its code. An error on the route names the node that refused, and states whether the handler may have run.
-//! - **Hubs form a tree.** A hub can be behind another hub. An uplink that would create a loop is refused, and the refusal names the existing route.
-//! - **One active uplink.** All nodes of a site may have the same uplinks: one is connected, and another takes over when it fails. When a hub is lost, its nodes fail over to the next configured hub, or to one that it advertised.
-//! - **Locality first.** A message for any one of several nodes stays in the sender's zone (label `zone`), or else in its site, if a node there accepts it.
+//! - **Errors are preserved.** A request's deadline applies end to end. An error of the remote node
+//!   keeps its code. An error on the route names the node that refused, and states whether the
+//!   handler may have run.
+//! - **Hubs form a tree.** A hub can be behind another hub. An uplink that would create a loop is
+//!   refused, and the refusal names the existing route.
+//! - **One active uplink.** All nodes of a site may have the same uplinks: one is connected, and
+//!   another takes over when it fails. When a hub is lost, its nodes fail over to the next
+//!   configured hub, or to one that it advertised.
+//! - **Locality first.** A message for any one of several nodes stays in the sender's zone (label
+//!   `zone`), or else in its site, if a node there accepts it.
 //!
 //! Each site keeps its own store and log; replicas are not reached through hubs.
 //!
@@ -48,9 +57,12 @@ use crate::node::{Builder, IntoAddress, Node, RegisterError, SiteSettings, Start
 use crate::transport::Address;
 
 impl Builder {
-    /// Adds a hub: a node of another site that this node dials, and through which this node and its site are reached.
+    /// Adds a hub: a node of another site that this node dials, and through which this node and its
+    /// site are reached.
     ///
-    /// With several hubs, the next is tried when one is lost or refuses. All nodes of a site may be given the same hubs: one node connects and the others stand by. [`Node::uplink`] reports the state.
+    /// With several hubs, the next is tried when one is lost or refuses. All nodes of a site may be
+    /// given the same hubs: one node connects and the others stand by. [`Node::uplink`] reports the
+    /// state.
     ///
     /// Do not also pass a hub to [`connect`](Self::connect): that would merge the two sites.
     pub fn uplink(mut self, hub: impl IntoAddress) -> Self {
@@ -58,7 +70,8 @@ impl Builder {
         self
     }
 
-    /// The maximum number of nodes that may use this node as their hub [default: 64]. Further nodes are refused and referred to other hubs. With 0, this node is never a hub.
+    /// The maximum number of nodes that may use this node as their hub [default: 64]. Further nodes
+    /// are refused and referred to other hubs. With 0, this node is never a hub.
     pub fn uplinks_max(mut self, nodes: usize) -> Self {
         self.sites.joined_max = nodes;
         self
@@ -85,7 +98,8 @@ pub(crate) fn hubs(builder: &Builder, sites: &SiteSettings) -> Result<Vec<Addres
     Ok(hubs)
 }
 
-/// Starts inter-site routing on a new node. Every node can be a hub, and learns routes from the other nodes of its site.
+/// Starts inter-site routing on a new node. Every node can be a hub, and learns routes from the
+/// other nodes of its site.
 pub(crate) fn start_service(
     node: &Node,
     hubs: Vec<Address>,

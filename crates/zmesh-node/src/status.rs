@@ -1,6 +1,8 @@
 //! Node status: the response to the system request `_mesh.status`.
 //!
-//! The response is JSON, so that a client in any language, or a person with a packet dump, can read it without our types. Its fields are a stable interface, independent of the structs they are taken from: fields may be added, but none is renamed, removed or given another meaning.
+//! The response is JSON, so that a client in any language, or a person with a packet dump, can read
+//! it without our types. Its fields are a stable interface, independent of the structs they are
+//! taken from: fields may be added, but none is renamed, removed or given another meaning.
 //!
 //! Pure apart from querying the node and the replica, which answer from memory.
 
@@ -41,10 +43,12 @@ pub struct Build {
     /// The transport in use.
     #[serde(default)]
     pub transport: Kind,
-    /// Whether the node, as leader, serves reads locally under a read lease, which relies on the members' clocks.
+    /// Whether the node, as leader, serves reads locally under a read lease, which relies on the
+    /// members' clocks.
     #[serde(default)]
     pub read_leases: bool,
-    /// When the replica syncs writes to disk: `always` syncs before acknowledging; with `interval` and `never` a power failure may lose acknowledged writes. `None` without a replica.
+    /// When the replica syncs writes to disk: `always` syncs before acknowledging; with `interval`
+    /// and `never` a power failure may lose acknowledged writes. `None` without a replica.
     pub sync: Option<String>,
 }
 
@@ -135,7 +139,8 @@ pub struct Peer {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase", tag = "phase")]
 pub enum ReplicaStatus {
-    /// The replica may have lost acknowledged writes, and waits until the other members have a leader.
+    /// The replica may have lost acknowledged writes, and waits until the other members have a
+    /// leader.
     Doubtful,
     /// The replica is waiting for the other initial members.
     Forming {
@@ -173,7 +178,8 @@ pub struct Running {
     pub voters: Vec<NodeId>,
     /// Members that receive all entries but do not vote.
     pub learners: Vec<NodeId>,
-    /// On a leader: the progress of the other members, in the order of their names. Empty elsewhere.
+    /// On a leader: the progress of the other members, in the order of their names. Empty
+    /// elsewhere.
     pub followers: Vec<Follower>,
     /// On a leader: voters that are in sync, the leader among them, in the order of their names.
     /// Empty elsewhere.
@@ -291,12 +297,14 @@ impl Status {
         replica::understood(&self.labels)
     }
 
-    /// The feature level that the members of the store have agreed on, according to this node. All of them support it.
+    /// The feature level that the members of the store have agreed on, according to this node. All
+    /// of them support it.
     pub fn agreed_level(&self) -> u32 {
         replica::agreed(&self.labels, crate::kv::SERVICE)
     }
 
-    /// The term in which the node claims to be leader, if it does. Of several nodes that claim leadership, only the one with the highest term can still commit.
+    /// The term in which the node claims to be leader, if it does. Of several nodes that claim
+    /// leadership, only the one with the highest term can still commit.
     pub fn leads_in(&self) -> Option<u64> {
         self.running().filter(|running| running.role == Role::Leader).map(|running| running.term)
     }

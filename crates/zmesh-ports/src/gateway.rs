@@ -1,6 +1,8 @@
 //! Shell: The HTTP gateway: metrics, health probes, and an API for programs without a zmesh node.
 //!
-//! [`Gateway::start`] serves a node on an address. HTTP clients can do what any mesh client can, under the node's name; see docs/reference/http.md. The gateway runs on a dedicated thread, so a large response never delays the node's heartbeats.
+//! [`Gateway::start`] serves a node on an address. HTTP clients can do what any mesh client can,
+//! under the node's name; see docs/reference/http.md. The gateway runs on a dedicated thread, so a
+//! large response never delays the node's heartbeats.
 
 use std::fmt;
 use std::io;

@@ -1,6 +1,8 @@
-//! Shell: The listener for clients without a zmesh node: an address, a dedicated thread, and a connection limit.
+//! Shell: The listener for clients without a zmesh node: an address, a dedicated thread, and a
+//! connection limit.
 //!
-//! The HTTP gateway and the plain TCP protocols share this code. Each has its own thread, so client load never delays the node's heartbeats.
+//! The HTTP gateway and the plain TCP protocols share this code. Each has its own thread, so client
+//! load never delays the node's heartbeats.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -53,7 +55,8 @@ pub(crate) enum Quota {
 }
 
 impl Listening {
-    /// Accepts up to `connections_max` concurrent connections on a thread called `name`. `serve` gets each connection, and a receiver that changes or closes at shutdown.
+    /// Accepts up to `connections_max` concurrent connections on a thread called `name`. `serve`
+    /// gets each connection, and a receiver that changes or closes at shutdown.
     pub(crate) fn start<F>(
         name: &'static str,
         address: &Address,

@@ -1,4 +1,5 @@
-//! The error that every port reports: a code, a message, and whether the request may have taken effect.
+//! The error that every port reports: a code, a message, and whether the request may have taken
+//! effect.
 //!
 //! Pure.
 

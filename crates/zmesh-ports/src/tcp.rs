@@ -1,8 +1,12 @@
 //! Shell: The store and the log over plain TCP.
 //!
-//! [`Server::kv`] serves SET, GET, CLEAR and PING; [`Server::log`] appends and reads records. docs/reference/tcp.md specifies both wire formats. Neither protocol has authentication: any client that reaches the address can read and write. [`Server::redis`] serves Redis clients and can require a password; see docs/reference/redis.md.
+//! [`Server::kv`] serves SET, GET, CLEAR and PING; [`Server::log`] appends and reads records.
+//! docs/reference/tcp.md specifies both wire formats. Neither protocol has authentication: any
+//! client that reaches the address can read and write. [`Server::redis`] serves Redis clients and
+//! can require a password; see docs/reference/redis.md.
 //!
-//! All three run on any node and write through the regular mesh clients, with the same guarantees. The requests of one connection are processed sequentially, in order.
+//! All three run on any node and write through the regular mesh clients, with the same guarantees.
+//! The requests of one connection are processed sequentially, in order.
 
 use std::fmt;
 use std::io;
@@ -97,7 +101,8 @@ impl Server {
         Ok(Self { label: Some(label), ..server })
     }
 
-    /// Serves Redis clients on a TCP address. If `password_file` is given, clients must authenticate with one of its passwords: one per line, each at least 16 characters long.
+    /// Serves Redis clients on a TCP address. If `password_file` is given, clients must
+    /// authenticate with one of its passwords: one per line, each at least 16 characters long.
     ///
     /// # Errors
     ///

@@ -1,6 +1,8 @@
 //! Links between nodes: dialing, listening, failure detection and send queues.
 //!
-//! A node dials the addresses that [`discovery`] chooses, and is dialed by others. On either side a link is up from the [handshake](greeting) until a goodbye, a heartbeat timeout, or a new incarnation of the peer.
+//! A node dials the addresses that [`discovery`] chooses, and is dialed by others. On either side a
+//! link is up from the [handshake](greeting) until a goodbye, a heartbeat timeout, or a new
+//! incarnation of the peer.
 //!
 //! Pure: time enters as `now`.
 

@@ -1,6 +1,9 @@
 //! The open format for exporting and importing everything that a cluster stores.
 //!
-//! A dump is text with one JSON object per line; see [docs/reference/dump.md](../docs/reference/dump.md). The last line holds counts and a checksum, so a truncated or modified dump is detected before any of it is used. [`Export`] writes a dump of a cluster, and [`Import`] restores one into another cluster.
+//! A dump is text with one JSON object per line; see
+//! [docs/reference/dump.md](../docs/reference/dump.md). The last line holds counts and a checksum,
+//! so a truncated or modified dump is detected before any of it is used. [`Export`] writes a dump
+//! of a cluster, and [`Import`] restores one into another cluster.
 //!
 //! Pure: it uses only the reader or writer that it is given, and holds one line in memory.
 
@@ -25,16 +28,19 @@ pub use import::{Import, ImportError};
 /// The format version that is written, and the newest that can be read.
 pub const VERSION: u32 = 1;
 
-/// The maximum line length when reading: an 8 MiB value with every byte escaped to six, plus a key and a margin.
+/// The maximum line length when reading: an 8 MiB value with every byte escaped to six, plus a key
+/// and a margin.
 const LINE_BYTES_MAX: u64 = 64 << 20;
-/// The maximum escaped size of a string when writing. Larger ones are written as base64, which is smaller: other readers of version 1 accept lines of up to 16 MiB.
+/// The maximum escaped size of a string when writing. Larger ones are written as base64, which is
+/// smaller: other readers of version 1 accept lines of up to 16 MiB.
 const TEXT_BYTES_MAX: usize = 12 << 20;
 /// The number of bytes inspected after the last line.
 const REST_BYTES_MAX: u64 = 1 << 10;
 
 /// The UTF-8 byte order mark, which some editors prepend.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-/// The magic bytes of compressed or re-encoded dumps, each with a description and the command that decodes it.
+/// The magic bytes of compressed or re-encoded dumps, each with a description and the command that
+/// decodes it.
 const PACKED: &[(&[u8], &str, &str)] = &[
     (b"\x1f\x8b", "compressed by gzip", "zcat"),
     (b"\x28\xb5\x2f\xfd", "compressed by zstd", "zstdcat"),
@@ -437,12 +443,14 @@ impl<R: BufRead> Reader<R> {
         self.bytes
     }
 
-    /// Returns the number of lines read so far. An error refers to the last of them, or to what is missing after it.
+    /// Returns the number of lines read so far. An error refers to the last of them, or to what is
+    /// missing after it.
     pub fn lines(&self) -> u64 {
         self.line
     }
 
-    /// Reads and validates the rest of the dump, and returns its counts. Calls `progress` with the number of bytes read.
+    /// Reads and validates the rest of the dump, and returns its counts. Calls `progress` with the
+    /// number of bytes read.
     ///
     /// # Errors
     ///
@@ -520,7 +528,8 @@ impl<R: BufRead> Reader<R> {
         Ok(())
     }
 
-    /// Returns the next line and the checksum of everything before it, or `None` at the end of the input. CRLF line endings are normalized, so the checksum is that of the text as written.
+    /// Returns the next line and the checksum of everything before it, or `None` at the end of the
+    /// input. CRLF line endings are normalized, so the checksum is that of the text as written.
     fn line(&mut self) -> Result<Option<(Line, u32)>, DumpError> {
         let mut bytes = Vec::new();
         (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;

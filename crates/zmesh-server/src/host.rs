@@ -8,9 +8,12 @@
 //! DATA_DIR/log0/ ...    the log's Raft groups
 //! ```
 //!
-//! The number of Raft groups is recorded when the directory is created, and announced to other nodes. A topic belongs to the Raft group selected by a hash of its name modulo this number, so a different number would route it to the wrong one.
+//! The number of Raft groups is recorded when the directory is created, and announced to other
+//! nodes. A topic belongs to the Raft group selected by a hash of its name modulo this number, so a
+//! different number would route it to the wrong one.
 //!
-//! Invariant: no replica starts in a directory that was created for a different number of Raft groups.
+//! Invariant: no replica starts in a directory that was created for a different number of Raft
+//! groups.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,7 +33,8 @@ use crate::wal::{self, Disk, OpenMode, RealDisk};
 pub const GROUPS_FILE: &str = "log-groups";
 /// The maximum number of bytes read from that file.
 const GROUPS_FILE_BYTES: usize = 16;
-/// The log's Raft groups get WAL segments and an in-memory window a quarter the size of the store's: there are several of them, and retention frees whole files.
+/// The log's Raft groups get WAL segments and an in-memory window a quarter the size of the
+/// store's: there are several of them, and retention frees whole files.
 const GROUP_SHARE: u64 = 4;
 const WINDOW_SHARE: usize = 4;
 
@@ -146,10 +150,11 @@ pub struct GroupsDisagree {
 }
 
 impl Host {
-    /// Starts a replica of the store and `log_groups` replicas of the log on `node`, in subdirectories of
-    /// [`ReplicaSettings::data_dir`].
+    /// Starts a replica of the store and `log_groups` replicas of the log on `node`, in
+    /// subdirectories of [`ReplicaSettings::data_dir`].
     ///
-    /// The log's Raft groups get WAL segments and windows a quarter the size of the store's. Only the store reserves disk space.
+    /// The log's Raft groups get WAL segments and windows a quarter the size of the store's. Only
+    /// the store reserves disk space.
     ///
     /// # Errors
     ///
@@ -248,7 +253,9 @@ impl Host {
         .await
     }
 
-    /// Waits until another node announces a different number of Raft groups while a replica of this node is still forming. Once all have formed, the other node is the misconfigured one, and this never returns.
+    /// Waits until another node announces a different number of Raft groups while a replica of this
+    /// node is still forming. Once all have formed, the other node is the misconfigured one, and
+    /// this never returns.
     ///
     /// # Cancel safety
     ///
@@ -280,11 +287,13 @@ impl Host {
         false
     }
 
-    /// Transfers each replica's leadership, waiting up to a second, then stops all replicas. Returns once all have closed their directories.
+    /// Transfers each replica's leadership, waiting up to a second, then stops all replicas.
+    /// Returns once all have closed their directories.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, leadership may have been transferred while the replicas keep running.
+    /// If the future is dropped, leadership may have been transferred while the replicas keep
+    /// running.
     pub async fn close(&self) {
         let resign = |(_, replica): (_, &Replica)| replica.resign(RESIGNATION_MAX);
         let resignations: Vec<_> = self.replicas().map(resign).collect();
@@ -401,7 +410,8 @@ mod tests {
         }
     }
 
-    /// For a directory of an early version, the error explains the migration, and no files are created.
+    /// For a directory of an early version, the error explains the migration, and no files are
+    /// created.
     #[test]
     fn directory_that_is_a_replica_itself_is_refused() {
         for name in ["meta", "raft-id", "0000000001-00000000000000000002.wal", "1-1.snapshot"] {

@@ -1,8 +1,12 @@
 //! Shell: Mirrors: continuous copies of a topic or a key prefix in another cluster.
 //!
-//! A [`Mirror`] copies from a source cluster to a target cluster as fast as both allow, and resumes after any interruption. Records keep their offsets and timestamps. The copy is read-only for other clients until [`end`] turns it into an ordinary topic or ordinary keys. docs/operating/mirrors.md describes what is preserved.
+//! A [`Mirror`] copies from a source cluster to a target cluster as fast as both allow, and resumes
+//! after any interruption. Records keep their offsets and timestamps. The copy is read-only for
+//! other clients until [`end`] turns it into an ordinary topic or ordinary keys.
+//! docs/operating/mirrors.md describes what is preserved.
 //!
-//! Invariant: the position is written atomically with the copied data, so a crash at any point neither loses nor duplicates anything.
+//! Invariant: the position is written atomically with the copied data, so a crash at any point
+//! neither loses nor duplicates anything.
 
 use std::fmt;
 use std::time::Duration;
@@ -138,32 +142,38 @@ impl MirrorError {
 pub struct Status {
     /// The mirrored data.
     pub what: What,
-    /// The source [revision](kv::Revision) or [bookmark](log::Bookmark) up to which data was copied. `None` until the initial copy of the keys is complete.
+    /// The source [revision](kv::Revision) or [bookmark](log::Bookmark) up to which data was
+    /// copied. `None` until the initial copy of the keys is complete.
     pub position: Option<String>,
     /// How many revisions or records the source was ahead at the last report.
     pub lag: u64,
-    /// The time since that report, by the clocks of the mirror and of this node. More than a few seconds means that the mirror is not running or cannot reach the source.
+    /// The time since that report, by the clocks of the mirror and of this node. More than a few
+    /// seconds means that the mirror is not running or cannot reach the source.
     pub silent: Duration,
 }
 
 impl Mirror {
-    /// Creates a mirror from the cluster reached through `source` to the one reached through `target`.
+    /// Creates a mirror from the cluster reached through `source` to the one reached through
+    /// `target`.
     pub fn new(source: &Node, target: &Node, what: What) -> Self {
         Self { source: source.clone(), target: target.clone(), what, replaces: false }
     }
 
     /// Replaces the target's data under this name if it was not copied from the current source.
     ///
-    /// Nothing is deleted until the source has responded, is a different cluster, and has the topic or at least one of the keys.
+    /// Nothing is deleted until the source has responded, is a different cluster, and has the topic
+    /// or at least one of the keys.
     pub fn replace(self) -> Self {
         Self { replaces: true, ..self }
     }
 
-    /// Copies until a permanent error occurs, and returns it. Lost connections and leader changes are retried indefinitely. If several instances run, one copies and the others stand by.
+    /// Copies until a permanent error occurs, and returns it. Lost connections and leader changes
+    /// are retried indefinitely. If several instances run, one copies and the others stand by.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the mirror. Another run resumes from its position within ten seconds.
+    /// Dropping the future stops the mirror. Another run resumes from its position within ten
+    /// seconds.
     pub async fn run(&self) -> MirrorError {
         let store = Kv::new(&self.target).with_timeout(OPERATION_TIMEOUT);
         let mut last_error = None;
@@ -260,11 +270,13 @@ pub async fn known(store: &Replica, now: u64) -> Vec<Status> {
         .collect()
 }
 
-/// Turns a mirror into an ordinary topic or ordinary keys: other clients can then write to it, and the mirror process stops. Returns whether the mirror existed.
+/// Turns a mirror into an ordinary topic or ordinary keys: other clients can then write to it, and
+/// the mirror process stops. Returns whether the mirror existed.
 ///
 /// # Errors
 ///
-/// Returns a [`MirrorError`]. If its [effect](crate::error::Effect) is unknown, the mirror may have been ended.
+/// Returns a [`MirrorError`]. If its [effect](crate::error::Effect) is unknown, the mirror may have
+/// been ended.
 ///
 /// # Cancel safety
 ///

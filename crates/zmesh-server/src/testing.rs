@@ -1,6 +1,8 @@
 //! Shell: An in-process cluster of real nodes, for testing programs that use this crate.
 //!
-//! Every node has its own runtime on a dedicated thread, as it would in its own process. It can therefore be killed in the middle of any operation, and none of its pending work runs afterwards. Sockets, disks and timers are real.
+//! Every node has its own runtime on a dedicated thread, as it would in its own process. It can
+//! therefore be killed in the middle of any operation, and none of its pending work runs
+//! afterwards. Sockets, disks and timers are real.
 //!
 //! Uses only the public API.
 
@@ -42,7 +44,9 @@ const MEMORY_PORT: u16 = 7001;
 
 /// Nodes with replicas of the key-value store, plus a client, in one process.
 ///
-/// The nodes are named `n1`, `n2` and so on; methods identify them by an index starting at 0. They listen on ephemeral ports and keep their data in a temporary directory that is deleted with the cluster. The [client](Self::client) runs on the caller's runtime, which may be of any flavor.
+/// The nodes are named `n1`, `n2` and so on; methods identify them by an index starting at 0. They
+/// listen on ephemeral ports and keep their data in a temporary directory that is deleted with the
+/// cluster. The [client](Self::client) runs on the caller's runtime, which may be of any flavor.
 ///
 /// Dropping the cluster kills every node and waits for its thread.
 ///
@@ -169,7 +173,8 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Sets the replicas' timeouts and limits [default: [`replica::Options::default`], with followers checked every 100 ms].
+    /// Sets the replicas' timeouts and limits [default: [`replica::Options::default`], with
+    /// followers checked every 100 ms].
     pub fn options(mut self, options: replica::Options) -> Self {
         self.config.options = options;
         self
@@ -187,13 +192,15 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Sets the log's number of Raft groups [default: 0, no log; at most 16]. [`TestCluster::wait_healthy`] waits for them as it does for the store.
+    /// Sets the log's number of Raft groups [default: 0, no log; at most 16].
+    /// [`TestCluster::wait_healthy`] waits for them as it does for the store.
     pub fn log_groups(mut self, groups: u16) -> Self {
         self.config.log_groups = groups;
         self
     }
 
-    /// Also runs a replica of a custom state machine on every node, as the service `name`. Its client is [`replica::Client`]. [`TestCluster::wait_healthy`] does not check it.
+    /// Also runs a replica of a custom state machine on every node, as the service `name`. Its
+    /// client is [`replica::Client`]. [`TestCluster::wait_healthy`] does not check it.
     pub fn service<M: replica::Machine + Send + 'static>(
         mut self,
         name: &'static str,
@@ -329,7 +336,8 @@ impl TestCluster {
         named.next().map(|(_, replica)| replica).expect("a service of the cluster")
     }
 
-    /// Returns the directory of a node's store. Modify its files only while the node is not running.
+    /// Returns the directory of a node's store. Modify its files only while the node is not
+    /// running.
     pub fn data_dir(&self, number: usize) -> &Path {
         &self.members[number].store_dir
     }
@@ -380,7 +388,8 @@ impl TestCluster {
         self.leader_at(0).await
     }
 
-    /// Returns the index of the leader of one of the log's Raft groups, waiting for one if necessary.
+    /// Returns the index of the leader of one of the log's Raft groups, waiting for one if
+    /// necessary.
     ///
     /// # Errors
     ///
@@ -413,7 +422,8 @@ impl TestCluster {
         .await
     }
 
-    /// Waits until all running nodes are linked to each other and to the client, follow the same leader, and have applied every committed entry.
+    /// Waits until all running nodes are linked to each other and to the client, follow the same
+    /// leader, and have applied every committed entry.
     ///
     /// # Errors
     ///
@@ -422,12 +432,15 @@ impl TestCluster {
         self.wait(deadline, async || self.health().await).await
     }
 
-    /// Kills a node as a crash would: it stops mid-operation, sends no goodbye and writes nothing more. Its sockets are closed, as the operating system would close those of a killed process. Unsynced writes survive, unlike after a power cut. Does nothing if the node is not running.
+    /// Kills a node as a crash would: it stops mid-operation, sends no goodbye and writes nothing
+    /// more. Its sockets are closed, as the operating system would close those of a killed process.
+    /// Unsynced writes survive, unlike after a power cut. Does nothing if the node is not running.
     pub fn kill(&mut self, number: usize) {
         self.members[number].running = None;
     }
 
-    /// Stops a node gracefully: it transfers its leaderships, closes its WAL and sends a goodbye. Does nothing if the node is not running.
+    /// Stops a node gracefully: it transfers its leaderships, closes its WAL and sends a goodbye.
+    /// Does nothing if the node is not running.
     pub async fn stop(&mut self, number: usize) {
         let Some(running) = &self.members[number].running else { return };
         if tokio::time::timeout(TIMEOUT, running.host.close()).await.is_err() {
@@ -437,7 +450,8 @@ impl TestCluster {
         self.kill(number);
     }
 
-    /// Starts a node with an empty directory to join the cluster, and returns its index. It participates once it is added as a member; see [`Replica::add_learner`].
+    /// Starts a node with an empty directory to join the cluster, and returns its index. It
+    /// participates once it is added as a member; see [`Replica::add_learner`].
     ///
     /// # Errors
     ///
@@ -452,7 +466,8 @@ impl TestCluster {
         Ok(number)
     }
 
-    /// Starts a node on its existing data, killing it first if it is running. Does not wait for it to rejoin.
+    /// Starts a node on its existing data, killing it first if it is running. Does not wait for it
+    /// to rejoin.
     ///
     /// # Errors
     ///
@@ -486,7 +501,8 @@ impl TestCluster {
         member.running.as_ref().unwrap_or_else(|| panic!("{} is not running", member.id))
     }
 
-    /// Returns each running node's status for one service: 0 is the store, followed by the log's Raft groups.
+    /// Returns each running node's status for one service: 0 is the store, followed by the log's
+    /// Raft groups.
     async fn statuses(&self, service_index: usize) -> Vec<(usize, Progress)> {
         let mut statuses = Vec::new();
         for (number, member) in self.members.iter().enumerate() {

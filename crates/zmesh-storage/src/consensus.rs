@@ -1,8 +1,14 @@
 //! Raft consensus: commits entries, elects leaders and confirms reads.
 //!
-//! This wraps the `raft` crate, which implements the algorithm. Inputs are time, messages, proposals, read rounds and write confirmations. Outputs are ordered: [`Consensus::poll`] returns entries to persist and committed entries, and [`Consensus::take_frames`] returns frames to send. A message that depends on a write, such as a vote, is sent only after [`Consensus::persisted`] has confirmed that write.
+//! This wraps the `raft` crate, which implements the algorithm. Inputs are time, messages,
+//! proposals, read rounds and write confirmations. Outputs are ordered: [`Consensus::poll`] returns
+//! entries to persist and committed entries, and [`Consensus::take_frames`] returns frames to send.
+//! A message that depends on a write, such as a vote, is sent only after [`Consensus::persisted`]
+//! has confirmed that write.
 //!
-//! This module adds what the crate leaves to its users: a codec ([`wire`]), validation that rejects messages on which the crate would panic (`validate`), seeded election timeouts, and the extra rules for membership changes (see `apply_membership` and `leave_joint`).
+//! This module adds what the crate leaves to its users: a codec ([`wire`]), validation that rejects
+//! messages on which the crate would panic (`validate`), seeded election timeouts, and the extra
+//! rules for membership changes (see `apply_membership` and `leave_joint`).
 //!
 //! Pure: time and randomness are passed in; the only I/O is reading the [`Log`].
 
@@ -50,7 +56,8 @@ use report::Report;
 use storage::{Window, entry_to_log, membership_entry};
 use wire::Envelope;
 
-/// The Raft state machine of one replica. The [module documentation](self) describes how to drive it.
+/// The Raft state machine of one replica. The [module documentation](self) describes how to drive
+/// it.
 pub struct Consensus<L: Log> {
     node: RawNode<Window<L>>,
     cluster: Uuid,
@@ -96,7 +103,8 @@ pub struct Consensus<L: Log> {
     has_room: bool,
     /// The last report of each other member, by raft id.
     reports: BTreeMap<u64, Report>,
-    /// Whether this replica syncs writes before confirming them, and the raft ids of replicas that announced they do not.
+    /// Whether this replica syncs writes before confirming them, and the raft ids of replicas that
+    /// announced they do not.
     synced: bool,
     unsynced: BTreeSet<u64>,
 }
@@ -177,11 +185,15 @@ impl<L: Log> Consensus<L> {
         Ok(consensus)
     }
 
-    /// Advances the clock. Returns whether this replica was paused for more than half an election timeout, in which case its view of the other replicas may be stale.
+    /// Advances the clock. Returns whether this replica was paused for more than half an election
+    /// timeout, in which case its view of the other replicas may be stale.
     ///
-    /// One call advances Raft by at most half an election timeout, so that a local pause is not mistaken for silence from the other replicas.
+    /// One call advances Raft by at most half an election timeout, so that a local pause is not
+    /// mistaken for silence from the other replicas.
     ///
-    /// Ticks occur at whole intervals after this replica's creation time, and a leader sends heartbeats at whole heartbeat intervals. Replicas in one process that share a clock and were created on an interval boundary therefore send their heartbeats simultaneously.
+    /// Ticks occur at whole intervals after this replica's creation time, and a leader sends
+    /// heartbeats at whole heartbeat intervals. Replicas in one process that share a clock and were
+    /// created on an interval boundary therefore send their heartbeats simultaneously.
     pub fn tick(&mut self, now: Time) -> bool {
         let interval = self.options.tick_interval;
         let elapsed = now.saturating_since(self.ticked);
@@ -263,7 +275,9 @@ impl<L: Log> Consensus<L> {
         self.propose_entries(vec![membership_entry(data, context)])
     }
 
-    /// Proposes a feature level, which every member must support. The entry counts as a membership change, so no other change can be in progress: the members are the same when it is proposed and when it is applied. It is not a command, so only a leader can propose it.
+    /// Proposes a feature level, which every member must support. The entry counts as a membership
+    /// change, so no other change can be in progress: the members are the same when it is proposed
+    /// and when it is applied. It is not a command, so only a leader can propose it.
     ///
     /// # Errors
     ///
@@ -281,9 +295,13 @@ impl<L: Log> Consensus<L> {
         self.propose_entries(vec![membership_entry(data, membership::encode_level(level))])
     }
 
-    /// Starts a read round, which asks a quorum to confirm that this replica is still the leader. Once confirmed, the round's number is returned in [`Output::reads`]. Returns `None` if this replica is not the leader, has not yet committed an entry in its term, or has too many rounds in flight.
+    /// Starts a read round, which asks a quorum to confirm that this replica is still the leader.
+    /// Once confirmed, the round's number is returned in [`Output::reads`]. Returns `None` if this
+    /// replica is not the leader, has not yet committed an entry in its term, or has too many
+    /// rounds in flight.
     ///
-    /// A round's context is never reused, even after a restart, so a response to an old round cannot confirm a new one.
+    /// A round's context is never reused, even after a restart, so a response to an old round
+    /// cannot confirm a new one.
     pub fn begin_read(&mut self) -> Option<u64> {
         let raft = &self.node.raft;
         let has_capacity = raft.pending_read_count() < self.options.read_rounds_max;
@@ -299,7 +317,9 @@ impl<L: Log> Consensus<L> {
         Some(self.read_rounds)
     }
 
-    /// Whether this replica holds the read lease as of the last [`tick`](Self::tick). If so, and provided that no clock runs twice as fast as another, no other replica can be leader and every acknowledged write is committed here.
+    /// Whether this replica holds the read lease as of the last [`tick`](Self::tick). If so, and
+    /// provided that no clock runs twice as fast as another, no other replica can be leader and
+    /// every acknowledged write is committed here.
     pub fn holds_lease(&self) -> bool {
         let steady = !self.membership.is_joint() && !self.node.raft.has_pending_conf();
         self.role() == Role::Leader && steady && self.lease.holds(self.epoch(), self.now)
@@ -314,7 +334,9 @@ impl<L: Log> Consensus<L> {
         LeaseEpoch { term: self.term(), membership_changes: self.membership_changes }
     }
 
-    /// Transfers leadership to a voter, if this replica is the leader. The transfer may fail silently: this replica then remains leader and accepts proposals again after an election timeout.
+    /// Transfers leadership to a voter, if this replica is the leader. The transfer may fail
+    /// silently: this replica then remains leader and accepts proposals again after an election
+    /// timeout.
     pub fn transfer(&mut self, to: u64) {
         if self.role() == Role::Leader {
             self.lease.record_transfer(self.term());
@@ -333,12 +355,14 @@ impl<L: Log> Consensus<L> {
         self.node.raft.lead_transferee
     }
 
-    /// Sets whether the disk has space for more entries. While it is full, entries from a leader are dropped and the leader resends them.
+    /// Sets whether the disk has space for more entries. While it is full, entries from a leader
+    /// are dropped and the leader resends them.
     pub fn set_room(&mut self, has_room: bool) {
         self.has_room = has_room;
     }
 
-    /// Sets whether this replica syncs writes before confirming them [default: true]. Every frame announces the setting to the other replicas.
+    /// Sets whether this replica syncs writes before confirming them [default: true]. Every frame
+    /// announces the setting to the other replicas.
     pub fn set_synced(&mut self, synced: bool) {
         self.synced = synced;
     }
@@ -348,7 +372,8 @@ impl<L: Log> Consensus<L> {
         self.synced
     }
 
-    /// Whether every replica that may count towards a quorum syncs its writes: this one, and every voter it has heard from. A voter that never sent a message has acknowledged nothing.
+    /// Whether every replica that may count towards a quorum syncs its writes: this one, and every
+    /// voter it has heard from. A voter that never sent a message has acknowledged nothing.
     pub fn is_durable(&self) -> bool {
         self.synced && !self.unsynced.iter().any(|raft_id| self.membership.is_voter(*raft_id))
     }
@@ -359,7 +384,9 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// Accepts messages from a replica that is not yet a member according to the applied log. A lagging replica must accept leaders that joined later; the owner has verified their handshake.
+    /// Accepts messages from a replica that is not yet a member according to the applied log. A
+    /// lagging replica must accept leaders that joined later; the owner has verified their
+    /// handshake.
     pub fn admit(&mut self, raft_id: u64) {
         self.admitted.insert(raft_id);
     }
@@ -433,7 +460,8 @@ impl<L: Log> Consensus<L> {
         }));
         // A re-added node counts as inactive, regardless of what its old raft id sent.
         self.last_heard.retain(|raft_id, _| !self.removed.contains(raft_id));
-        // The `raft` crate keeps a removed leader in office, where it would panic on its missing progress entry or prevent an election.
+        // The `raft` crate keeps a removed leader in office, where it would panic on its missing
+        // progress entry or prevent an election.
         if !self.membership.is_voter(self.raft_id) && self.role() != Role::Follower {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -447,10 +475,12 @@ impl<L: Log> Consensus<L> {
         let would_campaign = self.node.raft.election_elapsed + 1 >= self.election_ticks;
         let is_bound = would_campaign && self.promise.holds(self.now);
         if self.role() != Role::Leader && (self.is_behind() || is_bound) {
-            // The `raft` crate assumes that a replica with unpersisted entries cannot win an election. A replica that has promised a leader not to vote must not start one.
+            // The `raft` crate assumes that a replica with unpersisted entries cannot win an
+            // election. A replica that has promised a leader not to vote must not start one.
             return;
         }
-        // The `raft` crate counts heartbeats from the election. Catch up to the shared phase immediately, so that only the first heartbeat is early.
+        // The `raft` crate counts heartbeats from the election. Catch up to the shared phase
+        // immediately, so that only the first heartbeat is early.
         let heartbeat_ticks = self.options.heartbeat_ticks();
         let beat = (number - 1) % heartbeat_ticks.max(1) as u128;
         while self.role() == Role::Leader && (self.node.raft.heartbeat_elapsed() as u128) < beat {
@@ -464,7 +494,8 @@ impl<L: Log> Consensus<L> {
         self.leave_joint();
     }
 
-    /// Resends `MsgTimeoutNow`, which the `raft` crate sends only once. It may be lost, and the transferee ignores it until it has applied all membership and feature level changes.
+    /// Resends `MsgTimeoutNow`, which the `raft` crate sends only once. It may be lost, and the
+    /// transferee ignores it until it has applied all membership and feature level changes.
     fn resend_transfer(&mut self) {
         let Some(to) = self.transferee() else { return };
         let matched = self.node.raft.prs().get(to).map(|progress| progress.matched);
@@ -473,7 +504,8 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Renews the catch-up budget and resumes sending to lagging followers. Their responses trigger further appends.
+    /// Renews the catch-up budget and resumes sending to lagging followers. Their responses trigger
+    /// further appends.
     fn resume_catch_up(&mut self) {
         if !self.node.store().renew_budget() || self.role() != Role::Leader {
             return;
@@ -534,7 +566,8 @@ impl<L: Log> Consensus<L> {
                     continue;
                 }
             }
-            // The `raft` crate rejects only messages from replicas whose progress it does not track.
+            // The `raft` crate rejects only messages from replicas whose progress it does not
+            // track.
             let _ = self.node.step(message);
             self.note_quorum();
             self.after_call();
@@ -579,7 +612,9 @@ impl<L: Log> Consensus<L> {
         (u64::from_le_bytes(*incarnation) == self.incarnation.0).then_some(round)
     }
 
-    /// Restores the seeded election timeout after every call into the `raft` crate, whose own generator cannot be seeded. A new timeout is chosen whenever the term, role or leader changes.
+    /// Restores the seeded election timeout after every call into the `raft` crate, whose own
+    /// generator cannot be seeded. A new timeout is chosen whenever the term, role or leader
+    /// changes.
     fn after_call(&mut self) {
         let key = (self.node.raft.term, self.node.raft.state, self.node.raft.leader_id);
         if key != self.timeout_key {

@@ -1,4 +1,5 @@
-//! Copy-on-write collections: clones share memory, and a change copies only the part that it touches.
+//! Copy-on-write collections: clones share memory, and a change copies only the part that it
+//! touches.
 //!
 //! A snapshot is written from such clones while the state continues to change.
 

@@ -1,12 +1,17 @@
 //! The write-ahead log (WAL): a replica's durable Raft state.
 //!
-//! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records, a lock file and a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back and drops them after a snapshot. It never repairs data that may have been acknowledged. It truncates only a torn tail, which the sync order proves was not acknowledged; with any other damage the WAL does not open.
+//! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records,
+//! a lock file and a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back
+//! and drops them after a snapshot. It never repairs data that may have been acknowledged. It
+//! truncates only a torn tail, which the sync order proves was not acknowledged; with any other
+//! damage the WAL does not open.
 //!
 //! All disk access goes through [`Disk`], so simulations run the production code.
 //!
 //! Invariants:
 //!
-//! - The records of a segment are written once, sequentially. An entry replaces the entries at its index and above by being written after them. Zeros are written only over zeros.
+//! - The records of a segment are written once, sequentially. An entry replaces the entries at its
+//!   index and above by being written after them. Zeros are written only over zeros.
 //! - Everything before the tail position in the metadata is synced.
 //! - After a failed write or sync nothing more is written, unless the cause was a full disk.
 
@@ -99,11 +104,17 @@ pub struct HardState {
 /// Size limits of the WAL on disk and in memory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Size of a new segment, which is preallocated. Default 64 MiB; as little as an eighth of this when the disk is nearly full. Larger segments mean fewer files, but space is freed later. Smaller ones mean more rotations, each costing four syncs. A batch that exceeds this size gets a segment sized to fit it.
+    /// Size of a new segment, which is preallocated. Default 64 MiB; as little as an eighth of this
+    /// when the disk is nearly full. Larger segments mean fewer files, but space is freed later.
+    /// Smaller ones mean more rotations, each costing four syncs. A batch that exceeds this size
+    /// gets a segment sized to fit it.
     pub segment_bytes: u64,
-    /// Size of the file `reserve`, which an operator can delete to free space when the disk is full. Default 16 MiB; zero disables it.
+    /// Size of the file `reserve`, which an operator can delete to free space when the disk is
+    /// full. Default 16 MiB; zero disables it.
     pub reserve_bytes: u64,
-    /// Bytes of recent entries cached in memory, so that up-to-date followers cause no disk reads. Default 4 MiB, or about twice that including the overhead of small entries. A larger cache also serves slightly lagging followers from memory.
+    /// Bytes of recent entries cached in memory, so that up-to-date followers cause no disk reads.
+    /// Default 4 MiB, or about twice that including the overhead of small entries. A larger cache
+    /// also serves slightly lagging followers from memory.
     pub window_bytes_max: usize,
 }
 
@@ -120,7 +131,8 @@ pub struct Identity {
     pub cluster: Uuid,
     /// The node name.
     pub node: NodeId,
-    /// Raft's node id. It identifies the data directory: chosen at random at creation and never reused.
+    /// Raft's node id. It identifies the data directory: chosen at random at creation and never
+    /// reused.
     pub raft_id: u64,
 }
 
@@ -207,12 +219,16 @@ pub struct Wal {
 impl Wal {
     /// Opens the WAL in `dir`, creating both if they do not exist.
     ///
-    /// A torn tail is truncated: records above the stored commit index that a crash left incomplete and that no sync covered. The remainder is synced before this returns.
+    /// A torn tail is truncated: records above the stored commit index that a crash left incomplete
+    /// and that no sync covered. The remainder is synced before this returns.
     ///
     /// # Errors
     ///
     /// - [`WalError::Locked`]: the WAL is already open elsewhere.
-    /// - [`WalError::Corrupt`], [`WalError::Foreign`], [`WalError::NewerFormat`], [`WalError::MissingSegment`], [`WalError::MisnamedSegment`], [`WalError::DuplicateSegment`]: the directory is not in the expected state; the WAL was not modified.
+    /// - [`WalError::Corrupt`], [`WalError::Foreign`], [`WalError::NewerFormat`],
+    ///   [`WalError::MissingSegment`], [`WalError::MisnamedSegment`],
+    ///   [`WalError::DuplicateSegment`]: the directory is not in the expected state; the WAL was
+    ///   not modified.
     /// - [`WalError::NoSpace`]: there is no space for the first segment.
     /// - [`WalError::Io`]: a system call failed; retrying is safe.
     pub fn open(
@@ -236,7 +252,8 @@ impl Wal {
         Ok(contents.map(|contents| contents.identity.clone()))
     }
 
-    /// Reads the blob that [`Self::store_bootstrap`] stored in `dir`; empty if there is none. Takes no lock.
+    /// Reads the blob that [`Self::store_bootstrap`] stored in `dir`; empty if there is none. Takes
+    /// no lock.
     ///
     /// # Errors
     ///
@@ -246,12 +263,16 @@ impl Wal {
         Ok(metadata.map(|metadata| metadata.contents().bootstrap.clone()).unwrap_or_default())
     }
 
-    /// Writes entries, replacing any existing entries from the first one's index onwards. They are readable immediately, and durable after [`Self::sync`]. A batch is never split between segments.
+    /// Writes entries, replacing any existing entries from the first one's index onwards. They are
+    /// readable immediately, and durable after [`Self::sync`]. A batch is never split between
+    /// segments.
     ///
     /// # Errors
     ///
-    /// - [`WalError::BelowCommit`], [`WalError::Gap`], [`WalError::TooLarge`]: the batch was rejected and the WAL is unchanged.
-    /// - [`WalError::NoSpace`]: the batch was rejected and may be retried once space is available. If the WAL is reopened before then, it may contain a prefix of the batch.
+    /// - [`WalError::BelowCommit`], [`WalError::Gap`], [`WalError::TooLarge`]: the batch was
+    ///   rejected and the WAL is unchanged.
+    /// - [`WalError::NoSpace`]: the batch was rejected and may be retried once space is available.
+    ///   If the WAL is reopened before then, it may contain a prefix of the batch.
     /// - [`WalError::Poisoned`]: a write or sync failed; the WAL accepts no more writes.
     pub fn append(&mut self, entries: &[Entry]) -> Result<(), WalError> {
         self.check_not_poisoned()?;
@@ -274,7 +295,8 @@ impl Wal {
         Ok(())
     }
 
-    /// The term of the entry at `index`, which may be the compaction point (0 before the first entry); `None` if out of range.
+    /// The term of the entry at `index`, which may be the compaction point (0 before the first
+    /// entry); `None` if out of range.
     pub fn term(&self, index: u64) -> Option<u64> {
         self.table.term(index)
     }
@@ -306,7 +328,8 @@ impl Wal {
 
     /// Stores term, vote and commit index durably; does nothing if they are unchanged.
     ///
-    /// The commit index is capped at [`Self::synced_index`], because a log that ends before its commit index is treated as corrupt. It never drops below the stored commit index.
+    /// The commit index is capped at [`Self::synced_index`], because a log that ends before its
+    /// commit index is treated as corrupt. It never drops below the stored commit index.
     ///
     /// # Errors
     ///
@@ -317,7 +340,8 @@ impl Wal {
     pub fn store_hard_state(&mut self, hard_state: HardState) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         let stored = self.hard_state();
-        // After reopening, the WAL may contain a prefix of a rejected batch in place of other entries. Until that prefix is erased, none of them may be recorded as committed.
+        // After reopening, the WAL may contain a prefix of a rejected batch in place of other
+        // entries. Until that prefix is erased, none of them may be recorded as committed.
         self.finish_segment().or_else(|_| self.check_not_poisoned())?;
         let known = if self.is_finished() { hard_state.commit.min(self.synced_index) } else { 0 };
         let commit = known.max(stored.commit);
@@ -349,14 +373,16 @@ impl Wal {
         self.store(|contents| contents.bootstrap = blob)
     }
 
-    /// Durably discards a WAL that was never appended to. [`Self::open`] then creates a new one in its place, with any identity.
+    /// Durably discards a WAL that was never appended to. [`Self::open`] then creates a new one in
+    /// its place, with any identity.
     #[doc(hidden)]
     pub fn discard(mut self) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         self.store(|contents| *contents = Contents::new(contents.identity.clone()))
     }
 
-    /// Durably raises the format version, so that builds that do not support it reject the directory. Call this before writing anything those builds would misinterpret.
+    /// Durably raises the format version, so that builds that do not support it reject the
+    /// directory. Call this before writing anything those builds would misinterpret.
     ///
     /// # Errors
     ///
@@ -376,7 +402,8 @@ impl Wal {
         self.table.base()
     }
 
-    /// Drops entries up to and including `index`, which a snapshot covers, and deletes the segments that held only those. Does nothing if they are already compacted.
+    /// Drops entries up to and including `index`, which a snapshot covers, and deletes the segments
+    /// that held only those. Does nothing if they are already compacted.
     ///
     /// `index` must be committed; the stored commit index is raised to it.
     ///
@@ -410,12 +437,14 @@ impl Wal {
         self.delete_segments_before(first_sequence)
     }
 
-    /// Drops all entries; the log continues after `point`, the last entry of a snapshot. The stored commit index is raised to it.
+    /// Drops all entries; the log continues after `point`, the last entry of a snapshot. The stored
+    /// commit index is raised to it.
     ///
     /// # Errors
     ///
     /// - [`WalError::BelowCommit`]: the snapshot is older than the local commit index.
-    /// - [`WalError::NoSpace`]: the disk is full; the only operation allowed next is the same reset.
+    /// - [`WalError::NoSpace`]: the disk is full; the only operation allowed next is the same
+    ///   reset.
     /// - [`WalError::Io`]: a segment could not be deleted; the next open deletes it.
     /// - [`WalError::Poisoned`]: a write or sync failed.
     pub fn reset_to(&mut self, point: Point) -> Result<(), WalError> {

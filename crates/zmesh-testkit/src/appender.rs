@@ -1,6 +1,7 @@
 //! A client that appends to several lists in one transaction, and reads all of them.
 //!
-//! The store has no list type. A value is a list in text form, and an append is a write conditional on the revision that this client last saw.
+//! The store has no list type. A value is a list in text form, and an append is a write conditional
+//! on the revision that this client last saw.
 
 use bytes::Bytes;
 use zmesh::kv::{Condition, Entry, KeyRange, Kv, Operation, Settled, StepResult, Txn};
@@ -33,7 +34,8 @@ impl Appender {
         keys[..rng.usize(..=2)].iter().map(|key| (*key, element)).collect()
     }
 
-    /// Builds a transaction that reads all lists, and appends if the target lists are unchanged since the last read.
+    /// Builds a transaction that reads all lists, and appends if the target lists are unchanged
+    /// since the last read.
     pub fn transaction(&self, kv: &Kv, appends: &[(usize, u64)]) -> Txn {
         let see = |txn: Txn, key| {
             txn.then(Operation::get(name(key))).otherwise(Operation::get(name(key)))

@@ -1,6 +1,7 @@
 //! A linearizability checker for register histories.
 //!
-//! It uses the backtracking search of Wing and Gong (1993) with Lowe's memoization of visited states (2017). Linearizability is a local property, so each key is checked separately.
+//! It uses the backtracking search of Wing and Gong (1993) with Lowe's memoization of visited
+//! states (2017). Linearizability is a local property, so each key is checked separately.
 
 use std::collections::{HashMap, HashSet};
 
@@ -66,7 +67,8 @@ pub enum Verdict {
 /// Searches for a linearization of the operations on one key.
 pub fn check(operations: &[Operation]) -> Verdict {
     let seen: HashSet<Option<u64>> = operations.iter().filter_map(Operation::seen).collect();
-    // An unanswered write can be ordered last, so unless a read observed it, it only slows the search.
+    // An unanswered write can be ordered last, so unless a read observed it, it only slows the
+    // search.
     let counts =
         |it: &&Operation| it.end.is_some() || it.written().is_some_and(|it| seen.contains(&it));
     let mut operations: Vec<Operation> = operations.iter().filter(counts).copied().collect();
@@ -89,7 +91,8 @@ struct Search<'a> {
     words: usize,
 }
 
-/// A visited state: the number of leading full words of `done`, the following words up to the last nonzero one, and the register value.
+/// A visited state: the number of leading full words of `done`, the following words up to the last
+/// nonzero one, and the register value.
 type VisitedState = (usize, Vec<u64>, Option<u64>);
 
 impl<'a> Search<'a> {
@@ -124,15 +127,18 @@ impl<'a> Search<'a> {
         Verdict::Unknown
     }
 
-    /// Linearizes the first candidate at or after `from` that is valid and leads to an unvisited state.
+    /// Linearizes the first candidate at or after `from` that is valid and leads to an unvisited
+    /// state.
     fn advance(&mut self, from: usize) -> bool {
         let candidates = self.candidates();
         candidates.into_iter().filter(|at| *at >= from).any(|at| self.take(at))
     }
 
-    /// The candidates for the next operation. If any linearization exists, one continues with a candidate.
+    /// The candidates for the next operation. If any linearization exists, one continues with a
+    /// candidate.
     fn candidates(&self) -> Vec<usize> {
-        // An operation cannot precede one that ended before it started. Operations are sorted by start time.
+        // An operation cannot precede one that ended before it started. Operations are sorted by
+        // start time.
         let mut bound = u64::MAX;
         let open = self.undone().map(|at| (at, self.operations[at])).take_while(|(_, it)| {
             let is_open = it.start <= bound;
@@ -145,7 +151,8 @@ impl<'a> Search<'a> {
         if let Some((at, _)) = reader(self.value) {
             return vec![*at];
         }
-        // An unanswered write is needed only directly before a read of its value, and of several equal writes the first suffices.
+        // An unanswered write is needed only directly before a read of its value, and of several
+        // equal writes the first suffices.
         let mut unanswered = HashSet::new();
         let is_needed = |(_, it): &&(usize, Operation)| {
             let is_read = |value| reader(value).is_some() && unanswered.insert(value);
@@ -277,7 +284,8 @@ mod tests {
         }
     }
 
-    /// Thirty concurrent writes have too many orders to fit in memory. The search must terminate with `Unknown`.
+    /// Thirty concurrent writes have too many orders to fit in memory. The search must terminate
+    /// with `Unknown`.
     #[test]
     fn oversized_search_returns_unknown() {
         let write = |value| operation(0, 1_000, Write(Some(value)));
@@ -286,7 +294,8 @@ mod tests {
         assert_eq!(Search::new(&history).run(1 << 20), Verdict::Unknown);
     }
 
-    /// Each clear may have taken effect at any time, or never. An exhaustive search would take minutes.
+    /// Each clear may have taken effect at any time, or never. An exhaustive search would take
+    /// minutes.
     #[test]
     fn unanswered_clears_are_cheap() {
         let mut history = vec![operation(0, None, Write(None)); 30];
@@ -333,7 +342,8 @@ mod tests {
         assert!((histories / 10..histories * 9 / 10).contains(&good), "{good}");
     }
 
-    /// A history of a correct register always passes, however the clients overlap. Adding one stale read always makes it fail.
+    /// A history of a correct register always passes, however the clients overlap. Adding one stale
+    /// read always makes it fail.
     #[test]
     fn histories_of_a_register_are_linearizable_until_one_read_is_falsified() {
         for seed in 0..scale(20, 200) {

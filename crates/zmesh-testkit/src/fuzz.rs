@@ -1,4 +1,6 @@
-//! Fuzz targets for input from peers, clients, disks and configuration files. There is one function per entry point. The code under test must not panic on any input, and the target checks the result where possible.
+//! Fuzz targets for input from peers, clients, disks and configuration files. There is one function
+//! per entry point. The code under test must not panic on any input, and the target checks the
+//! result where possible.
 //!
 //! The fuzzers of `fuzz/` and the tests in `tests/api/fuzz.rs` call the same functions.
 
@@ -101,7 +103,8 @@ pub fn replica(raft_id: u64, now: Time) -> (Core<Sessions<KvMachine>, ()>, Store
     fresh::replica(raft_id, &fresh::members(3), machine, fresh::SMALL, now)
 }
 
-/// Consensus and snapshot frames from another member, sent with a valid envelope to a running replica.
+/// Consensus and snapshot frames from another member, sent with a valid envelope to a running
+/// replica.
 pub fn frames(data: &[u8]) {
     let now = Time::from_start(Duration::ZERO);
     let (mut core, mut store) = replica(1, now);
@@ -124,7 +127,8 @@ pub fn frames(data: &[u8]) {
         drop(settle(&mut core, &mut store, &mut unwritten, |_, _| {}));
         if core.failure().is_some_and(|reason| reason.contains("was acknowledged by this replica"))
         {
-            // A replica trusts a member that reports acknowledged entries which the replica lacks, and stops.
+            // A replica trusts a member that reports acknowledged entries which the replica lacks,
+            // and stops.
             ((core, store), unwritten) = (replica(1, now), None);
         }
     }
@@ -236,7 +240,8 @@ fn written(disk: &MemoryDisk, dir: &Path) -> (Identity, Vec<Entry>) {
     (identity, entries)
 }
 
-/// An arbitrarily corrupted WAL segment. Either all committed entries are intact, or the WAL fails to open.
+/// An arbitrarily corrupted WAL segment. Either all committed entries are intact, or the WAL fails
+/// to open.
 pub fn segment(data: &[u8]) {
     let Some((header, patch)) = data.split_at_checked(3) else { return };
     let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));

@@ -6,7 +6,8 @@ use std::path::Path;
 const NOTICE: &str =
     "<!-- Generated. To update: ZMESH_GENERATE=1 cargo test reference_is_current -->";
 
-/// Asserts that the page at `path`, relative to the repository, has this content. With `ZMESH_GENERATE` set, writes the page instead.
+/// Asserts that the page at `path`, relative to the repository, has this content. With
+/// `ZMESH_GENERATE` set, writes the page instead.
 pub fn assert_current(path: &str, content: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
     let expected = format!("{NOTICE}\n{content}");

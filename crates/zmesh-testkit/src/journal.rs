@@ -1,4 +1,5 @@
-//! A state machine that leaves its messages in the log, as topics do. Its state is only the indexes and checksums of the entries that it still refers to.
+//! A state machine that leaves its messages in the log, as topics do. Its state is only the indexes
+//! and checksums of the entries that it still refers to.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -12,7 +13,8 @@ pub const CLEAR: &[u8] = b"clear";
 /// A state machine that refers to its most recent commands in the log.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Journal {
-    /// The retention limit, beyond which the oldest message is released. It must be equal on all replicas.
+    /// The retention limit, beyond which the oldest message is released. It must be equal on all
+    /// replicas.
     retained_max: usize,
     /// The index and checksum of each retained message.
     retained: VecDeque<(u64, u32)>,
@@ -40,7 +42,8 @@ impl Journal {
         self.retained.front().map(|(index, _)| *index)
     }
 
-    /// Reads and verifies all retained messages from the log in small batches. Returns their number.
+    /// Reads and verifies all retained messages from the log in small batches. Returns their
+    /// number.
     pub fn read(&self, past: &dyn AppliedLog) -> Result<usize, String> {
         let mut wanted = self.retained.iter().peekable();
         let mut next = self.floor().unwrap_or(u64::MAX);

@@ -1,13 +1,17 @@
 //! A strict serializability checker for multi-key transactions.
 //!
-//! Each key holds an append-only list, and each transaction reads whole lists and appends unique elements. The lists therefore reveal the version order, from which the dependencies between transactions follow. A dependency cycle means that no serial order exists. This is the method of Elle (Kingsbury and Alvaro, 2020). Real-time edges make the check strict.
+//! Each key holds an append-only list, and each transaction reads whole lists and appends unique
+//! elements. The lists therefore reveal the version order, from which the dependencies between
+//! transactions follow. A dependency cycle means that no serial order exists. This is the method of
+//! Elle (Kingsbury and Alvaro, 2020). Real-time edges make the check strict.
 //!
 //! Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-/// The reads and appends of one transaction, which take effect atomically between its start and end.
+/// The reads and appends of one transaction, which take effect atomically between its start and
+/// end.
 #[derive(Clone, Debug, Default, serde::Serialize)]
 pub struct Transaction {
     /// The index of the client.
@@ -91,7 +95,8 @@ impl Lists {
         let mut appended = BTreeMap::new();
         for (writer, transaction) in history.iter().enumerate() {
             for append in &transaction.appends {
-                // The initial state may come from a transaction that is also recorded with an unknown outcome.
+                // The initial state may come from a transaction that is also recorded with an
+                // unknown outcome.
                 appended.entry(*append).or_insert(writer);
             }
         }
@@ -123,7 +128,8 @@ impl List {
     }
 }
 
-/// The dependency graph. After the transaction nodes there is one node per end time, so that real-time order needs only a linear number of edges.
+/// The dependency graph. After the transaction nodes there is one node per end time, so that
+/// real-time order needs only a linear number of edges.
 struct Graph {
     after: Vec<Vec<(usize, Dependency)>>,
 }

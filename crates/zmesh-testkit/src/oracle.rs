@@ -1,8 +1,11 @@
 //! The oracle: records the results that clients receive, and checks that they are consistent.
 //!
-//! Direct contradictions are detected immediately. Linearizability and the presence of all acknowledged writes are checked at the end.
+//! Direct contradictions are detected immediately. Linearizability and the presence of all
+//! acknowledged writes are checked at the end.
 //!
-//! A rebuilt cluster has a separate history, and must not return what only another cluster acknowledged. An operation in flight during the rebuild may have been applied by either cluster, and a late response is not held against the new one.
+//! A rebuilt cluster has a separate history, and must not return what only another cluster
+//! acknowledged. An operation in flight during the rebuild may have been applied by either cluster,
+//! and a late response is not held against the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -82,7 +85,8 @@ struct ClusterHistory {
 pub struct Counts {
     /// Successful operations.
     pub answered: u64,
-    /// Successful store operations. Appends are counted separately, because the log may have a different leader.
+    /// Successful store operations. Appends are counted separately, because the log may have a
+    /// different leader.
     pub stored: u64,
     /// Successful appends.
     pub appended: u64,
@@ -166,7 +170,8 @@ impl Oracle {
         self.state.lock().is_replaced(self.cluster)
     }
 
-    /// Updates the cluster's history, unless it has been replaced: then the result's origin is unknown.
+    /// Updates the cluster's history, unless it has been replaced: then the result's origin is
+    /// unknown.
     fn note(&self, note: impl FnOnce(&mut ClusterHistory) -> Result<(), String>) {
         let mut state = self.state.lock();
         if state.is_replaced(self.cluster) {
@@ -342,7 +347,8 @@ impl Oracle {
         });
     }
 
-    /// Records an acknowledged append to the recreated topic, which must be read unless the topic is deleted.
+    /// Records an acknowledged append to the recreated topic, which must be read unless the topic
+    /// is deleted.
     pub fn kept(&self, value: Bytes) {
         self.note(|history| {
             history.kept.insert(value);
@@ -521,7 +527,8 @@ impl ClusterHistory {
         Ok(())
     }
 
-    /// Checks that all watches saw the same events up to the last write, without duplicates, and including every acknowledged write.
+    /// Checks that all watches saw the same events up to the last write, without duplicates, and
+    /// including every acknowledged write.
     fn check_watches(&self, last: u64) -> Result<(), String> {
         let until = |seen: &'_ Vec<(Bytes, u64)>| -> Vec<(Bytes, u64)> {
             seen.iter().filter(|(_, revision)| *revision <= last).cloned().collect()

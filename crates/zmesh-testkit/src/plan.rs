@@ -40,7 +40,8 @@ pub enum Kind {
     Wiped,
     /// The files of one computer are copied, or replaced by an earlier copy.
     OldCopy,
-    /// `OldCopy` at the worst moment: the only other member of three that has the newer writes is isolated.
+    /// `OldCopy` at the worst moment: the only other member of three that has the newer writes is
+    /// isolated.
     OldCopyAmongLaggards,
 }
 
@@ -64,7 +65,8 @@ const ALL: [Kind; 12] = [
 pub enum Rebuild {
     /// All data directories are wiped.
     Empty,
-    /// A new cluster is force-recovered from one data directory, and the members presumed lost return later.
+    /// A new cluster is force-recovered from one data directory, and the members presumed lost
+    /// return later.
     Recovered,
     /// All data directories are wiped, and a dump of the old cluster is restored.
     Restored,
@@ -144,7 +146,8 @@ pub struct Plan {
     pub kinds: Vec<Kind>,
     /// The only computer whose files may be damaged, and that may lose unsynced writes.
     pub victim: usize,
-    /// How many members start with a build that supports only feature level 1. A later restart upgrades them.
+    /// How many members start with a build that supports only feature level 1. A later restart
+    /// upgrades them.
     pub older: usize,
     /// When writes are synced.
     pub sync: SyncMode,
@@ -168,7 +171,8 @@ pub struct Plan {
     pub duplicate_rate: f64,
     /// The probability that a consensus message is reordered.
     pub reorder_rate: f64,
-    /// The maximum relative drift of each clock, ten times that of real clocks. With much more drift, messages would be wrongly rejected as expired.
+    /// The maximum relative drift of each clock, ten times that of real clocks. With much more
+    /// drift, messages would be wrongly rejected as expired.
     pub drift: f64,
 }
 

@@ -37,7 +37,8 @@ pub struct Processes {
     flags: Vec<String>,
     /// The key pair of clients, if the members use keys.
     client_key: Option<KeyPair>,
-    /// The proxy address through which one member dials another. If any is set, members do not advertise their real addresses.
+    /// The proxy address through which one member dials another. If any is set, members do not
+    /// advertise their real addresses.
     proxies: BTreeMap<(usize, usize), Address>,
     /// Extra environment variables of each member.
     environment: BTreeMap<usize, Vec<(&'static str, OsString)>>,
@@ -47,7 +48,8 @@ pub struct Processes {
     builds: BTreeMap<usize, PathBuf>,
     /// The network namespace of each member. Empty if they run in the test's namespace.
     namespaces: Vec<String>,
-    /// The open file limit of each member. Setting it also limits the address space to 1 GiB. `None` keeps the system's limits.
+    /// The open file limit of each member. Setting it also limits the address space to 1 GiB.
+    /// `None` keeps the system's limits.
     pub files_max: Option<u32>,
 }
 
@@ -90,7 +92,8 @@ impl Processes {
         processes
     }
 
-    /// Starts `count` members with keys and encrypted links. They learn each other's keys from their addresses, and the key of [`client`](Self::client) from their allow-lists.
+    /// Starts `count` members with keys and encrypted links. They learn each other's keys from
+    /// their addresses, and the key of [`client`](Self::client) from their allow-lists.
     pub async fn start_with_keys(count: usize) -> Self {
         let mut processes = Self::describe(count, &[]);
         let client = KeyPair::generate().unwrap();
@@ -141,7 +144,8 @@ impl Processes {
         self.environment.entry(number).or_default().extend(variables);
     }
 
-    /// Assigns each member a network namespace and a host address. The links stay unencrypted, although the addresses are not loopback.
+    /// Assigns each member a network namespace and a host address. The links stay unencrypted,
+    /// although the addresses are not loopback.
     pub fn move_to_namespaces(&mut self, places: impl IntoIterator<Item = (String, String)>) {
         for (node, (namespace, host)) in self.nodes.iter_mut().zip(places) {
             node.address = Address::tcp(&host, 7_700);
@@ -223,7 +227,8 @@ impl Processes {
         }
     }
 
-    /// Starts a member that may exit before it is ready. The error has its exit code and log output.
+    /// Starts a member that may exit before it is ready. The error has its exit code and log
+    /// output.
     pub async fn try_spawn(&mut self, number: usize) -> Result<(), (Option<i32>, String)> {
         let mut child = self.command(number).spawn().unwrap();
         let stdout = child.stdout.take().unwrap();

@@ -1,4 +1,5 @@
-//! A misbehaving peer. It implements the wire protocol directly, so it can send arbitrary bytes to system subjects under any name.
+//! A misbehaving peer. It implements the wire protocol directly, so it can send arbitrary bytes to
+//! system subjects under any name.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

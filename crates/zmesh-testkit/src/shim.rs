@@ -44,7 +44,8 @@ impl Shim {
         self.control(16, 1);
     }
 
-    /// Enables or disables the signal storm, which interrupts the blocking calls of each thread in turn.
+    /// Enables or disables the signal storm, which interrupts the blocking calls of each thread in
+    /// turn.
     pub fn storm(&self, enabled: bool) {
         self.control(24, i64::from(enabled));
     }
@@ -61,7 +62,8 @@ impl Shim {
         control.write_all_at(&value.to_le_bytes(), offset).unwrap();
     }
 
-    /// Rolls back every write since the last sync of its file, and returns their number. The process must have exited.
+    /// Rolls back every write since the last sync of its file, and returns their number. The
+    /// process must have exited.
     pub fn lose_unsynced(&self) -> usize {
         let journal = self.folder.join("journal");
         let bytes = fs::read(&journal).unwrap();

@@ -1,4 +1,5 @@
-//! The trace of a run: readable lines, a checksum of everything sent for comparing runs, and a logical clock that totally orders client events.
+//! The trace of a run: readable lines, a checksum of everything sent for comparing runs, and a
+//! logical clock that totally orders client events.
 
 use std::collections::VecDeque;
 use std::fmt::Display;

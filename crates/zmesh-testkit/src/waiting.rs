@@ -29,7 +29,8 @@ pub async fn status(replica: &Replica) -> Option<Status> {
     }
 }
 
-/// Retries a membership change until it succeeds. A temporary rejection had no effect, and a lost request is safe to repeat.
+/// Retries a membership change until it succeeds. A temporary rejection had no effect, and a lost
+/// request is safe to repeat.
 pub async fn change(what: &str, mut request: impl AsyncFnMut() -> Result<(), ClientError>) {
     until(what, async || match request().await {
         Ok(()) => Some(()),

@@ -1,4 +1,5 @@
-//! The workload of one client. It uses every feature of the mesh and reports each result to the oracle.
+//! The workload of one client. It uses every feature of the mesh and reports each result to the
+//! oracle.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -75,7 +76,8 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// The client's tasks: writers, which exit when `stop` is set, and readers, which run until dropped.
+    /// The client's tasks: writers, which exit when `stop` is set, and readers, which run until
+    /// dropped.
     pub fn tasks(&self, rng: &mut fastrand::Rng) -> (Vec<Task>, Vec<Task>) {
         let mut new = || Self { rng: rng.fork(), ..self.clone() };
         let mut writers: Vec<Task> = vec![
@@ -105,7 +107,8 @@ impl Workload {
         (writers, readers)
     }
 
-    /// Whether to start another operation. Also attributes subsequent results to the current cluster.
+    /// Whether to start another operation. Also attributes subsequent results to the current
+    /// cluster.
     pub(crate) fn should_continue(&mut self) -> bool {
         self.oracle = self.oracle.for_current_cluster();
         !self.stop.load(Ordering::Relaxed)
@@ -510,7 +513,8 @@ impl Workload {
         }
     }
 
-    /// Processes records as a consumer that sometimes fails, and repeatedly leaves and rejoins the consumer group.
+    /// Processes records as a consumer that sometimes fails, and repeatedly leaves and rejoins the
+    /// consumer group.
     async fn consume(mut self) {
         let log = self.log();
         let group = log.topic(TOPIC).group(GROUP);

@@ -1,9 +1,13 @@
 //! Keys: how a node proves its identity, and which other nodes it accepts.
 //!
-//! A node has a Curve25519 [`KeyPair`]. The public key follows the `#` in its [`Address`](crate::transport::Address), so that a dialer knows which key to expect. An [`AllowList`] defines which keys may connect, under which names and in which [`Role`]. With both, links use CURVE (ZeroMQ RFC 26/CurveZMQ): encrypted and mutually authenticated, with new session keys for every connection.
+//! A node has a Curve25519 [`KeyPair`]. The public key follows the `#` in its
+//! [`Address`](crate::transport::Address), so that a dialer knows which key to expect. An
+//! [`AllowList`] defines which keys may connect, under which names and in which [`Role`]. With
+//! both, links use CURVE (ZeroMQ RFC 26/CurveZMQ): encrypted and mutually authenticated, with new
+//! session keys for every connection.
 //!
-//! Keys are written in hexadecimal, not in ZeroMQ's Z85, which has characters with a special meaning in
-//! shells, addresses and lists.
+//! Keys are written in hexadecimal, not in ZeroMQ's Z85, which has characters with a special
+//! meaning in shells, addresses and lists.
 
 use std::fmt;
 use std::str::FromStr;
@@ -77,8 +81,8 @@ impl serde::Serialize for PublicKey {
     }
 }
 
-/// A secret key and its public half. The secret is wiped from memory when the last clone is dropped, and
-/// never printed.
+/// A secret key and its public half. The secret is wiped from memory when the last clone is
+/// dropped, and never printed.
 #[derive(Clone)]
 pub struct KeyPair {
     secret: crypto_box::SecretKey,
@@ -136,7 +140,8 @@ pub enum InvalidKey {
     /// The system's random number generator is unavailable.
     #[error("the system's random number generator failed: {0}")]
     NoRandomness(String),
-    /// The key is one of the few low-order points of Curve25519. No secret key produces it, and anyone can read data encrypted for it.
+    /// The key is one of the few low-order points of Curve25519. No secret key produces it, and
+    /// anyone can read data encrypted for it.
     #[error("this is a weak key and would protect nothing")]
     Weak,
     /// All bytes are zero, which is not a valid key.
@@ -144,7 +149,8 @@ pub enum InvalidKey {
     Zeros,
 }
 
-/// Whether a public key is a low-order point, which yields the same shared secret with every secret key. This is the same check as in libsodium.
+/// Whether a public key is a low-order point, which yields the same shared secret with every secret
+/// key. This is the same check as in libsodium.
 fn is_weak(public: &[u8; KEY_BYTES]) -> bool {
     let mut point = *public;
     // Curve25519 ignores the highest bit.

@@ -1,20 +1,34 @@
-//! Moves whole messages between nodes: one listener that accepts many peers, and one link for each dialed address.
+//! Moves whole messages between nodes: one listener that accepts many peers, and one link for each
+//! dialed address.
 //!
-//! A transport deals only in routes and bytes. Message semantics, peer identity and liveness belong to the layers above. Those do not depend on libzmq, so the implementation is configurable.
+//! A transport deals only in routes and bytes. Message semantics, peer identity and liveness belong
+//! to the layers above. Those do not depend on libzmq, so the implementation is configurable.
 //!
 //! # Contract
 //!
 //! 1. Nothing blocks. [`Transport::send`] accepts a message or fails immediately.
-//! 2. A message arrives whole or not at all, and at most once. Messages on one route arrive in the order they were sent, for the lifetime of the connection.
-//! 3. [`SendError::Full`] is followed by an [`Event::Writable`] for that route when a retry is worthwhile. The event may be spurious: the retry can fail again.
-//! 4. A dialed link reports [`Event::Ready`] when it can carry messages and [`Event::NotReady`] when the connection is lost, and reconnects automatically with backoff. While it is not ready, `send` fails with [`SendError::NotConnected`]: nothing is queued, and nothing accepted before a loss is delivered after it.
-//! 5. No event signals that a peer of the listener has disconnected, but a [`Report`] may. `send` to a closed route fails with [`SendError::NotConnected`].
+//! 2. A message arrives whole or not at all, and at most once. Messages on one route arrive in the
+//!    order they were sent, for the lifetime of the connection.
+//! 3. [`SendError::Full`] is followed by an [`Event::Writable`] for that route when a retry is
+//!    worthwhile. The event may be spurious: the retry can fail again.
+//! 4. A dialed link reports [`Event::Ready`] when it can carry messages and [`Event::NotReady`]
+//!    when the connection is lost, and reconnects automatically with backoff. While it is not
+//!    ready, `send` fails with [`SendError::NotConnected`]: nothing is queued, and nothing accepted
+//!    before a loss is delivered after it.
+//! 5. No event signals that a peer of the listener has disconnected, but a [`Report`] may. `send`
+//!    to a closed route fails with [`SendError::NotConnected`].
 //! 6. A message larger than [`Options::message_bytes_max`] never reaches the receiver.
-//! 7. Each connection of a link has a distinct routing id: the one passed to [`Transport::dial`] for the first, and [`RoutingId::for_connection`] for later ones. A listener that has not yet noticed a lost connection would ignore a second one with the same id.
+//! 7. Each connection of a link has a distinct routing id: the one passed to [`Transport::dial`]
+//!    for the first, and [`RoutingId::for_connection`] for later ones. A listener that has not yet
+//!    noticed a lost connection would ignore a second one with the same id.
 //! 8. After any other call, the caller must call [`Transport::poll_event`] before its task sleeps.
 //! 9. An implementation may move bytes, accept and connect only while it is polled.
 //! 10. Dropping the transport closes everything immediately, without waiting for peers.
-//! 11. A link to an address with a key is encrypted, and is ready only once the listener has proved that it owns that key. A link to an address without a key is neither encrypted nor authenticated. The listener of a transport with keys accepts only peers that prove a key on the allow-list, and reports that key with each message. Removing a key from the list does not close existing connections.
+//! 11. A link to an address with a key is encrypted, and is ready only once the listener has proved
+//!     that it owns that key. A link to an address without a key is neither encrypted nor
+//!     authenticated. The listener of a transport with keys accepts only peers that prove a key on
+//!     the allow-list, and reports that key with each message. Removing a key from the list does
+//!     not close existing connections.
 
 use std::fmt;
 use std::sync::Arc;
@@ -48,7 +62,8 @@ use crate::keys::{AllowList, PublicKey};
 
 /// Sends and receives messages. The [module documentation](self) defines the contract.
 pub trait Transport: Send {
-    /// Starts listening on `address` and returns the address that peers can dial, with a wildcard port replaced by the actual one.
+    /// Starts listening on `address` and returns the address that peers can dial, with a wildcard
+    /// port replaced by the actual one.
     ///
     /// # Errors
     ///
@@ -60,7 +75,8 @@ pub trait Transport: Send {
 
     /// Opens a link to `address`, identified locally by `link` and to the listener by `routing_id`.
     ///
-    /// Returns immediately; [`Event::Ready`] reports when the link is connected. A host name is resolved in the background, and again after every failure.
+    /// Returns immediately; [`Event::Ready`] reports when the link is connected. A host name is
+    /// resolved in the background, and again after every failure.
     ///
     /// # Errors
     ///
@@ -84,7 +100,10 @@ pub trait Transport: Send {
 
     /// The next event, or `Pending` with the waker registered.
     ///
-    /// The caller decides how many events to handle per loop iteration, and must yield to the runtime every few iterations: a descriptor-based implementation learns of readiness only when the runtime runs. Routes are served round-robin, so a flood on one does not delay the others.
+    /// The caller decides how many events to handle per loop iteration, and must yield to the
+    /// runtime every few iterations: a descriptor-based implementation learns of readiness only
+    /// when the runtime runs. Routes are served round-robin, so a flood on one does not delay the
+    /// others.
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event>;
 
     /// The next report, if any. Reports are ordered after the events already polled.
@@ -92,7 +111,8 @@ pub trait Transport: Send {
         None
     }
 
-    /// Sets the allow-list for new connections. Until the first call, no peer is accepted. Has no effect on a transport without keys.
+    /// Sets the allow-list for new connections. Until the first call, no peer is accepted. Has no
+    /// effect on a transport without keys.
     fn allow(&mut self, allowed: Arc<AllowList>) {
         drop(allowed);
     }
@@ -107,7 +127,8 @@ pub struct LinkId(pub u64);
 
 /// The id by which a listener identifies an inbound connection.
 ///
-/// It has 16 bytes: a marker, the dialer's incarnation and a number that is never reused. It routes replies and does not authenticate the sender.
+/// It has 16 bytes: a marker, the dialer's incarnation and a number that is never reused. It routes
+/// replies and does not authenticate the sender.
 #[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct RoutingId(pub [u8; Self::BYTES]);
 
@@ -117,7 +138,8 @@ impl RoutingId {
     /// The first byte. It is non-zero because ZeroMQ reserves a leading zero for generated ids.
     const MARKER: u8 = b'z';
 
-    /// The routing id of the `number`th link of this incarnation. Only the low 32 bits of `number` are used; the 16 bits above them number the link's connections.
+    /// The routing id of the `number`th link of this incarnation. Only the low 32 bits of `number`
+    /// are used; the 16 bits above them number the link's connections.
     pub fn new(incarnation: crate::id::Incarnation, number: u64) -> Self {
         let mut bytes = [0; Self::BYTES];
         bytes[0] = Self::MARKER;
@@ -156,7 +178,8 @@ pub enum Route {
     Upstream(LinkId),
 }
 
-/// A link is closed permanently after this many consecutive connections were closed during the handshake.
+/// A link is closed permanently after this many consecutive connections were closed during the
+/// handshake.
 const HANDSHAKE_CLOSES_MAX: u32 = 3;
 
 /// An event from a transport.
@@ -173,7 +196,8 @@ pub enum Event {
     Message {
         /// The route it arrived on.
         route: Route,
-        /// The sender's authenticated key. `None` if the listener has no keys, or on a dialed link, whose key is in the address.
+        /// The sender's authenticated key. `None` if the listener has no keys, or on a dialed link,
+        /// whose key is in the address.
         sender: Option<PublicKey>,
         /// Its bytes.
         message: Bytes,
@@ -236,7 +260,8 @@ pub enum BindError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DialError {
-    /// The operating system or the library rejected the call, for example because it ran out of descriptors.
+    /// The operating system or the library rejected the call, for example because it ran out of
+    /// descriptors.
     #[error("cannot dial {address}: {reason}")]
     Refused {
         /// The requested address.
@@ -249,9 +274,11 @@ pub enum DialError {
 /// Limits of a transport.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Maximum queued messages in each direction of each connection [default: 256]. Larger: a slow peer costs more memory. Smaller: bursts stall.
+    /// Maximum queued messages in each direction of each connection [default: 256]. Larger: a slow
+    /// peer costs more memory. Smaller: bursts stall.
     pub queue_messages_max: u32,
-    /// Maximum message size [default: 8 MiB + 4 KiB]. Receiving a larger message closes the connection.
+    /// Maximum message size [default: 8 MiB + 4 KiB]. Receiving a larger message closes the
+    /// connection.
     pub message_bytes_max: usize,
 }
 
@@ -269,19 +296,23 @@ impl Default for Options {
 pub enum Kind {
     /// The widely used ZeroMQ library; has an I/O thread and supports `inproc` addresses.
     Libzmq,
-    /// Reads and writes sockets directly, without an I/O thread, which is several times faster. Supports only TCP and Unix sockets, and a node that is not polled for ten seconds loses its connections.
+    /// Reads and writes sockets directly, without an I/O thread, which is several times faster.
+    /// Supports only TCP and Unix sockets, and a node that is not polled for ten seconds loses its
+    /// connections.
     #[default]
     Native,
 }
 
 impl Kind {
-    /// The default transport for a node with these addresses: the fastest one that supports them all.
+    /// The default transport for a node with these addresses: the fastest one that supports them
+    /// all.
     pub fn for_addresses<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> Self {
         let is_inproc = |address: &Address| matches!(address, Address::Inproc { .. });
         if addresses.into_iter().any(is_inproc) { Self::Libzmq } else { Self::Native }
     }
 
-    /// The default limit on how long a node busy-polls before it sleeps. It is zero for libzmq, whose I/O thread sleeps regardless and needs the CPU that polling would use.
+    /// The default limit on how long a node busy-polls before it sleeps. It is zero for libzmq,
+    /// whose I/O thread sleeps regardless and needs the CPU that polling would use.
     pub const fn busy_poll(self) -> Duration {
         match self {
             Self::Libzmq => Duration::ZERO,
@@ -311,6 +342,7 @@ pub struct Counters {
     pub dropped_malformed: u64,
     /// Connections accepted by the listener.
     pub accepted: u64,
-    /// Connections that failed the transport's handshake, for example because their key is not allowed.
+    /// Connections that failed the transport's handshake, for example because their key is not
+    /// allowed.
     pub handshakes_failed: u64,
 }

@@ -1,6 +1,9 @@
 //! Baselines: the cost of the underlying operation on the same machine without zmesh.
 //!
-//! Durable writes are compared with one file append and sync in the cluster's data directory. Operations that only use the network are compared with a TCP round trip of the same size between two threads. Both are measured right before and right after the run, because machine performance drifts.
+//! Durable writes are compared with one file append and sync in the cluster's data directory.
+//! Operations that only use the network are compared with a TCP round trip of the same size between
+//! two threads. Both are measured right before and right after the run, because machine performance
+//! drifts.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

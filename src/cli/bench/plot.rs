@@ -1,6 +1,7 @@
 //! Plots of benchmark results, as SVG that is readable on light and dark backgrounds.
 //!
-//! Pure. Each result has one row: latencies up to the 99.99th percentile on the left, and throughput over time on the right, where a failover shows as a gap.
+//! Pure. Each result has one row: latencies up to the 99.99th percentile on the left, and
+//! throughput over time on the right, where a failover shows as a gap.
 
 use std::fmt::Write as _;
 

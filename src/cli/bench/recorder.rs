@@ -11,7 +11,8 @@ use serde::Serialize;
 /// The highest trackable latency in nanoseconds, and the number of significant digits.
 const NANOS_MAX: u64 = 600_000_000_000;
 const DIGITS: u8 = 3;
-/// The length of a timeline row and the maximum number of rows. Operations after one hour are counted but have no row.
+/// The length of a timeline row and the maximum number of rows. Operations after one hour are
+/// counted but have no row.
 const ROW: Duration = Duration::from_millis(100);
 const ROWS_MAX: usize = 36_000;
 
@@ -148,7 +149,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A stall shows even though nothing was sent during it, because latency is measured from the scheduled start.
+    /// A stall shows even though nothing was sent during it, because latency is measured from the
+    /// scheduled start.
     #[test]
     fn stall_shows_in_the_quantiles() {
         let mut recorder = Recorder::new();
@@ -165,7 +167,8 @@ mod tests {
         assert_eq!(recorder.rows()[7].longest, 201 * MS);
     }
 
-    /// Errors are counted by kind, and `take_recent` returns only operations since the previous call.
+    /// Errors are counted by kind, and `take_recent` returns only operations since the previous
+    /// call.
     #[test]
     fn errors_are_counted_by_kind() {
         let mut recorder = Recorder::new();

@@ -1,6 +1,10 @@
 //! Schedules the start of operations.
 //!
-//! In a closed loop, each worker starts its next operation when the previous one completes. In an open loop, operations start at a fixed rate regardless of earlier ones, and latency is measured from the scheduled start, so that it includes any time spent behind a stall. Otherwise a benchmark omits exactly the requests that a stall would have hit (Gil Tene's coordinated omission).
+//! In a closed loop, each worker starts its next operation when the previous one completes. In an
+//! open loop, operations start at a fixed rate regardless of earlier ones, and latency is measured
+//! from the scheduled start, so that it includes any time spent behind a stall. Otherwise a
+//! benchmark omits exactly the requests that a stall would have hit (Gil Tene's coordinated
+//! omission).
 //!
 //! Pure: times are relative to the start of the run.
 
@@ -21,7 +25,8 @@ impl Schedule {
     /// Returns the scheduled start of operation `number`, counted from 0, when requested at `now`.
     pub(super) fn intended(&self, number: u64, now: Duration) -> Option<Duration> {
         let at = match self.rate {
-            // Computed in nanoseconds, which lasts for centuries at a million operations per second.
+            // Computed in nanoseconds, which lasts for centuries at a million operations per
+            // second.
             Some(rate) => {
                 let nanos = u128::from(number) * 1_000_000_000 / u128::from(rate.max(1));
                 Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -31,7 +36,8 @@ impl Schedule {
         (at < self.end).then_some(at)
     }
 
-    /// Returns how many operations from number `next` on were scheduled in the measured window up to `now`, but never started because no worker was free.
+    /// Returns how many operations from number `next` on were scheduled in the measured window up
+    /// to `now`, but never started because no worker was free.
     pub(super) fn not_begun(&self, next: u64, now: Duration) -> u64 {
         let Some(rate) = self.rate else { return 0 };
         let scheduled_before = |time: Duration| {
@@ -58,7 +64,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// An open loop keeps its rate no matter when its times are requested; a closed loop starts on request.
+    /// An open loop keeps its rate no matter when its times are requested; a closed loop starts on
+    /// request.
     #[test]
     fn open_loop_keeps_its_times() {
         let open = Schedule { rate: Some(1_000), warm_up: SECOND, end: 3 * SECOND };

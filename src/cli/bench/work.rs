@@ -197,7 +197,8 @@ impl Work {
         Ok(id)
     }
 
-    /// Lets the tasks finish their operations and waits for in-flight messages. Operations that were scheduled but never started are counted, because they would have been the slowest.
+    /// Lets the tasks finish their operations and waits for in-flight messages. Operations that
+    /// were scheduled but never started are counted, because they would have been the slowest.
     pub(super) async fn end(&mut self) {
         let (shared, now) = (Arc::clone(&self.shared), self.shared.elapsed());
         let not_begun = shared.plan.schedule.not_begun(shared.next.load(Ordering::Relaxed), now);
@@ -337,7 +338,8 @@ async fn follow(shared: Arc<Shared>, mut tail: Tail) {
     loop {
         match tail.next().await {
             Ok(stored) => shared.record_arrival(stored.value()),
-            // The topic is created by its first record, and replicas can be temporarily unavailable.
+            // The topic is created by its first record, and replicas can be temporarily
+            // unavailable.
             Err(error) if error.is_retryable() => {}
             Err(error) => return shared.failed(shared.elapsed(), error.code()),
         }
@@ -351,7 +353,8 @@ impl Client {
             let (number, now) = (shared.next.fetch_add(1, Ordering::Relaxed), shared.elapsed());
             let Some(at) = schedule.intended(number, now) else { return };
             let began = match at.checked_sub(now).filter(|wait| !wait.is_zero()) {
-                // On schedule: up to a millisecond of timer delay must not be attributed to the cluster.
+                // On schedule: up to a millisecond of timer delay must not be attributed to the
+                // cluster.
                 Some(wait) => {
                     tokio::time::sleep(wait).await;
                     shared.elapsed()

@@ -1,6 +1,8 @@
 //! The demo's load generator: writers that record every acknowledged write.
 //!
-//! Each writer writes its own keys in sequence, and moves to the next only when the previous one is acknowledged. One count per writer therefore determines exactly which keys must exist, and each value is derived from its key.
+//! Each writer writes its own keys in sequence, and moves to the next only when the previous one is
+//! acknowledged. One count per writer therefore determines exactly which keys must exist, and each
+//! value is derived from its key.
 
 use std::sync::Arc;
 use std::time::Duration;

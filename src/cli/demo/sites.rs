@@ -1,6 +1,8 @@
 //! `zmesh demo --sites`: a shop linked to a cloud, and what each site can do while the link is cut.
 //!
-//! Each site is a multi-process cluster with its own store. The link is a TCP proxy in this process, which can cut it. A client in the shop sends requests and publishes sales to a client in the cloud.
+//! Each site is a multi-process cluster with its own store. The link is a TCP proxy in this
+//! process, which can cut it. A client in the shop sends requests and publishes sales to a client
+//! in the cloud.
 
 use std::path::Path;
 
@@ -116,7 +118,8 @@ impl Demo {
         self.report.event("result", &text, json!({ "missed": missed }))
     }
 
-    /// Waits until the till gets a reply from the office, and returns the request latency in milliseconds.
+    /// Waits until the till gets a reply from the office, and returns the request latency in
+    /// milliseconds.
     async fn connected(&self) -> Result<f64, Failure> {
         let answered = async {
             loop {
@@ -166,7 +169,8 @@ impl Demo {
         self.report.event("sale", &text, json!({ "subscribers": sent }))
     }
 
-    /// Waits for the office to receive the next sale, and returns how many were reported missed before it.
+    /// Waits for the office to receive the next sale, and returns how many were reported missed
+    /// before it.
     async fn receive_sale(&self, sales: &mut Subscription) -> Result<u64, Failure> {
         let mut missed = 0;
         loop {

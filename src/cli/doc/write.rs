@@ -17,9 +17,11 @@ const CHECK_FIRST: &str = "check with `zmesh doc get` before retrying";
 pub(in crate::cli) struct PatchArgs {
     /// Document name.
     document: String,
-    /// JSON Patch, such as '[{"op":"replace","path":"/title","value":"Plan B"}]'; `-` reads it from standard input.
+    /// JSON Patch, such as '[{"op":"replace","path":"/title","value":"Plan B"}]'; `-` reads it from
+    /// standard input.
     patch: String,
-    /// Version that the patch is based on [default: the current version]. The patch is rejected if the same part has changed since.
+    /// Version that the patch is based on [default: the current version]. The patch is rejected if
+    /// the same part has changed since.
     #[arg(long, value_name = "VERSION")]
     on: Option<u64>,
     #[command(flatten)]

@@ -42,7 +42,8 @@ impl Record for Row {
     }
 }
 
-/// Adds a key to a JSON object in the form that commands accept, with `key_encoding` if it is not UTF-8.
+/// Adds a key to a JSON object in the form that commands accept, with `key_encoding` if it is not
+/// UTF-8.
 pub(super) fn keyed(key: &[u8], mut line: Value) -> Value {
     let (key, encoding) = encoded(key);
     if encoding == "base64" {

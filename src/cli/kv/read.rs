@@ -21,7 +21,8 @@ pub(in crate::cli) struct GetArgs {
     /// Read locally from the connected node: faster and works without a quorum, but may be stale.
     #[arg(long, conflicts_with_all = ["at_least", "revision"])]
     stale: bool,
-    /// Read locally from the connected node once it has applied this revision, to read your own writes.
+    /// Read locally from the connected node once it has applied this revision, to read your own
+    /// writes.
     #[arg(long, value_name = "REVISION")]
     at_least: Option<u64>,
     /// Read the value as of this revision.

@@ -50,7 +50,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let store = Store::connect(&args.connect).await?;
     let kv = store.fenced_kv(&args.fenced);
     let mut txn = kv.txn();
-    // Check the fencing token first, so that nothing else is evaluated for a client that has lost the lock.
+    // Check the fencing token first, so that nothing else is evaluated for a client that has lost
+    // the lock.
     if let Some(fence) = &args.fenced.fence {
         txn = txn.fenced_by(fence);
     }

@@ -16,7 +16,8 @@ pub(in crate::cli) struct Args {
     prefix: bool,
     #[command(flatten)]
     coding: KeyCoding,
-    /// Start with the first change after this revision [default: now]. REVISION@CLUSTER is rejected by any other cluster.
+    /// Start with the first change after this revision [default: now]. REVISION@CLUSTER is rejected
+    /// by any other cluster.
     #[arg(long, value_name = "REVISION")]
     after: Option<Revision>,
     /// Include the previous value of each key; only with --json.

@@ -26,7 +26,8 @@ pub(in crate::cli) struct SetArgs {
     /// Print the previous entry as JSON.
     #[arg(long)]
     previous: bool,
-    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync replicas [default: quorum]. A condition, --lease or --previous raises it to at least quorum.
+    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync
+    /// replicas [default: quorum]. A condition, --lease or --previous raises it to at least quorum.
     #[arg(long, value_name = "LEVEL")]
     acks: Option<Acks>,
     #[command(flatten)]
@@ -42,13 +43,16 @@ pub(in crate::cli) struct ClearArgs {
     key: String,
     #[command(flatten)]
     coding: KeyCoding,
-    /// Delete all keys that have KEY as a prefix, and print how many. Large ranges are deleted in several steps, between which other clients may write.
+    /// Delete all keys that have KEY as a prefix, and print how many. Large ranges are deleted in
+    /// several steps, between which other clients may write.
     #[arg(long, conflicts_with_all = ["if_revision", "if_absent", "if_exists", "if_value"])]
     prefix: bool,
     /// Print the previous entry as JSON.
     #[arg(long, conflicts_with = "prefix")]
     previous: bool,
-    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync replicas [default: quorum]. A condition, --prefix or --previous raises it to at least quorum.
+    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync
+    /// replicas [default: quorum]. A condition, --prefix or --previous raises it to at least
+    /// quorum.
     #[arg(long, value_name = "LEVEL")]
     acks: Option<Acks>,
     #[command(flatten)]

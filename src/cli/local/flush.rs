@@ -1,6 +1,7 @@
 //! Waits for a disk that is busy with other programs' writes, such as a build of this binary.
 //!
-//! Every sync of a node would wait for those writes too: no member could stay leader, and benchmarks would measure the build.
+//! Every sync of a node would wait for those writes too: no member could stay leader, and
+//! benchmarks would measure the build.
 
 use std::io::{self, Write};
 use std::path::Path;

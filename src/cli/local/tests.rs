@@ -1,4 +1,5 @@
-//! Tests of process control, with shell scripts in place of nodes. A script can vary how a process starts and exits, which a healthy node does not.
+//! Tests of process control, with shell scripts in place of nodes. A script can vary how a process
+//! starts and exits, which a healthy node does not.
 
 use super::*;
 
@@ -30,7 +31,8 @@ fn cluster(dir: &Path, attached: bool, scripts: &[&str]) -> LocalCluster {
     cluster
 }
 
-/// Opens a cluster as the next command would. This retries, because a process forked by another test holds a copy of the lock until it calls exec.
+/// Opens a cluster as the next command would. This retries, because a process forked by another
+/// test holds a copy of the lock until it calls exec.
 async fn open(dir: &Path) -> LocalCluster {
     let opened = async {
         loop {

@@ -1,4 +1,5 @@
-//! The command that runs under the lock, managed like a shell job: a process group that can own the terminal and can be stopped and continued.
+//! The command that runs under the lock, managed like a shell job: a process group that can own the
+//! terminal and can be stopped and continued.
 
 use std::future::pending;
 use std::io::{self, IsTerminal};
@@ -67,7 +68,8 @@ impl Job {
             is_stopped: false,
             status: None,
         };
-        // In a pipeline, another process such as a pager may need the terminal. The command then gets it when it tries to read from it.
+        // In a pipeline, another process such as a pager may need the terminal. The command then
+        // gets it when it tries to read from it.
         if io::stdin().is_terminal() && !is_pipe() {
             job.give_terminal();
         }
@@ -107,7 +109,8 @@ impl Job {
         self.members().kill();
     }
 
-    /// Whether a received signal came from the keyboard, in which case the command decides how to handle it.
+    /// Whether a received signal came from the keyboard, in which case the command decides how to
+    /// handle it.
     pub(super) fn is_from_keyboard(&self, signal: Signal) -> bool {
         let is_from_keyboard = [Signal::INT, Signal::QUIT].contains(&signal);
         is_from_keyboard && self.terminal.as_ref().is_some_and(|it| it.is_foreground(it.group))
@@ -121,7 +124,8 @@ impl Job {
         self.watchdog.has_received(signal).await
     }
 
-    /// When a terminal closes, its shell sends SIGHUP to its jobs, and the system sends it to the foreground process group once the shell has exited.
+    /// When a terminal closes, its shell sends SIGHUP to its jobs, and the system sends it to the
+    /// foreground process group once the shell has exited.
     async fn is_hung_up_by_shell(&self) -> bool {
         let shell = session().filter(|shell| *shell != getpid());
         let shell = shell.and_then(|shell| Process::of(shell.as_raw_pid().unsigned_abs()));
@@ -173,7 +177,8 @@ impl Job {
         if can_be_continued() {
             return true;
         }
-        // No shell could continue this process. The system handles orphaned process groups the same way.
+        // No shell could continue this process. The system handles orphaned process groups the same
+        // way.
         if reads {
             self.members().signal(Signal::HUP);
         }
@@ -181,7 +186,8 @@ impl Job {
         false
     }
 
-    /// Hands the terminal to the command if this process is in the foreground, and returns whether the command has it.
+    /// Hands the terminal to the command if this process is in the foreground, and returns whether
+    /// the command has it.
     fn give_terminal(&mut self) -> bool {
         let Some(terminal) = &self.terminal else { return false };
         if terminal.is_foreground(terminal.group) {
@@ -191,7 +197,8 @@ impl Job {
         terminal.is_foreground(self.watchdog.pid())
     }
 
-    /// Stops this process group, so that the parent shell sees a stopped job, until the shell continues it.
+    /// Stops this process group, so that the parent shell sees a stopped job, until the shell
+    /// continues it.
     pub(super) fn pause(&mut self) {
         let _ignored = kill_current_process_group(Signal::STOP);
         // If continued in the background, this process does not own the terminal.
@@ -242,7 +249,8 @@ fn is_pipe() -> bool {
     is_pipe("/dev/stdin") || is_pipe("/dev/stdout")
 }
 
-/// Whether a shell could continue this process group: an ancestor in the same session but in another group.
+/// Whether a shell could continue this process group: an ancestor in the same session but in
+/// another group.
 fn can_be_continued() -> bool {
     let all = process::all();
     let find = |pid: Pid| all.iter().find(|it| it.pid == pid);

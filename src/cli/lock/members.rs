@@ -1,8 +1,12 @@
-//! The running processes that a command has started: its process group, and the groups that a shell in it has created for its own jobs.
+//! The running processes that a command has started: its process group, and the groups that a shell
+//! in it has created for its own jobs.
 //!
-//! A process that has started its own session (`setsid`, a daemon) has detached itself and is not signalled: a deployment that loses its lock must not take down the server that it has restarted.
+//! A process that has started its own session (`setsid`, a daemon) has detached itself and is not
+//! signalled: a deployment that loses its lock must not take down the server that it has restarted.
 //!
-//! An orphaned process is no longer a descendant of the command. While `zmesh lock` runs, it adopts such processes. After that, they are identified by an environment variable inherited from the command.
+//! An orphaned process is no longer a descendant of the command. While `zmesh lock` runs, it adopts
+//! such processes. After that, they are identified by an environment variable inherited from the
+//! command.
 
 use std::collections::BTreeSet;
 
@@ -87,7 +91,8 @@ impl Members {
         }
     }
 
-    /// Kills the remaining processes. Must be repeated until none is left, because they may spawn others meanwhile.
+    /// Kills the remaining processes. Must be repeated until none is left, because they may spawn
+    /// others meanwhile.
     pub(super) fn kill(&self) {
         for member in self.running() {
             let _ignored = kill_process(member.pid, Signal::KILL);
@@ -99,7 +104,8 @@ impl Members {
 mod tests {
     use super::*;
 
-    /// A missed process would keep running without the lock, and an unrelated one would be killed needlessly.
+    /// A missed process would keep running without the lock, and an unrelated one would be killed
+    /// needlessly.
     #[test]
     fn group_and_descendants_belong_to_the_command_and_daemons_do_not() {
         let pid = |number| Pid::from_raw(number).unwrap();

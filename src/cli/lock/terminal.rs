@@ -1,4 +1,5 @@
-//! The controlling terminal. Only its foreground process group can read from it and receives the signals for Ctrl-C and Ctrl-Z.
+//! The controlling terminal. Only its foreground process group can read from it and receives the
+//! signals for Ctrl-C and Ctrl-Z.
 
 use std::fs::File;
 
@@ -28,7 +29,8 @@ impl Terminal {
         tcgetpgrp(&self.device).is_ok_and(|it| it == group)
     }
 
-    /// Moves a process group to the foreground. Only a member of the current foreground group may do so; the system stops any other process that tries.
+    /// Moves a process group to the foreground. Only a member of the current foreground group may
+    /// do so; the system stops any other process that tries.
     pub(super) fn give(&self, group: Pid) {
         // The terminal may have just been closed, which is harmless.
         let _ignored = tcsetpgrp(&self.device, group);

@@ -1,10 +1,17 @@
-//! A helper process that terminates the command if `zmesh lock` cannot, because it was killed or stopped and no longer renews the lock.
+//! A helper process that terminates the command if `zmesh lock` cannot, because it was killed or
+//! stopped and no longer renews the lock.
 //!
-//! The watchdog leads the command's process group. This keeps the group ID valid for as long as it may be signalled, and lets the watchdog detect signals sent to all processes together, as by `systemctl stop`. It also hands the terminal back, which only a member of the foreground group may do.
+//! The watchdog leads the command's process group. This keeps the group ID valid for as long as it
+//! may be signalled, and lets the watchdog detect signals sent to all processes together, as by
+//! `systemctl stop`. It also hands the terminal back, which only a member of the foreground group
+//! may do.
 //!
-//! When the command is suspended at a terminal (Ctrl-Z), `zmesh lock` suspends too, and the watchdog renews the lock in its place.
+//! When the command is suspended at a terminal (Ctrl-Z), `zmesh lock` suspends too, and the
+//! watchdog renews the lock in its place.
 //!
-//! It reads one [`Message`] per line from standard input. It writes one line for each signal that it receives and one for each completed request. EOF on its input means that `zmesh lock` has exited.
+//! It reads one [`Message`] per line from standard input. It writes one line for each signal that
+//! it receives and one for each completed request. EOF on its input means that `zmesh lock` has
+//! exited.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -30,7 +37,8 @@ use crate::cli::failure::{Exit, Failure};
 use crate::cli::kv::Store;
 use crate::cli::process::{self, Process};
 
-/// The hidden subcommand, and the process name that `ps` shows. It differs from `zmesh` so that `killall zmesh` does not kill both processes.
+/// The hidden subcommand, and the process name that `ps` shows. It differs from `zmesh` so that
+/// `killall zmesh` does not kill both processes.
 pub(super) const NAME: &str = "lock-watchdog";
 /// Interval between checks whether the signalled processes have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

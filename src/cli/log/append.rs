@@ -42,13 +42,16 @@ pub(in crate::cli) struct Args {
     key: Option<String>,
     #[command(flatten)]
     headers: HeaderArgs,
-    /// Append only if the first record gets this offset, that is, if no other client has appended since.
+    /// Append only if the first record gets this offset, that is, if no other client has appended
+    /// since.
     #[arg(long, value_name = "OFFSET")]
     expected: Option<u64>,
     /// Fail instead of creating a missing topic.
     #[arg(long)]
     existing: bool,
-    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync replicas [default: quorum]. Below quorum, offsets are not reported and records that the topic rejects are lost silently.
+    /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync
+    /// replicas [default: quorum]. Below quorum, offsets are not reported and records that the
+    /// topic rejects are lost silently.
     #[arg(long, value_name = "LEVEL", conflicts_with = "expected")]
     acks: Option<Acks>,
     #[command(flatten)]
@@ -153,7 +156,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Appends records from standard input. If one is rejected, the records before it are still appended.
+    /// Appends records from standard input. If one is rejected, the records before it are still
+    /// appended.
     async fn append_batch(&mut self, batch: &[Found]) -> Result<(), Failure> {
         let records: Vec<WithHeaders> = batch.iter().map(|found| found.record.clone()).collect();
         let Err(error) = self.append(&records).await? else { return Ok(()) };

@@ -1,6 +1,7 @@
 //! `zmesh log consume`: a consumer that passes each record to a command, or prints it.
 //!
-//! A record is acknowledged when its command exits with 0, or once it is printed. Otherwise the consumer group redelivers it.
+//! A record is acknowledged when its command exits with 0, or once it is printed. Otherwise the
+//! consumer group redelivers it.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -159,7 +160,8 @@ struct Worker {
 }
 
 impl Worker {
-    /// Processes a record and reports the outcome to the consumer group. Fails only on errors that would affect every record.
+    /// Processes a record and reports the outcome to the consumer group. Fails only on errors that
+    /// would affect every record.
     async fn work(self, delivery: Delivery) -> Result<(), Failure> {
         let offset = delivery.offset;
         let Some((program, arguments)) = self.command.split_first() else {

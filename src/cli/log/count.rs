@@ -1,6 +1,7 @@
 //! Counts the records from an offset on.
 //!
-//! A compacted topic has fewer records than offsets, and only reading them gives the exact number. They are read for a limited time; after that, the count is reported as an upper bound.
+//! A compacted topic has fewer records than offsets, and only reading them gives the exact number.
+//! They are read for a limited time; after that, the count is reported as an upper bound.
 
 use std::fmt;
 use std::time::Duration;
@@ -75,7 +76,8 @@ async fn count(topic: &Topic, end: u64, offsets: &[u64]) -> Result<Vec<u64>, Err
     Ok(counts)
 }
 
-/// Returns the offset at which the last `records` records start, or the first offset if there are fewer.
+/// Returns the offset at which the last `records` records start, or the first offset if there are
+/// fewer.
 pub(super) async fn last(topic: &Topic, records: u64) -> Result<u64, Error> {
     let view = topic.view().await?;
     let mut window = records;

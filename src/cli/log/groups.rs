@@ -80,7 +80,8 @@ pub(in crate::cli) struct CreateArgs {
     topic: String,
     /// Consumer group name: letters, digits, `.`, `_` and `-`.
     group: String,
-    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such as `10min`, or a bookmark.
+    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such
+    /// as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "first", allow_hyphen_values = true)]
     from: Position,
     /// Time a consumer has to acknowledge a record before it is redelivered [default: 30s].
@@ -150,7 +151,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     }
 }
 
-/// Corrects each consumer group's lag for records removed by compaction. A lag that cannot be counted in time keeps its reported value.
+/// Corrects each consumer group's lag for records removed by compaction. A lag that cannot be
+/// counted in time keeps its reported value.
 async fn count_lags(
     topic: &Topic,
     groups: &mut [GroupStatus],

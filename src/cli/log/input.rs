@@ -1,6 +1,9 @@
-//! Reads records from standard input: lines, delimited data, or JSON as written by `zmesh log read --json`.
+//! Reads records from standard input: lines, delimited data, or JSON as written by
+//! `zmesh log read --json`.
 //!
-//! Each line is one record, verbatim, unless the first line shows that the input is a Windows text file. In that case the byte order mark and carriage returns are removed and the text is converted to UTF-8.
+//! Each line is one record, verbatim, unless the first line shows that the input is a Windows text
+//! file. In that case the byte order mark and carriage returns are removed and the text is
+//! converted to UTF-8.
 
 use std::io::{self, BufRead};
 use std::str::FromStr;
@@ -23,16 +26,21 @@ const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Standard input")]
 pub(super) struct Format {
-    /// Record separator to use instead of a newline; accepts `\0` (for `find -print0`), `\t`, `\n`, `\r` and `\xFF`. All other bytes are preserved.
+    /// Record separator to use instead of a newline; accepts `\0` (for `find -print0`), `\t`, `\n`,
+    /// `\r` and `\xFF`. All other bytes are preserved.
     #[arg(long, value_name = "TEXT", conflicts_with = "json_lines")]
     delimiter: Option<Delimiter>,
     /// Separator between the key and the value of each record.
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["json_lines", "key"])]
     key_delimiter: Option<Delimiter>,
-    /// Read one JSON object per line, as printed by `zmesh log read --json`: `value`, optionally `key` and `headers`, and `encoding` or `key_encoding` for base64. Records get new offsets and timestamps.
+    /// Read one JSON object per line, as printed by `zmesh log read --json`: `value`, optionally
+    /// `key` and `headers`, and `encoding` or `key_encoding` for base64. Records get new offsets
+    /// and timestamps.
     #[arg(long, conflicts_with = "key")]
     json_lines: bool,
-    /// Preserve all bytes of each line. By default, a Windows text file (detected from its first line) has its byte order mark and carriage returns removed, and UTF-16 is converted to UTF-8.
+    /// Preserve all bytes of each line. By default, a Windows text file (detected from its first
+    /// line) has its byte order mark and carriage returns removed, and UTF-16 is converted to
+    /// UTF-8.
     #[arg(long, conflicts_with = "json_lines")]
     raw: bool,
 }
@@ -98,7 +106,8 @@ pub(super) struct Reader<R> {
     end: Vec<u8>,
     /// Set if the first line shows that the input is UTF-16.
     encoding: Option<Encoding>,
-    /// Whether to strip a trailing carriage return from each line; `None` after the warning that some lines keep one.
+    /// Whether to strip a trailing carriage return from each line; `None` after the warning that
+    /// some lines keep one.
     returns: Option<bool>,
     line: u64,
 }

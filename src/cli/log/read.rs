@@ -24,7 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(in crate::cli) struct ReadArgs {
     /// Topic name.
     topic: String,
-    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such as `10min`, or a bookmark.
+    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such
+    /// as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "first", allow_hyphen_values = true)]
     from: Position,
     /// Maximum number of records to print.
@@ -44,7 +45,8 @@ pub(in crate::cli) struct ReadArgs {
 pub(in crate::cli) struct TailArgs {
     /// Topic name; the topic need not exist yet.
     topic: String,
-    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such as `10min`, or a bookmark.
+    /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such
+    /// as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "end", allow_hyphen_values = true)]
     from: Position,
     /// Exit after this many records.
@@ -61,16 +63,19 @@ struct Following {
     /// Start at this cursor if it exists, and advance it past the printed records.
     #[arg(long, value_name = "NAME")]
     cursor: Option<String>,
-    /// With --json, add a bookmark to each record, which `--from` accepts to resume after it. Unlike an offset, a bookmark is rejected if the topic has been recreated.
+    /// With --json, add a bookmark to each record, which `--from` accepts to resume after it.
+    /// Unlike an offset, a bookmark is rejected if the topic has been recreated.
     #[arg(long)]
     bookmarks: bool,
-    /// What to do when the output falls behind the topic; drop-oldest and fail require --lag-records or --lag-age.
+    /// What to do when the output falls behind the topic; drop-oldest and fail require
+    /// --lag-records or --lag-age.
     #[arg(long, value_name = "POLICY", default_value = "block")]
     policy: Policy,
     /// Maximum number of records that the output may fall behind.
     #[arg(long, value_name = "N")]
     lag_records: Option<u64>,
-    /// Maximum time that the output may fall behind, measured with the writer's and reader's clocks.
+    /// Maximum time that the output may fall behind, measured with the writer's and reader's
+    /// clocks.
     #[arg(long, value_name = "DURATION")]
     lag_age: Option<Period>,
 }
@@ -230,7 +235,8 @@ impl Reader {
     async fn print_all(&self, start: Start, count: Option<u64>) -> Result<(), Failure> {
         // Records appended meanwhile are not printed, or the read might never finish.
         let (mut next, mut end) = match start {
-            // The end comes from the first page, which is of the topic that the offset was resolved against.
+            // The end comes from the first page, which is of the topic that the offset was resolved
+            // against.
             Start::Offset(offset) => (offset, u64::MAX),
             Start::End | Start::First => {
                 let view = self.topic.view().await.map_err(|error| self.failed(error))?;
@@ -268,7 +274,8 @@ impl Reader {
         let mut tail = self.topic.tail(start).on_lag(on_lag).with_limits(limits);
         let mut progress = Progress { left: count, unprinted: None };
         let result = self.print_tail(&mut tail, &mut progress).await;
-        // However the tail ended, store the cursor after the last printed record and before any unprinted one.
+        // However the tail ended, store the cursor after the last printed record and before any
+        // unprinted one.
         let stored = match progress.unprinted.or_else(|| tail.position()) {
             Some(position) => self.store(position).await,
             None => Ok(()),
@@ -325,7 +332,8 @@ impl Reader {
         self.put(offset).await.map_err(|error| self.failed(error))
     }
 
-    /// Like [`store`](Self::store), but tolerates transient errors. Returns the offset if it was stored.
+    /// Like [`store`](Self::store), but tolerates transient errors. Returns the offset if it was
+    /// stored.
     async fn try_store(&self, offset: u64) -> Result<Option<u64>, Failure> {
         match self.put(offset).await {
             Ok(()) => Ok(Some(offset)),

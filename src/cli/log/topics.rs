@@ -45,7 +45,8 @@ pub(in crate::cli) struct CreateArgs {
     /// Maximum size of one record [default: 1MiB].
     #[arg(long, value_name = "SIZE")]
     record_bytes_max: Option<Size>,
-    /// Compact by key: only the latest record of each key is guaranteed to be kept. A record with an empty value is a tombstone that deletes its key. Every record must have a key.
+    /// Compact by key: only the latest record of each key is guaranteed to be kept. A record with
+    /// an empty value is a tombstone that deletes its key. Every record must have a key.
     #[arg(long)]
     compact: bool,
     /// Minimum age of a record before it can be compacted [default: 0s].
@@ -54,7 +55,8 @@ pub(in crate::cli) struct CreateArgs {
     /// Retain tombstones for at least this long [default: 24h].
     #[arg(long, value_name = "DURATION", requires = "compact")]
     tombstones_for: Option<Period>,
-    /// Compact when this percentage of the topic was appended since the last compaction [default: 50].
+    /// Compact when this percentage of the topic was appended since the last compaction
+    /// [default: 50].
     #[arg(long, value_name = "PERCENT", requires = "compact")]
     dirty_percent: Option<u8>,
     #[command(flatten)]

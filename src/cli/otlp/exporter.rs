@@ -1,6 +1,7 @@
 //! Exports the spans of this process to an OpenTelemetry collector, as OTLP over HTTP.
 //!
-//! All work happens on the exporter's own thread. Spans that the collector does not accept are dropped, and this is logged.
+//! All work happens on the exporter's own thread. Spans that the collector does not accept are
+//! dropped, and this is logged.
 
 use std::fmt;
 use std::pin::Pin;

@@ -7,7 +7,8 @@ use crate::Address;
 use crate::config::{GatewayConfig, GatewaySettings, NodeConfig};
 
 impl Resolver {
-    /// Resolves the gateway settings. The gateway must not admit clients that the mesh itself would reject.
+    /// Resolves the gateway settings. The gateway must not admit clients that the mesh itself would
+    /// reject.
     pub(super) fn gateway(
         &mut self,
         given: &mut GatewaySettings,

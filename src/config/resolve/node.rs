@@ -64,7 +64,8 @@ impl Resolver {
         }
     }
 
-    /// Resolves the key locations. Keys are required if other machines can reach the node, or if a key file or an address with a key is configured.
+    /// Resolves the key locations. Keys are required if other machines can reach the node, or if a
+    /// key file or an address with a key is configured.
     fn keys(&self, given: &NodeSettings, data_dir: Option<&Path>) -> Result<Option<KeysConfig>> {
         let bind = given.bind();
         let has_key = |peer: &PeerAddress| peer.address.key().is_some();
@@ -147,7 +148,8 @@ impl Resolver {
         }
     }
 
-    /// The list may include the node itself, so that all nodes can share one list. A node skips its own entry.
+    /// The list may include the node itself, so that all nodes can share one list. A node skips its
+    /// own entry.
     fn peers(&self, peers: &[PeerAddress]) -> Result<()> {
         let mut seen = BTreeSet::new();
         for PeerAddress { node, address: peer } in peers {

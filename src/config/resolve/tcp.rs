@@ -12,7 +12,8 @@ const LOG_PORT: u16 = 9000;
 const REDIS_PORT: u16 = 6379;
 
 impl Resolver {
-    /// Any client that can reach these addresses can read and write, so they must never be exposed by accident.
+    /// Any client that can reach these addresses can read and write, so they must never be exposed
+    /// by accident.
     pub(super) fn tcp(&mut self, given: &mut TcpSettings, node: &NodeConfig) -> Result<()> {
         for (key, required, lacks_address) in [
             ("tcp.replies", "tcp.kv (--tcp-kv)", given.replies.is_some() && given.kv.is_none()),

@@ -1,4 +1,6 @@
-//! Valid inputs that seed the corpora. They must match the current code, or fuzzing would start from inputs that are rejected immediately. After a change to a wire or disk format, regenerate them with `ZMESH_FUZZ_WRITE=1 cargo test --test api fuzz::seeds`.
+//! Valid inputs that seed the corpora. They must match the current code, or fuzzing would start
+//! from inputs that are rejected immediately. After a change to a wire or disk format, regenerate
+//! them with `ZMESH_FUZZ_WRITE=1 cargo test --test api fuzz::seeds`.
 
 use std::fs;
 use std::path::Path;

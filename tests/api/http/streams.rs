@@ -33,7 +33,8 @@ impl Stream {
     }
 }
 
-/// Watchers join while keys change, widen the shared feed, and read nothing until their buffers overflow.
+/// Watchers join while keys change, widen the shared feed, and read nothing until their buffers
+/// overflow.
 #[tokio::test]
 async fn every_watcher_gets_each_change_once_and_in_order() {
     let served = serve(None).await;

@@ -78,7 +78,8 @@ async fn drain_times_out() {
 
 const CALLERS: usize = 16;
 
-/// Spawns callers that send sequential requests to any worker until the front node stops. Each returns the number of replies and the errors.
+/// Spawns callers that send sequential requests to any worker until the front node stops. Each
+/// returns the number of replies and the errors.
 fn load(front: &Node) -> JoinSet<(usize, Vec<RequestError>)> {
     let mut callers = JoinSet::new();
     for _ in 0..CALLERS {
@@ -176,7 +177,8 @@ async fn rolling_restart_over_slow_links_fails_no_request() {
     }
 }
 
-/// A pool is restarted while one worker crashes and another is very slow. Only the requests in flight at the crashed worker fail, because they may have been executed.
+/// A pool is restarted while one worker crashes and another is very slow. Only the requests in
+/// flight at the crashed worker fail, because they may have been executed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pool_under_load_survives_a_crash_a_restart_and_a_slow_worker() {
     let front = describe("front").gossip(true).start().unwrap();

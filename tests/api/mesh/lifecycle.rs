@@ -109,7 +109,8 @@ async fn dead_server_is_detected_immediately() {
     bounded(crashed.stop()).await;
 }
 
-/// The listener sends nothing while it waits for a reply, but still detects the crash, with or without queued messages for the dead peer. Other peers are unaffected.
+/// The listener sends nothing while it waits for a reply, but still detects the crash, with or
+/// without queued messages for the dead peer. Other peers are unaffected.
 #[tokio::test]
 async fn dead_client_is_detected_immediately() {
     for waiting in [0, 2_000] {

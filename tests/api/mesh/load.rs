@@ -67,7 +67,8 @@ async fn requests_beyond_the_limit_wait_and_senders_take_turns() {
     }
 }
 
-/// Node a calls b, whose handler calls a, whose handler calls b. No limit is reached, so no call may block.
+/// Node a calls b, whose handler calls a, whose handler calls b. No limit is reached, so no call
+/// may block.
 #[tokio::test]
 async fn mutually_recursive_handlers_do_not_deadlock() {
     let (client, server) = pair().await;
@@ -131,7 +132,8 @@ impl std::io::Write for Lines {
     }
 }
 
-/// Programs written for earlier releases keep their ordering, with a warning about head-of-line blocking.
+/// Programs written for earlier releases keep their ordering, with a warning about head-of-line
+/// blocking.
 #[tokio::test]
 async fn subject_that_blocks_another_is_logged() {
     // Whether a tracing callsite is enabled is cached for the whole process.
@@ -213,7 +215,8 @@ async fn slow_peer_is_skipped() {
     assert_eq!((bounded(first).await, bounded(second).await), (Ok(7), Ok(7)));
 }
 
-/// A node can always address itself by name. Filters include it on request, and sticky choices always do, since a key must map to the same node for every caller.
+/// A node can always address itself by name. Filters include it on request, and sticky choices
+/// always do, since a key must map to the same node for every caller.
 #[tokio::test]
 async fn node_reaches_itself() {
     let hub = describe("hub").label("role", "shard").start().unwrap();

@@ -76,7 +76,8 @@ fn disks_agree_about_locks() {
     }
 }
 
-/// If the lock file is deleted or renamed as a supposed leftover, the directory stays locked, for readers too.
+/// If the lock file is deleted or renamed as a supposed leftover, the directory stays locked, for
+/// readers too.
 #[test]
 fn lock_outlives_its_file() {
     let wal_dir = WalDir::real();
@@ -138,7 +139,8 @@ fn sync_after_a_failed_sync_saves_nothing() {
     assert_eq!(disk.contents(path).as_deref(), Some(&b""[..]));
 }
 
-/// A full WAL lifecycle: several segments, overwritten entries, compaction and a reset to a received snapshot, with a reopen after each.
+/// A full WAL lifecycle: several segments, overwritten entries, compaction and a reset to a
+/// received snapshot, with a reopen after each.
 #[test]
 fn wal_is_unchanged_after_reopening() {
     for wal_dir in WalDir::both() {
@@ -237,7 +239,8 @@ fn batch_that_does_not_fit_the_log_is_refused() {
     }
 }
 
-/// A read returns at least one entry and otherwise stays within the budget, from disk and from memory.
+/// A read returns at least one entry and otherwise stays within the budget, from disk and from
+/// memory.
 #[test]
 fn entries_stay_within_their_budget() {
     for (wal_dir, window_bytes_max) in WalDir::both().into_iter().zip([1, 1 << 20]) {

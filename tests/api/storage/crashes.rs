@@ -1,6 +1,8 @@
 //! Random histories on the in-memory disk, checked against a model of what must survive.
 //!
-//! The model tracks the synced log and each entry written since. After a crash the WAL must hold the synced log with a prefix of those entries applied: everything acknowledged, nothing spurious, no gap. An operation that failed may or may not have taken effect.
+//! The model tracks the synced log and each entry written since. After a crash the WAL must hold
+//! the synced log with a prefix of those entries applied: everything acknowledged, nothing
+//! spurious, no gap. An operation that failed may or may not have taken effect.
 
 use proptest::prelude::*;
 use zmesh::wal::{Fault, HardState, Keep, Operation, Point};
@@ -77,7 +79,8 @@ pub(super) struct History {
     /// Other states that recovery may find, because an operation leading to them failed.
     also_logs: Vec<Log>,
     also_hard_states: Vec<HardState>,
-    /// Compactions that failed for lack of space. The WAL continues without them, but they may be on disk.
+    /// Compactions that failed for lack of space. The WAL continues without them, but they may be
+    /// on disk.
     also_compactions: Vec<u64>,
     term: u64,
 }
@@ -361,7 +364,8 @@ proptest! {
         }
     }
 
-    /// The same with failing operations: the WAL is either poisoned or unchanged, and the next open finds all synced entries, with or without a crash in between.
+    /// The same with failing operations: the WAL is either poisoned or unchanged, and the next open
+    /// finds all synced entries, with or without a crash in between.
     #[test]
     fn synced_entries_survive_failing_disks(
         steps in proptest::collection::vec(step(), 1..80),
@@ -394,7 +398,8 @@ proptest! {
     }
 }
 
-/// Runs steps that may fail. A failure crashes the process, and also the machine if `crash` is `Some`.
+/// Runs steps that may fail. A failure crashes the process, and also the machine if `crash` is
+/// `Some`.
 fn run_steps(history: &mut History, steps: &[Step], crash: Option<(Keep, u64)>) {
     for step in steps {
         match history.step(step) {
@@ -405,7 +410,8 @@ fn run_steps(history: &mut History, steps: &[Step], crash: Option<(Keep, u64)>) 
     }
 }
 
-/// If the sync after truncating a torn tail fails, the zeros exist only in the page cache. The torn bytes must not reappear after records written later.
+/// If the sync after truncating a torn tail fails, the zeros exist only in the page cache. The torn
+/// bytes must not reappear after records written later.
 #[test]
 fn torn_tail_stays_truncated_after_a_failed_sync() {
     let append = |count| Step::Append { back: 0, count };
@@ -427,7 +433,8 @@ fn torn_tail_stays_truncated_after_a_failed_sync() {
     assert!(cuts > seeds / 4, "{cuts} failures are too few to prove anything");
 }
 
-/// A deleted, partially created segment reappears after a crash if the directory sync failed, although another segment has replaced it.
+/// A deleted, partially created segment reappears after a crash if the directory sync failed,
+/// although another segment has replaced it.
 #[test]
 fn deleted_leftover_that_reappears_is_ignored() {
     let append = |count| Step::Append { back: 0, count };

@@ -1,4 +1,5 @@
-//! Externally corrupted files. The WAL either opens with all synced entries, or refuses and reports the location. A refusal modifies no file.
+//! Externally corrupted files. The WAL either opens with all synced entries, or refuses and reports
+//! the location. A refusal modifies no file.
 
 use zmesh::wal::{HardState, LogReport, OpenMode, Verdict, verify};
 
@@ -59,7 +60,8 @@ fn segment_truncated_at_any_byte_is_refused() {
     }
 }
 
-/// A torn write leaves everything after some byte unwritten. The WAL opens with the complete records and continues from there.
+/// A torn write leaves everything after some byte unwritten. The WAL opens with the complete
+/// records and continues from there.
 #[test]
 fn write_torn_at_any_byte_is_truncated() {
     for wal_dir in WalDir::both() {
@@ -117,7 +119,8 @@ fn assert_lost_tail_is_refused(wal_dir: &WalDir) {
     }
 }
 
-/// A lost tail below the stored commit index was acknowledged. The commit index is enough to detect it.
+/// A lost tail below the stored commit index was acknowledged. The commit index is enough to detect
+/// it.
 #[test]
 fn log_that_ends_below_its_commit_is_refused() {
     for wal_dir in WalDir::both() {
@@ -155,7 +158,8 @@ fn every_flipped_bit_of_a_middle_record_is_refused() {
     }
 }
 
-/// A complete but modified last record is not torn: truncating it would lose an acknowledged entry. Only a flip that makes its end inspect unwritten could be mistaken for a torn write.
+/// A complete but modified last record is not torn: truncating it would lose an acknowledged entry.
+/// Only a flip that makes its end inspect unwritten could be mistaken for a torn write.
 #[test]
 fn every_flipped_bit_of_the_last_record_is_refused() {
     let wal_dir = WalDir::memory();
@@ -233,7 +237,8 @@ fn sealed_segment_that_lost_its_end_is_refused() {
     }
 }
 
-/// Opening stops at the first corruption, but an operator needs all of them to decide what can be saved.
+/// Opening stops at the first corruption, but an operator needs all of them to decide what can be
+/// saved.
 #[test]
 fn offline_check_finds_all_corruption() {
     for wal_dir in WalDir::both() {
@@ -358,7 +363,8 @@ fn log_without_metadata_is_refused() {
     }
 }
 
-/// A torn metadata write leaves one bad slot, and the other slot holds the last acknowledged state. The bad slot is rewritten immediately, so that the next torn write leaves a good one.
+/// A torn metadata write leaves one bad slot, and the other slot holds the last acknowledged state.
+/// The bad slot is rewritten immediately, so that the next torn write leaves a good one.
 #[test]
 fn one_bad_metadata_slot_is_survived_and_healed() {
     for wal_dir in WalDir::both() {
@@ -384,7 +390,8 @@ fn one_bad_metadata_slot_is_survived_and_healed() {
     }
 }
 
-/// Bit rot in the newer slot looks like a torn write. It is detectable only if the WAL continues in a segment that the older slot does not list.
+/// Bit rot in the newer slot looks like a torn write. It is detectable only if the WAL continues in
+/// a segment that the older slot does not list.
 #[test]
 fn metadata_older_than_the_log_is_refused() {
     let wal_dir = WalDir::memory();

@@ -89,7 +89,8 @@ fn every_operation_may_fail_at_every_point() {
     }
 }
 
-/// A full disk refuses only appends: term and vote are still stored, entries are still readable, and appends resume when space is freed.
+/// A full disk refuses only appends: term and vote are still stored, entries are still readable,
+/// and appends resume when space is freed.
 #[test]
 fn full_disk_refuses_entries_and_keeps_voting() {
     let wal_dir = WalDir::memory();
@@ -125,7 +126,9 @@ fn full_disk_refuses_entries_and_keeps_voting() {
     assert_eq!(wal_dir.open().unwrap().1.last_index, last + 1);
 }
 
-/// A sparse file, such as a copy, or a copy-on-write file system can run out of space in the middle of a segment. The batch is refused, another one can replace it, and recovery finds only the replacement.
+/// A sparse file, such as a copy, or a copy-on-write file system can run out of space in the middle
+/// of a segment. The batch is refused, another one can replace it, and recovery finds only the
+/// replacement.
 #[test]
 fn write_out_of_space_inside_a_segment_is_refused_and_leaves_nothing() {
     for (seed, keep) in [Keep::Nothing, Keep::All, Keep::Torn, Keep::Torn].into_iter().enumerate() {
@@ -190,14 +193,16 @@ fn reserve_is_kept_and_may_be_missing() {
     }
 }
 
-/// A vote whose sync failed may be visible to the next process without being on disk. If that process overwrote the other slot first and failed, the previous vote would be lost too.
+/// A vote whose sync failed may be visible to the next process without being on disk. If that
+/// process overwrote the other slot first and failed, the previous vote would be lost too.
 #[test]
 fn failed_hard_state_write_never_loses_the_previous_one() {
     for before in 0..5 {
         let wal_dir = WalDir::memory();
         let memory = wal_dir.memory.as_ref().unwrap();
         let (mut wal, _) = wal_dir.open().unwrap();
-        // The entries move the tail, so that halves of two different writes never form a valid slot.
+        // The entries move the tail, so that halves of two different writes never form a valid
+        // slot.
         for term in [4, 5] {
             wal.append(&[entry(term - 3, term)]).unwrap();
             wal.sync().unwrap();
@@ -258,7 +263,8 @@ fn failed_sync_is_final() {
     assert_eq!(wal.synced_index(), 1);
     drop(wal);
 
-    // The next process still sees the entry in the page cache, and must not treat it as durable until it has rewritten and synced it.
+    // The next process still sees the entry in the page cache, and must not treat it as durable
+    // until it has rewritten and synced it.
     let (wal, found) = wal_dir.open().unwrap();
     assert_eq!((found.last_index, wal.synced_index()), (2, 2));
     drop(wal);

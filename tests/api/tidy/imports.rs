@@ -49,7 +49,8 @@ impl Imports {
         None
     }
 
-    /// The dependencies between sibling modules, each with an example. Imports between a module and its descendants do not count.
+    /// The dependencies between sibling modules, each with an example. Imports between a module and
+    /// its descendants do not count.
     pub(crate) fn between_siblings(&self) -> BTreeMap<(Names, Names), String> {
         let mut found = BTreeMap::new();
         for (name, module) in &self.modules {

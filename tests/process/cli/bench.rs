@@ -78,7 +78,8 @@ fn existing_cluster_is_left_unchanged() {
     );
 }
 
-/// A cluster that cannot sustain the requested rate must not look fast because operations were never started (coordinated omission).
+/// A cluster that cannot sustain the requested rate must not look fast because operations were
+/// never started (coordinated omission).
 #[test]
 fn scheduled_operations_that_never_started_are_counted() {
     let dir = tempfile::tempdir().unwrap();

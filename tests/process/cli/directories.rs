@@ -92,7 +92,8 @@ fn corruption_is_reported_with_file_and_offset() {
     assert!(image(&dir.path().join("data")) == before, "the directory was changed");
 }
 
-/// Without `--apply` nothing changes, and acknowledged entries are never truncated. The remedy is to rejoin, with all old files kept.
+/// Without `--apply` nothing changes, and acknowledged entries are never truncated. The remedy is
+/// to rejoin, with all old files kept.
 #[test]
 fn repair_plans_first_and_quarantines_the_directory_only_on_request() {
     let dir = written();
@@ -188,7 +189,8 @@ fn corrupt_tail_is_truncated_only_on_request() {
     assert_eq!(again.run(&["kv", "get", "last"]).exit, 1, "the truncated write is lost");
 }
 
-/// If two of three members are lost permanently, the third can found a new cluster from its data. That needs two explicit flags and keeps the old directory.
+/// If two of three members are lost permanently, the third can found a new cluster from its data.
+/// That needs two explicit flags and keeps the old directory.
 #[test]
 fn new_cluster_is_recovered_from_one_member() {
     let dir = written();
@@ -217,7 +219,8 @@ fn new_cluster_is_recovered_from_one_member() {
     assert_eq!(served.run(&["kv", "set", "d", "value"]).exit, 0);
 }
 
-/// A dump round-trips everything, including binary data. Restoring into a non-empty store needs a flag, and a partial dump is always refused.
+/// A dump round-trips everything, including binary data. Restoring into a non-empty store needs a
+/// flag, and a partial dump is always refused.
 #[test]
 fn dump_is_restored_completely_or_not_at_all() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
@@ -278,7 +281,8 @@ fn dump_is_restored_completely_or_not_at_all() {
     assert_eq!(first.filter(keys).collect::<Vec<_>>(), second, "the restored content differs");
 }
 
-/// `zcat all.gz | zmesh restore -`: input that can be read only once is also validated before any write.
+/// `zcat all.gz | zmesh restore -`: input that can be read only once is also validated before any
+/// write.
 #[test]
 fn dump_and_restore_work_with_pipes() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);

@@ -35,7 +35,8 @@ fn wait(child: Child) -> Run {
     Run { exit, stdout: text(output.stdout), stderr: text(output.stderr) }
 }
 
-/// A level below `quorum` must not be mistaken for a stronger one, and an unreachable level must be reported as an error.
+/// A level below `quorum` must not be mistaken for a stronger one, and an unreachable level must be
+/// reported as an error.
 #[test]
 fn append_reports_the_acknowledgement_level() {
     let served = serve();
@@ -245,7 +246,8 @@ fn consumer_groups_are_shown_and_their_dead_letters_settled() {
     assert_eq!(lines(&served, &["log", "groups", "list", "jobs"]), [json!(null); 0]);
 }
 
-/// A restarted reader must get all records of a recreated topic, so its position in the deleted topic must not be stored there.
+/// A restarted reader must get all records of a recreated topic, so its position in the deleted
+/// topic must not be stored there.
 #[test]
 fn tail_ends_with_its_topic_and_leaves_no_cursor_in_the_next() {
     let served = serve();
@@ -277,7 +279,8 @@ fn offset(served: &Served, topic: &str, cursor: &str) -> Value {
         .map_or(Value::Null, |it| it["offset"].clone())
 }
 
-/// A record that could not be written out must be delivered again, and a script must not mistake partial output for complete output.
+/// A record that could not be written out must be delivered again, and a script must not mistake
+/// partial output for complete output.
 #[test]
 fn cursor_does_not_advance_when_output_fails() {
     let served = serve();

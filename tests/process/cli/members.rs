@@ -108,7 +108,8 @@ fn member_is_replaced_by_one_command_that_may_be_repeated() {
     assert_eq!(served.run(&["kv", "get", "colour"]), done("green"));
 }
 
-/// One of three members has corrupt data. It refuses to start, is quarantined, and rejoins as a new member, after which it counts for the quorum when another member fails.
+/// One of three members has corrupt data. It refuses to start, is quarantined, and rejoins as a new
+/// member, after which it counts for the quorum when another member fails.
 #[test]
 fn corrupt_member_of_three_rejoins_and_counts_for_the_quorum() {
     let served = Served::start(&["--data-dir", "data", "--members", "a,b,c", "--log-groups", "1"]);
@@ -172,7 +173,8 @@ fn wrong_names_are_refused_before_anything_is_changed() {
     assert_eq!((none.exit, none.stdout.as_str()), (1, ""), "{}", none.stderr);
 }
 
-/// Other nodes list a crashed node until it times out. A command tries to connect to all listed nodes, but must not wait for that one.
+/// Other nodes list a crashed node until it times out. A command tries to connect to all listed
+/// nodes, but must not wait for that one.
 #[test]
 fn command_does_not_wait_for_a_node_that_has_just_crashed() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);

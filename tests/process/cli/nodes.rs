@@ -404,7 +404,8 @@ fn corrupt_wal_stops_the_node_with_a_dedicated_exit_code() {
     assert_eq!(std::fs::read(&segment).unwrap(), bytes, "the file was changed");
 }
 
-/// A data directory is refused if it was created for another number of Raft groups, or if it directly contains replica files, as in early versions.
+/// A data directory is refused if it was created for another number of Raft groups, or if it
+/// directly contains replica files, as in early versions.
 #[test]
 fn incompatible_data_directory_is_refused() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "2"]);
@@ -445,7 +446,8 @@ pub(crate) fn segment(dir: &Path) -> PathBuf {
     logs.remove(0)
 }
 
-/// Starts a local cluster, kills its leader, restarts it and stops it, each with a separate command.
+/// Starts a local cluster, kills its leader, restarts it and stops it, each with a separate
+/// command.
 #[test]
 fn local_cluster_survives_the_loss_of_its_leader() {
     let _ports = zmesh_testkit::default_ports();
@@ -479,7 +481,8 @@ fn local_cluster_survives_the_loss_of_its_leader() {
     assert_eq!(states(&cluster(&["start"])), ["running"; 3]);
     assert_eq!(states(&cluster(&["stop"])), ["stopped"; 3]);
 
-    // A closed stdout must not stop the nodes, and a cluster directory still works after it is moved.
+    // A closed stdout must not stop the nodes, and a cluster directory still works after it is
+    // moved.
     std::fs::rename(dir.path().join("zmesh-cluster"), dir.path().join(MOVED)).unwrap();
     let mut start = zmesh(dir.path());
     start.args(["cluster", "start", "--dir", MOVED]).stdout(Stdio::piped()).stderr(Stdio::null());

@@ -1,4 +1,5 @@
-//! Permission errors for ports and directories, warnings about unencrypted links, and allow-list reloading.
+//! Permission errors for ports and directories, warnings about unencrypted links, and allow-list
+//! reloading.
 
 use std::fs::{self, File, Permissions};
 use std::net::TcpListener;
@@ -21,7 +22,9 @@ fn unprivileged_node(dir: &Path) -> Command {
     let mut command = match geteuid().is_root() {
         false => zmesh(dir),
         true => {
-            // The build directory may be readable only by root. Copy in a separate process: a concurrent test could pass our open write descriptor to a child, which would make the copy unexecutable.
+            // The build directory may be readable only by root. Copy in a separate process: a
+            // concurrent test could pass our open write descriptor to a child, which would make the
+            // copy unexecutable.
             let copy = dir.join("zmesh");
             let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_zmesh")).arg(&copy).status();
             assert!(copied.unwrap().success());
@@ -97,7 +100,8 @@ fn insecure_node_warns_in_its_log_output_and_status() {
     assert!(node.wait().unwrap().success());
 }
 
-/// A revoked key is refused however an editor has saved the list. An invalid line admits no key, locks out no other key, and is reported.
+/// A revoked key is refused however an editor has saved the list. An invalid line admits no key,
+/// locks out no other key, and is reported.
 #[test]
 fn running_node_reloads_its_allow_list_and_reports_invalid_lines() {
     let dir = tempfile::tempdir().unwrap();

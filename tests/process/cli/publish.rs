@@ -37,7 +37,8 @@ impl Drop for Subscriber {
     }
 }
 
-/// Publishes until `subscribers` subscribers receive the message, since they take a moment to start.
+/// Publishes until `subscribers` subscribers receive the message, since they take a moment to
+/// start.
 fn publish_to(served: &Served, subscribers: usize, args: &[&str]) {
     let expected = json!({ "subscribers": subscribers });
     while served.json(&[&["publish"], args].concat()) != expected {}

@@ -58,7 +58,8 @@ fn write_with_a_failed_condition_is_refused_with_a_reason() {
     assert!(compacted.stderr.starts_with("error: COMPACTED: "), "{}", compacted.stderr);
 }
 
-/// A level below `quorum` must not be mistaken for a stronger one, and an unreachable level must be reported as an error.
+/// A level below `quorum` must not be mistaken for a stronger one, and an unreachable level must be
+/// reported as an error.
 #[test]
 fn write_reports_the_acknowledgement_level() {
     let served = start();
@@ -182,7 +183,8 @@ fn lock(served: &Served, flags: &[&str], script: &str) -> Command {
     command
 }
 
-/// Writes of a command under a lock are fenced automatically, and `zmesh lock` returns the command's exit code.
+/// Writes of a command under a lock are fenced automatically, and `zmesh lock` returns the
+/// command's exit code.
 #[test]
 fn command_runs_under_a_lock_and_its_writes_are_fenced() {
     let served = start();
@@ -236,7 +238,8 @@ fn rest(mut stdout: BufReader<ChildStdout>) -> String {
     rest
 }
 
-/// Starts a pipeline, a job in a separate process group, and a process that ignores signals. Any of them that survives prints a line.
+/// Starts a pipeline, a job in a separate process group, and a process that ignores signals. Any of
+/// them that survives prints a line.
 const PROCESS_TREE: &str = "(sleep 30; echo left) | cat & (trap '' TERM INT HUP QUIT; sleep 30; echo deaf) & \
                       bash -c 'set -m; (sleep 30; echo job) & wait' & wait; wait; wait";
 
@@ -364,7 +367,8 @@ fn exit_code_follows_shell_conventions() {
     }
 }
 
-/// Under the lock, `zmesh` needs no connection flags in any directory. A daemon that outlives the lock gets an error that explains why it cannot write.
+/// Under the lock, `zmesh` needs no connection flags in any directory. A daemon that outlives the
+/// lock gets an error that explains why it cannot write.
 #[test]
 fn command_reaches_its_cluster_by_its_environment() {
     let served = start();
@@ -376,7 +380,8 @@ fn command_reaches_its_cluster_by_its_environment() {
     assert!(run.stdout.contains("unset ZMESH_FENCE"), "{}", run.stdout);
 }
 
-/// At a terminal the command is the foreground job: it reads the input and gets Ctrl-Z and Ctrl-C. The lock stays held while it is suspended.
+/// At a terminal the command is the foreground job: it reads the input and gets Ctrl-Z and Ctrl-C.
+/// The lock stays held while it is suspended.
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "full tier: needs script and bash"]

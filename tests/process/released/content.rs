@@ -68,7 +68,8 @@ impl Zmesh {
         values.collect::<Result<_, _>>().unwrap()
     }
 
-    /// Returns the keys with their revisions, leases and history, and the topics with their records, cursors and consumer groups. Each value is keyed by the command that printed it.
+    /// Returns the keys with their revisions, leases and history, and the topics with their
+    /// records, cursors and consumer groups. Each value is keyed by the command that printed it.
     pub(crate) fn content(&self) -> Vec<Value> {
         let mut content = Vec::new();
         let mut collect = |words: &[&str]| {
@@ -117,7 +118,8 @@ pub(crate) fn dumped(dump: Vec<Value>) -> Vec<Value> {
     rows
 }
 
-/// Keeps only the last record of each key, and only if it has a value, as full compaction would. Other rows are unchanged.
+/// Keeps only the last record of each key, and only if it has a value, as full compaction would.
+/// Other rows are unchanged.
 fn records_kept(rows: Vec<Value>) -> Vec<Value> {
     let mut later = HashSet::new();
     let mut kept = Vec::new();
@@ -156,7 +158,8 @@ pub(crate) fn from_lines(text: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// Checks that exactly the expected values are present, in order. Objects may have additional fields, since later builds add some.
+/// Checks that exactly the expected values are present, in order. Objects may have additional
+/// fields, since later builds add some.
 pub(crate) fn assert_holds(found: &[Value], expected: &[Value]) {
     for (number, expected) in expected.iter().enumerate() {
         let found = found.get(number).unwrap_or(&Value::Null);

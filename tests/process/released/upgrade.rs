@@ -1,4 +1,5 @@
-//! A rolling upgrade from the released build to this one, under load from a client of the released build.
+//! A rolling upgrade from the released build to this one, under load from a client of the released
+//! build.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,12 +17,14 @@ const BETWEEN: i64 = 50;
 /// A revision far above any that is reached normally.
 const HIGH_REVISION: u64 = 1 << 40;
 
-/// Returns the directory of the released build: its `zmesh` binary, and `user`, a client of its library.
+/// Returns the directory of the released build: its `zmesh` binary, and `user`, a client of its
+/// library.
 fn released() -> Option<PathBuf> {
     std::env::var_os("ZMESH_RELEASED").map(PathBuf::from)
 }
 
-/// The released client tracks its replies and checks at the end that nothing was lost, duplicated or reordered. Whatever it held before the upgrade, it still holds afterwards.
+/// The released client tracks its replies and checks at the end that nothing was lost, duplicated
+/// or reordered. Whatever it held before the upgrade, it still holds afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_members_are_replaced_one_by_one_under_load() {
     let Some(released) = released() else {
@@ -78,7 +81,8 @@ async fn released_members_are_replaced_one_by_one_under_load() {
     Zmesh::of(&cluster, None).run(&["check", "--online"]);
 }
 
-/// Adds through the command line of each build, whichever build the members run. Returns the running total.
+/// Adds through the command line of each build, whichever build the members run. Returns the
+/// running total.
 fn adds_by_both_builds(cluster: &Processes, released: &Path, before: i64) -> i64 {
     let builds = [None, Some(released.join("zmesh"))];
     builds.into_iter().fold(before, |before, build| {
@@ -88,7 +92,9 @@ fn adds_by_both_builds(cluster: &Processes, released: &Path, before: i64) -> i64
     })
 }
 
-/// Starts a cluster of the released build and fills it with the released client. That client fails occasionally: its library may fetch one record more than requested, which its `check` does not expect.
+/// Starts a cluster of the released build and fills it with the released client. That client fails
+/// occasionally: its library may fetch one record more than requested, which its `check` does not
+/// expect.
 async fn filled(released: &Path) -> Processes {
     for _ in 0..10 {
         let options = ["--log-groups", "2", "--snapshot-entries", "500"];

@@ -9,7 +9,8 @@ use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 use super::latency;
 use super::status_of;
 
-/// Requests sent together every millisecond: many times the sequential rate. Twice as many would saturate both CPUs of a small machine, which would then be the bottleneck.
+/// Requests sent together every millisecond: many times the sequential rate. Twice as many would
+/// saturate both CPUs of a small machine, which would then be the bottleneck.
 const BURST: usize = 20;
 
 /// Requests of other peers are interleaved with 20,000 requests per second from one peer.

@@ -1,6 +1,7 @@
 //! Compares request latency on an idle node with latency under hostile load.
 //!
-//! Other processes disturb both measurements, so they are taken alternately and the least disturbed round counts: a real slowdown caused by the node shows in every round.
+//! Other processes disturb both measurements, so they are taken alternately and the least disturbed
+//! round counts: a real slowdown caused by the node shows in every round.
 
 use std::time::Duration;
 
@@ -38,7 +39,9 @@ async fn latency(client: &Node, to: &str, subject: &str) -> Latency {
     Latency { median: times[REQUESTS / 2], p99: times[REQUESTS * 99 / 100] }
 }
 
-/// Asserts that `load`, which runs until aborted, raises the median latency by at most `factor`. The p99 of a busy machine mostly reflects the machine. On a shared machine the limit is multiplied by [`SHARED_MACHINE_FACTOR`].
+/// Asserts that `load`, which runs until aborted, raises the median latency by at most `factor`.
+/// The p99 of a busy machine mostly reflects the machine. On a shared machine the limit is
+/// multiplied by [`SHARED_MACHINE_FACTOR`].
 pub(crate) async fn assert_within<F: Future<Output = ()> + Send + 'static>(
     factor: u32,
     (client, to, subject): (&Node, &str, &str),

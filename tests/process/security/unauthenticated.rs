@@ -1,6 +1,7 @@
 //! What unauthenticated peers cost a node with keys: CPU, memory, and latency for legitimate peers.
 //!
-//! A node rate-limits failed attempts per address, so each attack uses a different source address in 127.0.0.0/8, all of which is loopback.
+//! A node rate-limits failed attempts per address, so each attack uses a different source address
+//! in 127.0.0.0/8, all of which is loopback.
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
@@ -87,7 +88,8 @@ fn attacks() -> Vec<Vec<u8>> {
     attacks
 }
 
-/// Garbage sent to a listener with keys never reaches the node, memory stays bounded, and legitimate peers are served.
+/// Garbage sent to a listener with keys never reaches the node, memory stays bounded, and
+/// legitimate peers are served.
 #[tokio::test]
 async fn garbage_before_the_handshake_is_harmless() {
     check_descriptors();
@@ -159,7 +161,8 @@ async fn garbage_before_the_handshake_does_not_delay_peers() {
     latency::assert_within(2, (&client, "n1", "zmesh.echo"), load).await;
 }
 
-/// Guessing keys a hundred times per second gains nothing, and most attempts are rejected before the CPU-intensive key operations.
+/// Guessing keys a hundred times per second gains nothing, and most attempts are rejected before
+/// the CPU-intensive key operations.
 #[tokio::test]
 async fn few_unknown_keys_of_one_address_are_examined() {
     const ATTEMPTS: u32 = 500;

@@ -1,6 +1,8 @@
 //! A member whose files are restored from an older copy.
 //!
-//! It has acknowledged entries that it no longer has, so it must not vote under its old identity. The simulation follows the advice of the error messages and the documentation: the member rejoins, as with `zmesh repair --rejoin --even-if-sound`.
+//! It has acknowledged entries that it no longer has, so it must not vote under its old identity.
+//! The simulation follows the advice of the error messages and the documentation: the member
+//! rejoins, as with `zmesh repair --rejoin --even-if-sound`.
 
 use std::io;
 use std::path::Path;
@@ -53,7 +55,8 @@ pub(crate) fn copy_or_restore(world: &mut World, number: usize) {
     restart(world, number);
 }
 
-/// Rolls back the first of three computers. The second is isolated until then and the third afterwards, so the two connected members both lack the writes made in between.
+/// Rolls back the first of three computers. The second is isolated until then and the third
+/// afterwards, so the two connected members both lack the writes made in between.
 pub(crate) fn among_laggards(world: &mut World) {
     let isolated = if world.computers[0].copy.is_none() { 1 } else { 2 };
     copy_or_restore(world, 0);

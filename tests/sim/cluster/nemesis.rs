@@ -207,7 +207,8 @@ pub(crate) fn restart(world: &mut World, one: usize) {
 /// Fails one of the next disk operations.
 fn fail(world: &mut World, one: usize, fault: Fault) {
     use Operation::{Allocate, Open, Read, Remove, Rename, Sync, SyncDir, Write};
-    // A replica that stops on a disk error distrusts its unsynced entries, and waits for the others to elect a leader.
+    // A replica that stops on a disk error distrusts its unsynced entries, and waits for the others
+    // to elect a leader.
     if !may_lose_writes(world, one) {
         return kill(world, one);
     }
@@ -255,7 +256,8 @@ fn damage_files(world: &mut World, one: usize, kind: Kind) {
     world.computers[one].needs_repair = true;
 }
 
-/// Steps the wall clock of one client. Only clients need one: no decision of a member depends on it.
+/// Steps the wall clock of one client. Only clients need one: no decision of a member depends on
+/// it.
 fn jump(world: &mut World) {
     let one = world.rng.usize(..world.clients.walls.len());
     let longest = [10, 3_600_000, 86_400_000][world.rng.usize(..3)];

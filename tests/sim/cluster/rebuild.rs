@@ -1,6 +1,7 @@
 //! Loss of the whole cluster, which is rebuilt while its clients keep running.
 //!
-//! The operator stops all processes first, so every later response must come from the new cluster. Clients cannot reach that cluster until its data is restored.
+//! The operator stops all processes first, so every later response must come from the new cluster.
+//! Clients cannot reach that cluster until its data is restored.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::cluster::world::World;
 
 const RECOVERED_DIR: &str = "/recovered";
 
-/// Replaces the current cluster as `kind` specifies, or with an empty cluster if that is impossible.
+/// Replaces the current cluster as `kind` specifies, or with an empty cluster if that is
+/// impossible.
 pub(crate) fn rebuild(world: &mut World, kind: Rebuild) -> Result<(), String> {
     world.site.trace.line(format_args!("the cluster is lost: {kind:?}"));
     match kind {

@@ -1,6 +1,8 @@
-//! A simulated computer: a disk, a clock, and a process. The process is a complete node with its replicas, on a dedicated runtime.
+//! A simulated computer: a disk, a clock, and a process. The process is a complete node with its
+//! replicas, on a dedicated runtime.
 //!
-//! Each clock is virtual and runs at its own rate. Dropping the runtime kills the process, wherever its tasks are suspended.
+//! Each clock is virtual and runs at its own rate. Dropping the runtime kills the process, wherever
+//! its tasks are suspended.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -51,7 +53,8 @@ impl VirtualRuntime {
         Self { runtime, start, began: now, rate }
     }
 
-    /// Runs all tasks up to simulation time `now`. After a pause the clock jumps, because no task ran in between.
+    /// Runs all tasks up to simulation time `now`. After a pause the clock jumps, because no task
+    /// ran in between.
     pub(crate) fn run(&self, now: Time) {
         let goal = self.start + now.saturating_since(self.began).mul_f64(self.rate);
         self.runtime.block_on(async {
@@ -76,7 +79,8 @@ impl VirtualRuntime {
     }
 }
 
-/// One incarnation of a process. Field order matters: the runtime is dropped first, so that dropping the handles sends no messages.
+/// One incarnation of a process. Field order matters: the runtime is dropped first, so that
+/// dropping the handles sends no messages.
 pub(crate) struct Process {
     virtual_runtime: VirtualRuntime,
     node: Node,
@@ -258,7 +262,8 @@ impl Computer {
         process.stopped.lock().take().map(|(service, stopped)| End::Unexpected(service, stopped))
     }
 
-    /// Runs `work` against the local store, as an operator would. Returns `None` if the process is down.
+    /// Runs `work` against the local store, as an operator would. Returns `None` if the process is
+    /// down.
     pub(crate) fn operate<F: Future<Output: Send> + Send + 'static>(
         &self,
         work: impl FnOnce(Node, Kv) -> F,

@@ -1,4 +1,5 @@
-//! An in-memory transport that records sent messages in the trace, and duplicates and reorders consensus messages, which Raft must tolerate.
+//! An in-memory transport that records sent messages in the trace, and duplicates and reorders
+//! consensus messages, which Raft must tolerate.
 //!
 //! User messages are never duplicated or reordered, because no real transport does that.
 

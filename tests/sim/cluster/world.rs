@@ -1,6 +1,7 @@
 //! The simulated world: computers, the network, clients and faults.
 //!
-//! While faults are injected, only safety is checked. Then all faults are healed, and the members must converge and serve again within a bounded time.
+//! While faults are injected, only safety is checked. Then all faults are healed, and the members
+//! must converge and serve again within a bounded time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -65,7 +66,8 @@ impl World {
         change: impl FnOnce(Plan) -> Plan,
         trace: Trace,
     ) -> Result<Report, String> {
-        // The library uses the thread-local generator to choose the first member to contact, and for backoff.
+        // The library uses the thread-local generator to choose the first member to contact, and
+        // for backoff.
         fastrand::seed(seed);
         let mut rng = fastrand::Rng::with_seed(seed);
         let plan = change(Plan::draw(&mut rng));
@@ -235,7 +237,8 @@ impl World {
                 if now.role != Some(Role::Leader) {
                     continue;
                 }
-                // A replica that starts on a full disk cannot write the `unsynced` marker, so it syncs every write and reports that level.
+                // A replica that starts on a full disk cannot write the `unsynced` marker, so it
+                // syncs every write and reports that level.
                 let is_sync_configured = self.site.plan.sync == SyncMode::Always;
                 if !is_sync_configured
                     && !process.is_stopping()
@@ -264,7 +267,8 @@ impl World {
         self.cuts.clear();
         self.site.network.heal();
         self.site.network.set_faults(Faults { delay_max: ms(2), ..Faults::default() });
-        // A cluster that never had a leader waits for all initial members, even those with damaged files.
+        // A cluster that never had a leader waits for all initial members, even those with damaged
+        // files.
         let is_led = |service| self.leaders.keys().any(|(led, _)| *led == service);
         let has_formed = SERVICES.into_iter().all(is_led);
         for number in 0..self.computers.len() {
@@ -287,7 +291,8 @@ impl World {
     /// Performs a rolling upgrade of all computers that still run the older build.
     fn upgrade(&mut self) -> Result<(), String> {
         for number in 0..self.computers.len() {
-            // The operator upgrades a computer that is down and awaits repair. One with undetected damage keeps running until it is stopped.
+            // The operator upgrades a computer that is down and awaits repair. One with undetected
+            // damage keeps running until it is stopped.
             let is_old = |it: &Computer| {
                 it.level < FEATURE_LEVEL && (!it.needs_repair || it.process.is_some())
             };
@@ -299,7 +304,8 @@ impl World {
         Ok(())
     }
 
-    /// Restarts the members that were presumed lost. They have their old data and form a majority of the old cluster, which clients must ignore. Afterwards they are stopped for replacement.
+    /// Restarts the members that were presumed lost. They have their old data and form a majority
+    /// of the old cluster, which clients must ignore. Afterwards they are stopped for replacement.
     fn bring_back_superseded(&mut self) -> Result<(), String> {
         let computers = 0..self.computers.len();
         let back: Vec<usize> = computers.filter(|it| self.computers[*it].is_superseded).collect();
@@ -325,7 +331,8 @@ impl World {
         Ok(())
     }
 
-    /// Runs `work` against one computer's local store, while clients are cut off from all computers.
+    /// Runs `work` against one computer's local store, while clients are cut off from all
+    /// computers.
     pub(crate) fn operate<F: Future<Output: Send> + Send + 'static>(
         &mut self,
         number: usize,
@@ -336,7 +343,8 @@ impl World {
         let clients = computers..computers + self.clients.nodes.len();
         let pairs = clients.flat_map(|client| (0..computers).map(move |it| (client, it)));
         self.cuts = pairs.flat_map(|(one, other)| [(one, other), (other, one)]).collect();
-        // Otherwise a degraded network would persist for the whole operation, which has long timeouts for lost responses.
+        // Otherwise a degraded network would persist for the whole operation, which has long
+        // timeouts for lost responses.
         self.site.network.set_faults(self.site.plan.normal_network);
         while self.computers[number].process.is_none() {
             self.step()?;
@@ -378,7 +386,8 @@ impl World {
         finished_result(task).ok_or_else(|| format!("task panicked: {what}"))
     }
 
-    /// Advances time until `task` finishes, and returns false on timeout. Members can detect corruption this late, so they are replaced here too.
+    /// Advances time until `task` finishes, and returns false on timeout. Members can detect
+    /// corruption this late, so they are replaced here too.
     fn wait_for<T>(&mut self, task: &JoinHandle<T>, timeout: Duration) -> Result<bool, String> {
         let end = self.now + timeout;
         while !task.is_finished() && self.now < end {
@@ -428,7 +437,8 @@ impl World {
         Ok(())
     }
 
-    /// Replaces members whose data directory is damaged or lost, as an operator would: removes each, and adds it again with an empty directory.
+    /// Replaces members whose data directory is damaged or lost, as an operator would: removes
+    /// each, and adds it again with an empty directory.
     fn replace_damaged(&mut self) -> Result<(), String> {
         let node = self.clients.nodes[0].clone();
         for number in 0..self.computers.len() {

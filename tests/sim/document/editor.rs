@@ -1,4 +1,5 @@
-//! Two kinds of clients: an editor that uses every way to change a document, and a mirror that only applies patches.
+//! Two kinds of clients: an editor that uses every way to change a document, and a mirror that only
+//! applies patches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

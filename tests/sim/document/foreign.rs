@@ -1,4 +1,5 @@
-//! A third-party client, which uses only the store and the format in docs/guide/documents.md, as a client in another language would.
+//! A third-party client, which uses only the store and the format in docs/guide/documents.md, as a
+//! client in another language would.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,8 @@
-//! The schedule of figure 8 in the Raft paper (Ongaro and Ousterhout, 2014), step by step. It shows why a leader must not commit an entry of an earlier term just because a quorum has it.
+//! The schedule of figure 8 in the Raft paper (Ongaro and Ousterhout, 2014), step by step. It shows
+//! why a leader must not commit an entry of an earlier term just because a quorum has it.
 //!
-//! Random faults rarely produce it, because a new leader's first entry is sent together with the older ones. Here entries are sent one at a time, and one replica receives none.
+//! Random faults rarely produce it, because a new leader's first entry is sent together with the
+//! older ones. Here entries are sent one at a time, and one replica receives none.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -143,7 +145,8 @@ impl Five {
     }
 }
 
-/// Runs the schedule. Returns whether the last leader has every applied entry, and asserts that it commits its own.
+/// Runs the schedule. Returns whether the last leader has every applied entry, and asserts that it
+/// commits its own.
 fn is_safe(counts: bool) -> bool {
     let mut five = Five::new(counts);
     five.elect(1, &[2, 3, 4, 5]);

@@ -166,7 +166,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks each write's response against a state machine that replays the log. This shows that conditions were evaluated at the command's log position.
+    /// Checks each write's response against a state machine that replays the log. This shows that
+    /// conditions were evaluated at the command's log position.
     fn check_answers(&self) -> Checked {
         let mut machine = super::ledger::in_sessions(super::ledger::store());
         let mut answers = BTreeMap::new();
@@ -221,7 +222,8 @@ impl History {
     }
 }
 
-/// The command that sets `key` to a unique value. Some are conditional transactions, so that their response depends on all earlier commands. Both branches write.
+/// The command that sets `key` to a unique value. Some are conditional transactions, so that their
+/// response depends on all earlier commands. Both branches write.
 pub(crate) fn write(key: &Bytes, value: &Bytes) -> Bytes {
     let set = Step::set(key.clone(), value.clone());
     let command = match value.last() {

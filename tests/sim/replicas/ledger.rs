@@ -1,4 +1,5 @@
-//! An instrumented key-value state machine. It tracks how often each command was applied, and which recent commands the log must retain.
+//! An instrumented key-value state machine. It tracks how often each command was applied, and which
+//! recent commands the log must retain.
 
 use std::collections::BTreeMap;
 use std::io::Read;

@@ -85,7 +85,8 @@ impl Plan {
 /// A mistake that a driver could make.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Mutant {
-    /// Omits the start index of a sessionless command, so a retry is applied again once its id is evicted.
+    /// Omits the start index of a sessionless command, so a retry is applied again once its id is
+    /// evicted.
     OmitStartIndex,
     /// Acknowledges entries before they are on disk.
     AcknowledgeBeforeSync,
@@ -363,7 +364,8 @@ impl World {
             Event::Deliver { from, to, frame } => {
                 let sender = self.nodes[from].raft_id;
                 self.nodes[to].inbox.push((sender, frame));
-                // The turn is delayed slightly, so that it batches the frames that arrive until then.
+                // The turn is delayed slightly, so that it batches the frames that arrive until
+                // then.
                 let delay = Duration::from_micros(self.rng.u64(0..200));
                 self.wake_at(to, self.now + delay);
                 Ok(())
@@ -699,7 +701,8 @@ impl World {
         Ok(())
     }
 
-    /// Picks the node that a client contacts: usually one that believes it is the leader, sometimes a random one.
+    /// Picks the node that a client contacts: usually one that believes it is the leader, sometimes
+    /// a random one.
     fn contact(&mut self) -> usize {
         let leads = |node: &Node| {
             let running = node.running.as_ref();

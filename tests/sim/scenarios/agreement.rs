@@ -77,7 +77,8 @@ fn level_and_members_do_not_change_concurrently() {
     assert!(done(cluster.change(leader, add, 2)));
 }
 
-/// The lost members may have assigned further sessions, revisions and fencing tokens that clients still hold. The recovered cluster must not reuse those numbers.
+/// The lost members may have assigned further sessions, revisions and fencing tokens that clients
+/// still hold. The recovered cluster must not reuse those numbers.
 #[test]
 fn recovered_cluster_skips_numbers_and_records_its_predecessors() {
     let (mut cluster, leader) = elected(1);
@@ -116,7 +117,8 @@ fn recovered_cluster_skips_numbers_and_records_its_predecessors() {
     }
 }
 
-/// Older members reject a newer submission without effect, so all members do until the level is raised.
+/// Older members reject a newer submission without effect, so all members do until the level is
+/// raised.
 #[test]
 fn newer_submission_is_unknown_until_the_level_has_risen() {
     let (mut cluster, leader) = elected(1);

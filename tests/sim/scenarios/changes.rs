@@ -56,7 +56,8 @@ pub(super) fn done(reply: Option<Reply>) -> bool {
     matches!(reply, Some(Ok(_)))
 }
 
-/// A new member catches up from a snapshot as a learner, is promoted, and can then lead. Each request completes when its step is done.
+/// A new member catches up from a snapshot as a learner, is promoted, and can then lead. Each
+/// request completes when its step is done.
 #[test]
 fn new_member_catches_up_by_a_snapshot_votes_and_leads() {
     let (mut cluster, leader) = elected(3);
@@ -92,7 +93,8 @@ fn learner_that_lags_is_not_promoted() {
     assert!(matches!(refused, Some(Err(ReplicaError::MemberLags { .. }))), "{refused:?}");
 }
 
-/// A leader being removed transfers leadership first and redirects the request. Commands that arrive meanwhile are not rejected as overload.
+/// A leader being removed transfers leadership first and redirects the request. Commands that
+/// arrive meanwhile are not rejected as overload.
 #[test]
 fn leader_transfers_leadership_before_its_removal_and_commands_wait() {
     let (mut cluster, leader) = elected(3);
@@ -104,7 +106,8 @@ fn leader_transfers_leadership_before_its_removal_and_commands_wait() {
     let no_leader = Some(Err(ReplicaError::NotLeader { leader: None }));
     assert_eq!(cluster.answer(leader, 1), no_leader);
     let meanwhile = cluster.answer(leader, 2).expect("it is answered");
-    // A redirect lets the client succeed at another replica; an overload error would make it stop retrying.
+    // A redirect lets the client succeed at another replica; an overload error would make it stop
+    // retrying.
     let elsewhere = [ReplicaError::NotLeader { leader: None }.code(), ErrorCode::NoQuorum];
     let waited =
         meanwhile.as_ref().map_or_else(|error| elsewhere.contains(&error.code()), |_| true);
@@ -130,7 +133,8 @@ fn member_that_is_needed_is_not_removed() {
     assert!(matches!(refused, Some(Err(ReplicaError::QuorumAtRisk { .. }))), "{refused:?}");
 }
 
-/// A partitioned leader with a pending command that later installs a snapshot cannot tell whether the snapshot includes the command. The outcome must be reported as unknown.
+/// A partitioned leader with a pending command that later installs a snapshot cannot tell whether
+/// the snapshot includes the command. The outcome must be reported as unknown.
 #[test]
 fn command_of_a_lost_leader_is_unknown_after_a_snapshot() {
     let (mut cluster, old) = elected(3);
@@ -190,7 +194,8 @@ fn start_with_a_damaged_snapshot_comes_to_the_same_state() {
     assert!(error.contains(".snapshot is corrupt at byte"), "{error}");
 }
 
-/// Two of three members are lost permanently. The third is recovered as a new cluster, which rejects the others if they return.
+/// Two of three members are lost permanently. The third is recovered as a new cluster, which
+/// rejects the others if they return.
 #[test]
 fn recovered_directory_is_another_cluster_with_the_same_state() {
     let (mut cluster, leader) = elected(3);
@@ -236,7 +241,8 @@ fn recovered_directory_is_another_cluster_with_the_same_state() {
     assert!(refused > 0, "the old members sent nothing");
 }
 
-/// The power may fail after a received snapshot is renamed but before the log is reset. Startup completes the installation, with a term no lower than the snapshot's.
+/// The power may fail after a received snapshot is renamed but before the log is reset. Startup
+/// completes the installation, with a term no lower than the snapshot's.
 #[test]
 fn start_after_a_half_done_installation_completes_it() {
     let (mut cluster, leader) = elected(1);
@@ -254,7 +260,8 @@ fn start_after_a_half_done_installation_completes_it() {
     assert_eq!((node.core.applied(), node.core.consensus().last_index()), (500, 500));
 }
 
-/// A failed snapshot write loses nothing: the log keeps its entries, and the write is retried later.
+/// A failed snapshot write loses nothing: the log keeps its entries, and the write is retried
+/// later.
 #[test]
 fn failed_snapshot_is_retried_and_nothing_is_compacted() {
     let (mut cluster, leader) = elected(1);
@@ -270,7 +277,9 @@ fn failed_snapshot_is_retried_and_nothing_is_compacted() {
     assert_eq!(cluster.at(leader).core.status().snapshots.taken, 1);
 }
 
-/// A removed directory never votes again, because the entries it acknowledged may be gone. A node that returns with a new directory may still be announced under the old id. Counting that dead id as a voter could cost the others their quorum permanently.
+/// A removed directory never votes again, because the entries it acknowledged may be gone. A node
+/// that returns with a new directory may still be announced under the old id. Counting that dead id
+/// as a voter could cost the others their quorum permanently.
 #[test]
 fn removed_raft_id_is_not_added_again() {
     let (mut cluster, leader) = elected(3);
@@ -283,7 +292,8 @@ fn removed_raft_id_is_not_added_again() {
     assert_eq!(refused, Some(Err(ReplicaError::MemberUnknown { node: name(new) })));
 }
 
-/// A member removed while it was disconnected is unaware of it, and keeps campaigning. The others keep their leader.
+/// A member removed while it was disconnected is unaware of it, and keeps campaigning. The others
+/// keep their leader.
 #[test]
 fn removed_member_that_campaigns_for_a_minute_changes_no_leader() {
     let (mut cluster, leader) = elected(3);
@@ -322,7 +332,8 @@ fn leadership_is_not_offered_to_a_silent_voter() {
     assert!(done(cluster.answer(leader, 2)), "a write waits");
 }
 
-/// Raft dissertation, section 3.10: a transfer is aborted if the target does not take over within an election timeout. Repeated requests for it must not block writes.
+/// Raft dissertation, section 3.10: a transfer is aborted if the target does not take over within
+/// an election timeout. Repeated requests for it must not block writes.
 #[test]
 fn transfer_is_aborted_if_the_target_does_not_take_over() {
     let (mut cluster, leader) = elected(3);

@@ -3,7 +3,8 @@
 use super::*;
 use zmesh::ErrorCode;
 
-/// Writes that a full disk rejected must not block reads. No other replica has free space, so the leader stays.
+/// Writes that a full disk rejected must not block reads. No other replica has free space, so the
+/// leader stays.
 #[test]
 fn full_disks_reject_writes_and_keep_serving_reads() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -60,7 +61,8 @@ fn leadership_stays_when_a_majority_is_full() {
     assert_eq!(cluster.leader(), leader);
 }
 
-/// Writes one value to the leader every 50 ms. Returns the number of writes, how many completed immediately, and how often the leader changed.
+/// Writes one value to the leader every 50 ms. Returns the number of writes, how many completed
+/// immediately, and how often the leader changed.
 fn write_for(cluster: &mut Cluster, duration: Duration) -> (usize, usize, usize) {
     let end = cluster.now + duration;
     let (mut leader, mut ticket, mut immediate, mut moved) = (cluster.leader(), 0, 0, 0);
@@ -75,7 +77,8 @@ fn write_for(cluster: &mut Cluster, duration: Duration) -> (usize, usize, usize)
     (ticket as usize, immediate, moved)
 }
 
-/// No client waits for the slow disk: the two followers form a quorum, and one of them soon takes over.
+/// No client waits for the slow disk: the two followers form a quorum, and one of them soon takes
+/// over.
 #[test]
 fn leader_with_a_slow_disk_transfers_without_delaying_writes() {
     let (mut cluster, slow) = Cluster::elected(3);

@@ -15,7 +15,8 @@ fn write(cluster: &mut Cluster, ticket: u32) -> Reply {
     cluster.answer(1, ticket).expect("a single replica responds immediately")
 }
 
-/// One megabyte of values is overwritten repeatedly on a disk a few times that size. Compaction reclaims the space automatically, and most writes succeed.
+/// One megabyte of values is overwritten repeatedly on a disk a few times that size. Compaction
+/// reclaims the space automatically, and most writes succeed.
 #[test]
 fn compaction_frees_space_automatically() {
     let options = Options { snapshot_bytes: 1 << 20, ..Options::default() };
@@ -43,7 +44,8 @@ fn compaction_frees_space_automatically() {
     assert!(status.snapshots.taken > 5, "{status:?}");
 }
 
-/// The disk rejects every write, as a full copy-on-write file system does. The replica serves reads, and resumes its pending write once space is freed.
+/// The disk rejects every write, as a full copy-on-write file system does. The replica serves
+/// reads, and resumes its pending write once space is freed.
 #[test]
 fn replica_waits_for_a_disk_that_rejects_all_writes() {
     let (mut cluster, _) = Cluster::elected(1);

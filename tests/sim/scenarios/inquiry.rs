@@ -68,7 +68,8 @@ impl Single {
     }
 }
 
-/// Between its proposal and its commit, a command must be reported as in progress, not as "not seen".
+/// Between its proposal and its commit, a command must be reported as in progress, not as "not
+/// seen".
 #[test]
 fn proposed_command_is_in_progress_until_it_is_applied() {
     let mut single = Single::elected();

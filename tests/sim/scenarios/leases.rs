@@ -1,4 +1,5 @@
-//! Tests of read leases: how long a leader may serve reads locally, and that no other replica leads meanwhile.
+//! Tests of read leases: how long a leader may serve reads locally, and that no other replica leads
+//! meanwhile.
 
 use super::*;
 
@@ -71,7 +72,8 @@ fn membership_change_ends_the_lease() {
     assert!(cluster.answer(leader, 3).unwrap().is_ok());
 }
 
-/// A restarted voter may have an outstanding promise, so it votes for no candidate until that has expired.
+/// A restarted voter may have an outstanding promise, so it votes for no candidate until that has
+/// expired.
 #[test]
 fn restarted_voters_keep_their_earlier_promises() {
     let (mut cluster, leader) = leased(3);
@@ -113,7 +115,9 @@ fn restarted_voters_keep_their_earlier_promises() {
     assert!(ask(&mut cluster, 152), "it votes again");
 }
 
-/// The election timeout is being changed one member at a time. The leader still has a long one, and the followers would vote for another candidate long before it expires, so the lease must follow their promises.
+/// The election timeout is being changed one member at a time. The leader still has a long one, and
+/// the followers would vote for another candidate long before it expires, so the lease must follow
+/// their promises.
 #[test]
 fn lease_is_bounded_by_the_followers_promises() {
     let options = |election_timeout: Duration| {

@@ -1,4 +1,5 @@
-//! Tests of acknowledgement levels under failures: what each level guarantees, and what it does not.
+//! Tests of acknowledgement levels under failures: what each level guarantees, and what it does
+//! not.
 
 use super::*;
 use zmesh::ErrorCode;
@@ -87,7 +88,8 @@ fn isolated_leader_acknowledges_leader_level_but_not_quorum() {
     assert_eq!(cluster.code(leader, 1), Some(ErrorCode::IoError));
 }
 
-/// Two followers may persist a write before the leader does. A caller that requested `leader` still gets that level.
+/// Two followers may persist a write before the leader does. A caller that requested `leader` still
+/// gets that level.
 #[test]
 fn leader_level_is_answered_when_the_others_are_quicker() {
     let (mut cluster, leader) = elected(3);
@@ -102,7 +104,8 @@ fn leader_level_is_answered_when_the_others_are_quicker() {
     assert_eq!(cluster.level(leader, 1), Some(AckLevel::Quorum), "it is its own quorum");
 }
 
-/// A write that only the leader accepted is lost with it, because the next leader never had it. This is why the level is reported as accepted rather than written.
+/// A write that only the leader accepted is lost with it, because the next leader never had it.
+/// This is why the level is reported as accepted rather than written.
 #[test]
 fn accepted_write_may_be_lost_and_acknowledged_one_is_not() {
     let (mut cluster, old) = elected(3);
@@ -147,7 +150,8 @@ fn leadership_transfer_drains_accepted_writes_and_accepts_no_new_ones() {
     assert_eq!((refused.effect(), refused.is_retryable()), (Effect::None, true), "{refused}");
 }
 
-/// With one of three replicas down, `all:3` waits while that replica counts as in sync, and is then rejected without effect. Weaker levels keep working.
+/// With one of three replicas down, `all:3` waits while that replica counts as in sync, and is then
+/// rejected without effect. Weaker levels keep working.
 #[test]
 fn all_of_three_is_refused_within_the_lag_limit_when_one_is_down() {
     let (mut cluster, leader) = elected(3);
@@ -217,7 +221,8 @@ fn without_a_quorum_nothing_is_claimed_that_needs_one() {
     assert_eq!(cluster.at(leader).core.status().waiting, Waiting::default());
 }
 
-/// An `all` write that is committed when its leader is deposed has taken effect, but only the next leader could confirm its level.
+/// An `all` write that is committed when its leader is deposed has taken effect, but only the next
+/// leader could confirm its level.
 #[test]
 fn committed_write_for_all_is_not_on_all_when_the_leader_changes() {
     let (mut cluster, old) = elected(3);

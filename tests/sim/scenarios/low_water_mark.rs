@@ -1,4 +1,5 @@
-//! Tests of state machines that refer to the log: which entries are retained, and how a new replica obtains them.
+//! Tests of state machines that refer to the log: which entries are retained, and how a new replica
+//! obtains them.
 
 use std::path::PathBuf;
 
@@ -69,7 +70,9 @@ fn log_is_kept_only_from_the_low_water_mark() {
     assert!(before > 2 && cluster.snapshots(leader).len() == 2, "{before} before");
 }
 
-/// A new replica starts from an old snapshot, so that the log after it covers all retained entries, which no snapshot contains. It is then promoted, becomes the leader, and the old members are removed.
+/// A new replica starts from an old snapshot, so that the log after it covers all retained entries,
+/// which no snapshot contains. It is then promoted, becomes the leader, and the old members are
+/// removed.
 #[test]
 fn new_member_has_everything_that_is_retained_when_it_has_caught_up() {
     let (mut cluster, leader) = elected(3);
@@ -95,7 +98,8 @@ fn new_member_has_everything_that_is_retained_when_it_has_caught_up() {
     }
 }
 
-/// A replica that installed an old snapshot and restarts before catching up resumes, although none of its snapshots lists it as a member yet.
+/// A replica that installed an old snapshot and restarts before catching up resumes, although none
+/// of its snapshots lists it as a member yet.
 #[test]
 fn new_member_resumes_catching_up_after_a_restart() {
     let (mut cluster, leader) = elected(3);
@@ -135,7 +139,9 @@ fn new_member_resumes_catching_up_after_a_restart() {
     assert_eq!(cluster.readable(new), Ok(RETAINED));
 }
 
-/// A snapshot is verified before it is offered, since it may have been on disk for a long time. A newer one would omit retained entries, so the follower must wait for the low-water mark to advance.
+/// A snapshot is verified before it is offered, since it may have been on disk for a long time. A
+/// newer one would omit retained entries, so the follower must wait for the low-water mark to
+/// advance.
 #[test]
 fn corrupt_base_snapshot_is_not_replaced_by_one_that_lacks_messages() {
     let (mut cluster, leader) = elected(1);
@@ -167,7 +173,8 @@ fn corrupt_base_snapshot_is_not_replaced_by_one_that_lacks_messages() {
     assert_eq!(cluster.readable(new), Ok(RETAINED));
 }
 
-/// Retained entries are part of the state: they carry over to a recovered cluster, and to members that join it.
+/// Retained entries are part of the state: they carry over to a recovered cluster, and to members
+/// that join it.
 #[test]
 fn recovered_directory_has_what_is_retained_and_passes_it_on() {
     let (mut cluster, leader) = elected(3);
@@ -208,7 +215,8 @@ fn recovered_directory_has_what_is_retained_and_passes_it_on() {
     assert_eq!(members.len(), 2, "members of the old cluster: {members:?}");
 }
 
-/// A snapshot gets its final name before the core is notified. If the low-water mark advances in between, pruning must not delete it, because the log will soon be compacted up to it.
+/// A snapshot gets its final name before the core is notified. If the low-water mark advances in
+/// between, pruning must not delete it, because the log will soon be compacted up to it.
 #[test]
 fn snapshot_that_is_about_to_be_reported_is_not_deleted_with_the_old_ones() {
     let (mut cluster, leader) = elected(1);
@@ -237,7 +245,8 @@ fn snapshot_that_is_about_to_be_reported_is_not_deleted_with_the_old_ones() {
     assert_eq!(node.store.files().inspect(point).map(|found| found.point).unwrap(), point);
 }
 
-/// A deleted file is treated like a corrupt one: it is not retried forever, and compaction does not rely on it.
+/// A deleted file is treated like a corrupt one: it is not retried forever, and compaction does not
+/// rely on it.
 #[test]
 fn deleted_snapshot_is_treated_like_a_corrupt_one() {
     let (mut cluster, leader) = elected(1);

@@ -1,10 +1,12 @@
-//! Tests of thrifty replication, in which a busy leader sends immediately to only a quorum: what it saves, and what it may delay.
+//! Tests of thrifty replication, in which a busy leader sends immediately to only a quorum: what it
+//! saves, and what it may delay.
 
 use super::*;
 
 const DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// Returns a cluster that has just written and read, its leader, the followers in the quorum, and the other followers.
+/// Returns a cluster that has just written and read, its leader, the followers in the quorum, and
+/// the other followers.
 fn busy(voters: u64) -> (Cluster, u64, Vec<u64>, Vec<u64>) {
     let (mut cluster, leader) = Cluster::elected(voters);
     cluster.nodes.iter_mut().for_each(|node| node.core.enable_thrifty());

@@ -67,7 +67,8 @@ fn stop_syncing(node: &mut Node) {
     node.core.set_synced(false);
 }
 
-/// A write is committed on two of three replicas. The follower then loses it, and the leader is partitioned. That follower and the third replica, which never had the write, form a quorum.
+/// A write is committed on two of three replicas. The follower then loses it, and the leader is
+/// partitioned. That follower and the third replica, which never had the write, form a quorum.
 fn committed_and_lost_on_one() -> (Cluster, u64, u64, Store) {
     let (mut cluster, leader) = Cluster::unsynced();
     let (loses, never_had) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -88,7 +89,8 @@ fn sync_if_due(store: &mut Store, now: Time) {
     }
 }
 
-/// The default behaviour of NATS, and the reason for the rejoin rule: one power cut loses a committed write.
+/// The default behaviour of NATS, and the reason for the rejoin rule: one power cut loses a
+/// committed write.
 #[test]
 fn without_the_rule_one_power_cut_loses_what_was_committed() {
     let (mut cluster, old, loses, store) = committed_and_lost_on_one();
@@ -102,7 +104,8 @@ fn without_the_rule_one_power_cut_loses_what_was_committed() {
     assert!(matches!(found, Some(Response::Absent { .. })), "{found:?}");
 }
 
-/// The same scenario with the rejoin rule. A replica that may have lost writes does not vote, so no leader lacks committed entries. It rejoins under a new Raft id, catches up, and votes again.
+/// The same scenario with the rejoin rule. A replica that may have lost writes does not vote, so no
+/// leader lacks committed entries. It rejoins under a new Raft id, catches up, and votes again.
 #[test]
 fn with_the_rule_what_was_committed_survives_and_the_replica_comes_back() {
     let (mut cluster, leader, former, store) = committed_and_lost_on_one();
@@ -211,7 +214,8 @@ fn interval_syncs_in_time_and_a_clean_shutdown_loses_nothing() {
     assert_eq!((left.log().last_index(), left.confidence()), (index, Confidence::Whole));
 }
 
-/// The reported level reflects the quorum's durability. One voter that does not sync is enough to lower it. Every frame carries the sync mode, so a voter that resumes syncing counts again.
+/// The reported level reflects the quorum's durability. One voter that does not sync is enough to
+/// lower it. Every frame carries the sync mode, so a voter that resumes syncing counts again.
 #[test]
 fn one_voter_that_does_not_sync_makes_every_quorum_undurable() {
     let (mut cluster, leader) = Cluster::elected(3);
@@ -237,7 +241,8 @@ fn one_voter_that_does_not_sync_makes_every_quorum_undurable() {
     assert_eq!(level(&mut cluster, Acks::Leader, 6), AckLevel::LeaderUnsynced);
 }
 
-/// A power cut may keep any subset of the unsynced writes. That is not corruption: the WAL opens with a prefix of them, and all synced entries are present.
+/// A power cut may keep any subset of the unsynced writes. That is not corruption: the WAL opens
+/// with a prefix of them, and all synced entries are present.
 #[test]
 fn torn_unsynced_tail_is_truncated_and_does_not_block_startup() {
     for seed in 0..60 {

@@ -1,11 +1,13 @@
 //! A lock-free latency histogram.
 //!
-//! Pure. Recording a duration costs one comparison for each limit below it and two additions, from any thread.
+//! Pure. Recording a duration costs one comparison for each limit below it and two additions, from
+//! any thread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the buckets, in seconds: from a sync on a fast disk to an election on a bad network.
+/// Upper bounds of the buckets, in seconds: from a sync on a fast disk to an election on a bad
+/// network.
 pub const LIMITS: [f64; 17] = [
     0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5,
     1.0, 2.5, 5.0, 10.0,

@@ -13,9 +13,11 @@ use super::follower::Follower;
 use super::holder::{Change, Holder};
 use crate::pending::Pending;
 
-/// The changes that others make to a document. Created by [`Document::changes`](super::Document::changes).
+/// The changes that others make to a document. Created by
+/// [`Document::changes`](super::Document::changes).
 ///
-/// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns. The stream ends when the node stops.
+/// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns. The
+/// stream ends when the node stops.
 #[derive(Clone, Debug)]
 pub struct Changes {
     follower: Arc<Follower>,
@@ -38,18 +40,23 @@ impl Changes {
         Self { number: 0, ..self }
     }
 
-    /// Also returns the changes made through this [`Document`](super::Document) and its clones, for a reader that maintains its own copy from the changes alone.
+    /// Also returns the changes made through this [`Document`](super::Document) and its clones, for
+    /// a reader that maintains its own copy from the changes alone.
     pub fn with_own(self) -> Self {
         Self { with_own: true, ..self }
     }
 
     /// Returns the next change. Waits until there is one, even while the store is unreachable.
     ///
-    /// Changes arrive in order, each once. Applying all patches, [including one's own](Self::with_own), reproduces the document. A reader that lags by more than [`CHANGES_KEPT`](super::CHANGES_KEPT) changes gets the whole document instead of those that it missed.
+    /// Changes arrive in order, each once. Applying all patches, [including one's
+    /// own](Self::with_own), reproduces the document. A reader that lags by more than
+    /// [`CHANGES_KEPT`](super::CHANGES_KEPT) changes gets the whole document instead of those that
+    /// it missed.
     ///
     /// # Errors
     ///
-    /// - [`Error::Damaged`]: the stored data is not a valid document. The next call waits until that changes.
+    /// - [`Error::Damaged`]: the stored data is not a valid document. The next call waits until
+    ///   that changes.
     /// - [`Error::Stopped`]: the node has stopped.
     ///
     /// # Cancel safety

@@ -27,7 +27,8 @@ pub const DOCUMENTS_MAX: usize = 256;
 
 /// A handle to the documents of the mesh. Clones are cheap.
 ///
-/// The node must run a replica of the store or be linked to one. Operations time out after 5 s unless [`with_timeout`](Self::with_timeout) is called.
+/// The node must run a replica of the store or be linked to one. Operations time out after 5 s
+/// unless [`with_timeout`](Self::with_timeout) is called.
 #[derive(Clone, Debug)]
 pub struct Documents {
     kv: Kv,
@@ -36,9 +37,13 @@ pub struct Documents {
 
 /// An open document: a local copy that stays in sync with all others. Clones share the copy.
 ///
-/// Reads are served from the local copy. It includes every change made through it, and the changes of others as soon as they arrive; [`refresh`](Self::refresh) waits for all that were acknowledged before the call. A document that does not exist is `null`, and the first change creates it.
+/// Reads are served from the local copy. It includes every change made through it, and the changes
+/// of others as soon as they arrive; [`refresh`](Self::refresh) waits for all that were
+/// acknowledged before the call. A document that does not exist is `null`, and the first change
+/// creates it.
 ///
-/// A change returns once a quorum has it on disk. Dropping the future of a change does not cancel it. Dropping the last clone discards the local copy; the document remains in the mesh.
+/// A change returns once a quorum has it on disk. Dropping the future of a change does not cancel
+/// it. Dropping the last clone discards the local copy; the document remains in the mesh.
 #[derive(Clone, Debug)]
 pub struct Document {
     follower: Arc<Follower>,
@@ -57,9 +62,13 @@ pub struct Listed {
 ///
 /// # Errors
 ///
-/// - [`Error::Conflict`]: another writer has changed the same part since the [base version](Self::on). The change was not applied, and the local copy includes the other writer's.
-/// - [`Error::Misfit`], [`Error::Invalid`], [`Error::Unfit`], [`Error::VersionUnknown`], [`Error::Busy`]: the change was not applied.
-/// - [`Error::Store`]: with [`Effect::Unknown`](crate::error::Effect::Unknown), the change may have been applied, or may still be. [`Document::refresh`] shows whether it was.
+/// - [`Error::Conflict`]: another writer has changed the same part since the [base
+///   version](Self::on). The change was not applied, and the local copy includes the other
+///   writer's.
+/// - [`Error::Misfit`], [`Error::Invalid`], [`Error::Unfit`], [`Error::VersionUnknown`],
+///   [`Error::Busy`]: the change was not applied.
+/// - [`Error::Store`]: with [`Effect::Unknown`](crate::error::Effect::Unknown), the change may have
+///   been applied, or may still be. [`Document::refresh`] shows whether it was.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is changed unless it is awaited"]
 pub struct Edit {
@@ -84,7 +93,8 @@ impl Documents {
         Self { kv: self.kv.with_timeout(timeout), ..self }
     }
 
-    /// Opens a document, whether or not it exists. A name consists of 1 to 255 letters, digits, `.`, `_` and `-`.
+    /// Opens a document, whether or not it exists. A name consists of 1 to 255 letters, digits,
+    /// `.`, `_` and `-`.
     ///
     /// # Errors
     ///
@@ -112,7 +122,8 @@ impl Documents {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel the deletion: it may have taken effect, or may still do so.
+    /// Dropping the future does not cancel the deletion: it may have taken effect, or may still do
+    /// so.
     pub async fn delete(&self, name: &str) -> Result<bool, Error> {
         check(name)?;
         let settled = Txn::from((&self.kv, record::delete(name))).await?;
@@ -166,7 +177,8 @@ impl Document {
         self.follower.with_holder(Holder::view)
     }
 
-    /// Deserializes the document as a `T`. A missing document deserializes from `null`, for example to `None`.
+    /// Deserializes the document as a `T`. A missing document deserializes from `null`, for example
+    /// to `None`.
     ///
     /// # Errors
     ///
@@ -191,32 +203,42 @@ impl Document {
         self.view()
     }
 
-    /// Returns the changes that others make from now on. Changes made through this document and its clones are not included.
+    /// Returns the changes that others make from now on. Changes made through this document and its
+    /// clones are not included.
     pub fn changes(&self) -> Changes {
         Changes::new(&self.follower)
     }
 
     /// Applies a JSON Patch (RFC 6902), which is an array of operations.
     ///
-    /// The base version is the local copy's current version, or the one passed to [`on`](Edit::on). If others have since changed only parts that the patch does not touch, it is applied on top of their changes; otherwise it fails with [`Error::Conflict`]. `test` operations add conditions.
+    /// The base version is the local copy's current version, or the one passed to [`on`](Edit::on).
+    /// If others have since changed only parts that the patch does not touch, it is applied on top
+    /// of their changes; otherwise it fails with [`Error::Conflict`]. `test` operations add
+    /// conditions.
     pub fn patch(&self, patch: Value) -> Edit {
         let on = Some(self.follower.with_holder(Holder::version));
         Edit { follower: Arc::clone(&self.follower), patch: read(&patch), on }
     }
 
-    /// Replaces the whole document: unconditionally, or with [`on`](Edit::on) only if it is still at that version.
+    /// Replaces the whole document: unconditionally, or with [`on`](Edit::on) only if it is still
+    /// at that version.
     pub fn set(&self, document: &impl Serialize) -> Edit {
         let patch = json::value_of(document).map(replacing).map_err(Error::from);
         Edit { follower: Arc::clone(&self.follower), patch, on: None }
     }
 
-    /// Edits the document with a closure that receives it as a `T`. Returns the version that contains the change.
+    /// Edits the document with a closure that receives it as a `T`. Returns the version that
+    /// contains the change.
     ///
-    /// Only what the closure changes is written, so object fields that `T` does not define are preserved. If another writer wins the race, the closure is called again on the updated document, so there is never a conflict. It should have no effect other than modifying its argument.
+    /// Only what the closure changes is written, so object fields that `T` does not define are
+    /// preserved. If another writer wins the race, the closure is called again on the updated
+    /// document, so there is never a conflict. It should have no effect other than modifying its
+    /// argument.
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Type`] if the document does not match `T`, and otherwise the errors of [`Edit`].
+    /// Returns [`Error::Type`] if the document does not match `T`, and otherwise the errors of
+    /// [`Edit`].
     ///
     /// # Cancel safety
     ///
@@ -251,7 +273,8 @@ impl Document {
 }
 
 impl Edit {
-    /// Sets the base version of the change: that of the [`View`] from which it was derived. 0 means that the document did not exist.
+    /// Sets the base version of the change: that of the [`View`] from which it was derived. 0 means
+    /// that the document did not exist.
     pub fn on(self, version: u64) -> Self {
         Self { on: Some(version), ..self }
     }

@@ -1,6 +1,7 @@
 //! Computes the patch for a program's edit of a document.
 //!
-//! The `json-patch` crate can also diff two values, but it treats an insertion into an array as a change to all later elements, which would conflict with other writers' changes.
+//! The `json-patch` crate can also diff two values, but it treats an insertion into an array as a
+//! change to all later elements, which would conflict with other writers' changes.
 //!
 //! Pure.
 
@@ -15,7 +16,8 @@ use super::json::{self, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX};
 use super::patch::{OPERATIONS_MAX, apply, replacing};
 use super::places::Places;
 
-/// Runs `edit` on the document as a `T`, and returns the resulting patch. Object fields that `T` does not define are preserved.
+/// Runs `edit` on the document as a `T`, and returns the resulting patch. Object fields that `T`
+/// does not define are preserved.
 pub(super) fn edited<T: DeserializeOwned + Serialize>(
     document: &Value,
     edit: &mut impl FnMut(&mut T),
@@ -28,7 +30,8 @@ pub(super) fn edited<T: DeserializeOwned + Serialize>(
     let patched = apply(document, &patch, DOCUMENT_BYTES_MAX, &mut Places::default());
     let patched = patched.ok().map(|(patched, _)| patched);
     let read = |patched: &Value| json::value_of(&decode::<T>(patched).ok()?).ok();
-    // A type may reorder an array when it deserializes. Then only a diff against the document itself is reliable.
+    // A type may reorder an array when it deserializes. Then only a diff against the document
+    // itself is reliable.
     let (patch, patched) = match patched.filter(|patched| read(patched).as_ref() == Some(&after)) {
         Some(patched) => (patch, patched),
         None => (difference(document, document, &after), after),
@@ -43,7 +46,8 @@ pub(super) fn decode<T: DeserializeOwned>(document: &Value) -> Result<T, Error> 
     T::deserialize(document).map_err(|error| Error::Type { reason: error.to_string() })
 }
 
-/// Returns the patch from `before` to `after`, for a `document` that contains `before` and possibly more.
+/// Returns the patch from `before` to `after`, for a `document` that contains `before` and possibly
+/// more.
 fn difference(document: &Value, before: &Value, after: &Value) -> Patch {
     let mut comparison = Comparison { document, path: PointerBuf::root(), found: Vec::new() };
     comparison.values(before, after, false);

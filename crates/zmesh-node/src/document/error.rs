@@ -11,7 +11,8 @@ use crate::error::{Effect, ErrorCode};
 use crate::kv;
 use crate::node::HandlerError;
 
-/// An error from a document operation. [`effect`](Self::effect) reports whether the change may have been applied, which is unknown only for some store errors.
+/// An error from a document operation. [`effect`](Self::effect) reports whether the change may have
+/// been applied, which is unknown only for some store errors.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -24,7 +25,8 @@ pub enum Error {
     /// Another writer has changed the same part of the document. The change was not applied.
     #[error(transparent)]
     Conflict(Box<Conflict>),
-    /// The stored data is not a valid document. [`Documents::delete`](super::Documents::delete) removes it.
+    /// The stored data is not a valid document. [`Documents::delete`](super::Documents::delete)
+    /// removes it.
     #[error("the document in the store is damaged: {reason}")]
     Damaged {
         /// The cause.
@@ -36,7 +38,8 @@ pub enum Error {
         /// The cause.
         reason: String,
     },
-    /// The patch does not apply to the current document: a `test` fails, or a path does not exist. Nothing was changed.
+    /// The patch does not apply to the current document: a `test` fails, or a path does not exist.
+    /// Nothing was changed.
     #[error("operation {operation} does not apply to version {version}: {reason}")]
     Misfit {
         /// The index of the operation, starting at 0.
@@ -69,7 +72,8 @@ pub enum Error {
     /// The document would be too large, too deeply nested, or not valid JSON. Nothing was changed.
     #[error("the document would be {0}")]
     Unfit(#[from] Unfit),
-    /// The changes since the base version are unknown: it is too old, or the document never had it. Nothing was changed.
+    /// The changes since the base version are unknown: it is too old, or the document never had it.
+    /// Nothing was changed.
     #[error("version {asked} cannot be compared with the current version, {present}")]
     VersionUnknown {
         /// The base version of the change.
@@ -117,7 +121,8 @@ impl Error {
         if let Self::Store(error) = self { error.effect() } else { Effect::None }
     }
 
-    /// Returns whether the same operation may succeed later. Check [`effect`](Self::effect) before retrying.
+    /// Returns whether the same operation may succeed later. Check [`effect`](Self::effect) before
+    /// retrying.
     pub const fn is_retryable(&self) -> bool {
         if let Self::Store(error) = self {
             error.is_retryable()

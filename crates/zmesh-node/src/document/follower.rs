@@ -1,6 +1,9 @@
-//! Shell: Keeps a local copy of a document in sync with the store, in a task that ends with the last handle.
+//! Shell: Keeps a local copy of a document in sync with the store, in a task that ends with the
+//! last handle.
 //!
-//! [`Holder`] makes the decisions, and this module does the I/O. The copy's state belongs to one cluster, so every request is pinned to that cluster, and the document is reloaded if the cluster changes.
+//! [`Holder`] makes the decisions, and this module does the I/O. The copy's state belongs to one
+//! cluster, so every request is pinned to that cluster, and the document is reloaded if the cluster
+//! changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +98,8 @@ impl Follower {
         self.shared.catch_up().await
     }
 
-    /// Drafts a change on the current version and writes it, redrafting whenever another writer wins. Returns the version that contains the change.
+    /// Drafts a change on the current version and writes it, redrafting whenever another writer
+    /// wins. Returns the version that contains the change.
     pub(super) async fn commit(
         &self,
         mut draft: impl FnMut(&Holder) -> Result<Option<Draft>, Error>,

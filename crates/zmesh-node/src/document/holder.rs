@@ -1,8 +1,11 @@
 //! The local copy of a document: applies changes from the store and drafts new ones.
 //!
-//! The store delivers either the next change or a snapshot of the whole document, which replaces any previous state. Anything else is a [`Gap`] and forces a reload.
+//! The store delivers either the next change or a snapshot of the whole document, which replaces
+//! any previous state. Anything else is a [`Gap`] and forces a reload.
 //!
-//! Recent changes are kept for two reasons: a change based on an earlier version is checked against them for conflicts, and readers of the change stream are served from them. There are no per-reader queues: a reader that falls too far behind gets the whole document instead.
+//! Recent changes are kept for two reasons: a change based on an earlier version is checked against
+//! them for conflicts, and readers of the change stream are served from them. There are no
+//! per-reader queues: a reader that falls too far behind gets the whole document instead.
 //!
 //! Pure. Invariant: the document equals the stored one at some revision at or after `seen`.
 
@@ -22,27 +25,33 @@ use super::places::Places;
 use super::record::{self, Record};
 use crate::kv::{Entry, Event, Page, Transaction};
 
-/// The number of changes between snapshots. The store keeps the changes since the second-to-last snapshot.
+/// The number of changes between snapshots. The store keeps the changes since the second-to-last
+/// snapshot.
 const SNAPSHOT_INTERVAL: usize = 64;
-/// A snapshot is also written once the changes since the last one exceed both the document's size and this.
+/// A snapshot is also written once the changes since the last one exceed both the document's size
+/// and this.
 const SNAPSHOT_BYTES_MIN: usize = 16 * 1024;
 /// The number of recent changes that a [`Document`](super::Document) keeps, up to a total of 1 MiB.
 pub const CHANGES_KEPT: usize = 128;
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
-/// The size limit for other writers' changes. It is lenient, because they may count bytes differently.
+/// The size limit for other writers' changes. It is lenient, because they may count bytes
+/// differently.
 const ACCEPTED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 
 /// A document at one version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct View {
-    /// The version, which increases by one with each change, or 0 if the document does not exist. A deleted and recreated document continues at a higher version if its creator has seen the previous one.
+    /// The version, which increases by one with each change, or 0 if the document does not exist. A
+    /// deleted and recreated document continues at a higher version if its creator has seen the
+    /// previous one.
     pub version: u64,
     /// The document, or `null` if it does not exist.
     pub value: Arc<Value>,
 }
 
 impl View {
-    /// Deserializes the document as a `T`. A missing document deserializes from `null`, for example to `None`.
+    /// Deserializes the document as a `T`. A missing document deserializes from `null`, for example
+    /// to `None`.
     ///
     /// # Errors
     ///
@@ -59,7 +68,8 @@ pub struct Change {
     pub version: u64,
     /// The node that made it.
     pub from: String,
-    /// The change as a JSON Patch. It replaces the whole document if earlier changes were skipped, because the reader was too slow or they are no longer retained.
+    /// The change as a JSON Patch. It replaces the whole document if earlier changes were skipped,
+    /// because the reader was too slow or they are no longer retained.
     pub patch: Value,
 }
 
@@ -84,14 +94,16 @@ pub(super) struct Holder {
     from: String,
     origin: String,
     view: View,
-    /// The document's incarnation, which distinguishes it from earlier and later documents of the same name.
+    /// The document's incarnation, which distinguishes it from earlier and later documents of the
+    /// same name.
     incarnation: String,
     /// Why the stored data is invalid, if it is. The view is then out of date.
     damage: Option<String>,
     /// Every change up to this store revision has been applied.
     seen: u64,
     recent: VecDeque<Recent>,
-    /// The sequence number of the last change in `recent`, or of a gap after it; and below that of the last change by another writer.
+    /// The sequence number of the last change in `recent`, or of a gap after it; and below that of
+    /// the last change by another writer.
     last: u64,
     last_of_others: u64,
     /// The version of the last stored snapshot, and below the number and size of the changes since.
@@ -252,7 +264,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Drafts a change to the current document, or returns `None` for a no-op. With a base version `on`, fails if another change has touched the same parts since.
+    /// Drafts a change to the current document, or returns `None` for a no-op. With a base version
+    /// `on`, fails if another change has touched the same parts since.
     pub(super) fn draft(&self, patch: &Patch, on: Option<u64>) -> Result<Option<Draft>, Error> {
         self.view()?;
         let whole = replacement(patch);
@@ -273,7 +286,8 @@ impl Holder {
         if document == *self.view.value && !is_created {
             return Ok(None);
         }
-        // Store revisions grow at least as fast as versions, so a recreated document continues at a higher version.
+        // Store revisions grow at least as fast as versions, so a recreated document continues at a
+        // higher version.
         let version = if present == 0 { self.seen } else { present }.saturating_add(1);
         let (changes, since) = self.since_snapshot;
         let change = json::write(patch, ACCEPTED_BYTES_MAX, PATCH_NESTING_MAX)?.len();
@@ -320,7 +334,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Returns the first change after the sequence number `number`, and advances `number` to it. Skips this copy's own changes unless `with_own` is set.
+    /// Returns the first change after the sequence number `number`, and advances `number` to it.
+    /// Skips this copy's own changes unless `with_own` is set.
     pub(super) fn next_after(
         &self,
         number: &mut u64,

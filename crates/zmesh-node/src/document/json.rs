@@ -1,4 +1,5 @@
-//! Bounded JSON handling: oversized or too deeply nested values are rejected before they become expensive.
+//! Bounded JSON handling: oversized or too deeply nested values are rejected before they become
+//! expensive.
 //!
 //! Pure.
 
@@ -11,7 +12,8 @@ use serde_json::ser::{Formatter, Serializer};
 
 /// The maximum size of a document or a patch, as compact JSON.
 pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum nesting depth of a document's arrays and objects. JSON parsers stop at 128, and the stored format wraps a document in a few more levels.
+/// The maximum nesting depth of a document's arrays and objects. JSON parsers stop at 128, and the
+/// stored format wraps a document in a few more levels.
 pub const NESTING_MAX: usize = 100;
 /// A patch wraps each value in an array and an object.
 pub(super) const PATCH_NESTING_MAX: usize = NESTING_MAX + 2;
@@ -53,7 +55,8 @@ pub fn parse(text: &[u8]) -> Result<Value, Unfit> {
     Ok(value)
 }
 
-/// Serializes a value as compact JSON. Stops as soon as it is too large or too deep, which protects memory and the stack.
+/// Serializes a value as compact JSON. Stops as soon as it is too large or too deep, which protects
+/// memory and the stack.
 pub(super) fn write(
     value: &impl Serialize,
     bytes_max: usize,

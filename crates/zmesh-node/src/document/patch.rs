@@ -66,7 +66,8 @@ pub(super) fn to_json(patch: &Patch) -> Value {
     serde_json::to_value(patch).expect("a patch has only string keys")
 }
 
-/// Returns the patched document and its size as JSON. `places` receives the parts that the patch touches, as far as it could be applied.
+/// Returns the patched document and its size as JSON. `places` receives the parts that the patch
+/// touches, as far as it could be applied.
 pub(super) fn apply(
     document: &Value,
     patch: &Patch,

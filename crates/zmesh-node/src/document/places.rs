@@ -1,6 +1,7 @@
 //! Conflict detection: which parts of a document a patch touches, and whether two patches overlap.
 //!
-//! Array elements are identified only by index, so inserting or removing one touches all later elements. Appending touches none of them, so concurrent appends do not conflict.
+//! Array elements are identified only by index, so inserting or removing one touches all later
+//! elements. Appending touches none of them, so concurrent appends do not conflict.
 //!
 //! Pure.
 
@@ -132,7 +133,8 @@ fn removed(before: &Value, path: &PointerBuf) -> Place {
     }
 }
 
-/// If `path` refers to an array element, returns the array's path, its length and the element's index.
+/// If `path` refers to an array element, returns the array's path, its length and the element's
+/// index.
 fn array(before: &Value, path: &Pointer) -> Option<(PointerBuf, usize, Option<usize>)> {
     let (parent, last) = path.split_back()?;
     let items = before.pointer(parent.as_str())?.as_array()?.len();

@@ -5,7 +5,9 @@
 //! _document.changes/NAME/VERSION     the change that produced this version; 16 hexadecimal digits
 //! ```
 //!
-//! A change is JSON: its author, the patch, and periodically a snapshot of the resulting document. docs/guide/documents.md has the details. Both keys are written in one transaction, on the condition that the new change's base is still the last change.
+//! A change is JSON: its author, the patch, and periodically a snapshot of the resulting document.
+//! docs/guide/documents.md has the details. Both keys are written in one transaction, on the
+//! condition that the new change's base is still the last change.
 //!
 //! Pure.
 
@@ -25,9 +27,11 @@ const CHANGES: &str = "_document.changes/";
 pub(super) struct Record {
     /// The node that made it.
     pub(super) from: String,
-    /// A random id of the open copy that made the change, by which a copy recognizes its own changes.
+    /// A random id of the open copy that made the change, by which a copy recognizes its own
+    /// changes.
     pub(super) origin: String,
-    /// The document's incarnation. A recreated document has a new one, even with the same name and versions.
+    /// The document's incarnation. A recreated document has a new one, even with the same name and
+    /// versions.
     pub(super) life: String,
     /// The patch, or `None` if the whole document was replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,7 +81,9 @@ fn changes_after(name: &str, version: u64) -> KeyRange {
     end.starting_at(&change_key(name, version.saturating_add(1)), false)
 }
 
-/// Builds the transaction that writes a change if the head still has the given version and incarnation, and otherwise lists the later changes. Version 0 means no document. Changes before `kept_from` are deleted.
+/// Builds the transaction that writes a change if the head still has the given version and
+/// incarnation, and otherwise lists the later changes. Version 0 means no document. Changes before
+/// `kept_from` are deleted.
 pub(super) fn write(
     name: &str,
     (last, life): (u64, &str),

@@ -35,9 +35,15 @@ type Task<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 
 /// A handle to the key-value store of the mesh. Clones are cheap.
 ///
-/// The node must run a replica ([`local`](Self::local)) or be linked to at least one. Any replica forwards operations to the leader. Failed operations are retried until the timeout (5 s unless set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. A write is applied at most once despite retries, because the handle and its clones share a [session](crate::replica::session). If a write's outcome is still unknown at the timeout, [`Error::effect`] reports that, and [`inquire`](Self::inquire) can determine the outcome later.
+/// The node must run a replica ([`local`](Self::local)) or be linked to at least one. Any replica
+/// forwards operations to the leader. Failed operations are retried until the timeout (5 s unless
+/// set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. A write is
+/// applied at most once despite retries, because the handle and its clones share a
+/// [session](crate::replica::session). If a write's outcome is still unknown at the timeout,
+/// [`Error::effect`] reports that, and [`inquire`](Self::inquire) can determine the outcome later.
 ///
-/// Operations are builders that start when awaited. Dropping the future of a write does not cancel it.
+/// Operations are builders that start when awaited. Dropping the future of a write does not cancel
+/// it.
 ///
 /// # Examples
 ///
@@ -62,9 +68,12 @@ pub struct Kv {
 /// The result of an acknowledged write.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Written {
-    /// The store's latest revision, which is this write's if it changed anything. A read at this revision or later sees the write. 0 below quorum level, where the write is not known to have been applied.
+    /// The store's latest revision, which is this write's if it changed anything. A read at this
+    /// revision or later sees the write. 0 below quorum level, where the write is not known to have
+    /// been applied.
     pub revision: u64,
-    /// The log index at which the command was first applied. At level `leader`, its index in the leader's log; at level `none`, 0.
+    /// The log index at which the command was first applied. At level `leader`, its index in the
+    /// leader's log; at level `none`, 0.
     pub index: u64,
     /// The term of the responding leader.
     pub term: u64,
@@ -112,12 +121,15 @@ impl Kv {
         Self { client: self.client.at_most_once(), ..self }
     }
 
-    /// Returns a handle for one idempotent write: repeating it with the same key, from any process, applies it only once. See [`Client::once`].
+    /// Returns a handle for one idempotent write: repeating it with the same key, from any process,
+    /// applies it only once. See [`Client::once`].
     pub fn once(&self, key: IdempotencyKey) -> Self {
         Self { client: self.client.once(key), ..self.clone() }
     }
 
-    /// Sets the acknowledgement level for this handle's writes [default: [`Acks::Quorum`]]. Each result reports the level reached. A write that depends on the store's state, such as one with a condition or lease, always waits for a quorum.
+    /// Sets the acknowledgement level for this handle's writes [default: [`Acks::Quorum`]]. Each
+    /// result reports the level reached. A write that depends on the store's state, such as one
+    /// with a condition or lease, always waits for a quorum.
     pub fn with_acks(self, acks: Acks) -> Self {
         Self { acks, ..self }
     }
@@ -133,7 +145,8 @@ impl Kv {
         Self { client: self.client.of_cluster(cluster), ..self.clone() }
     }
 
-    /// Returns a handle pinned to the current cluster, for applications that hold cluster-specific state. See [`Client::pinned`].
+    /// Returns a handle pinned to the current cluster, for applications that hold cluster-specific
+    /// state. See [`Client::pinned`].
     ///
     /// # Errors
     ///
@@ -146,7 +159,8 @@ impl Kv {
         Ok(Self { client: self.client.pinned().await?, ..self.clone() })
     }
 
-    /// Returns a handle pinned to the revision's cluster. A bare number refers to the cluster that the handle last used; 0 is valid in every cluster.
+    /// Returns a handle pinned to the revision's cluster. A bare number refers to the cluster that
+    /// the handle last used; 0 is valid in every cluster.
     #[doc(hidden)]
     pub fn of_revision(&self, revision: Revision) -> Self {
         let last = || self.client.cluster().filter(|_| revision.number > 0);
@@ -170,9 +184,11 @@ impl Kv {
         &self.client
     }
 
-    /// Sets the value of `key`, optionally under conditions. Returns once the write is durable on a quorum and applied, unless changed with [`with_acks`](Self::with_acks).
+    /// Sets the value of `key`, optionally under conditions. Returns once the write is durable on a
+    /// quorum and applied, unless changed with [`with_acks`](Self::with_acks).
     ///
-    /// Keys are 1 to 4,096 bytes and values up to 8 MiB; both may contain any bytes. A node with a lower payload limit accepts less.
+    /// Keys are 1 to 4,096 bytes and values up to 8 MiB; both may contain any bytes. A node with a
+    /// lower payload limit accepts less.
     pub fn set(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Set {
         Set::new(self, key.into(), value.into())
     }
@@ -192,7 +208,8 @@ impl Kv {
         self.clear(key)
     }
 
-    /// Adds `delta` to a counter, stored as a decimal number, and returns the new value. A missing key counts as 0.
+    /// Adds `delta` to a counter, stored as a decimal number, and returns the new value. A missing
+    /// key counts as 0.
     pub fn add(&self, key: impl Into<Bytes>, delta: i64) -> Add {
         Add::new(self, key.into(), delta)
     }
@@ -202,12 +219,14 @@ impl Kv {
         Txn::new(self)
     }
 
-    /// Reads a key, yielding `None` if it does not exist. Sees every write acknowledged to any client before the call, unless [`at_least`](Get::at_least) or [`at`](Get::at) is used.
+    /// Reads a key, yielding `None` if it does not exist. Sees every write acknowledged to any
+    /// client before the call, unless [`at_least`](Get::at_least) or [`at`](Get::at) is used.
     pub fn get(&self, key: impl Into<Bytes>) -> Get {
         Get::new(self, key.into())
     }
 
-    /// Reads a key from one replica's applied state, however stale, and returns its applied index. Works without a quorum, but may miss acknowledged writes.
+    /// Reads a key from one replica's applied state, however stale, and returns its applied index.
+    /// Works without a quorum, but may miss acknowledged writes.
     ///
     /// # Errors
     ///
@@ -251,7 +270,8 @@ impl Kv {
         WatchFrom::new(self, range)
     }
 
-    /// Returns up to `limit` changes of a key after a revision, oldest first, as far back as the history is retained. The revision is a number or a [`Revision`].
+    /// Returns up to `limit` changes of a key after a revision, oldest first, as far back as the
+    /// history is retained. The revision is a number or a [`Revision`].
     ///
     /// # Errors
     ///
@@ -301,7 +321,8 @@ impl Kv {
         self.write(&Command::Limits(limits)).await
     }
 
-    /// Discards the history before a revision. The history limits do this automatically; use this to compact sooner.
+    /// Discards the history before a revision. The history limits do this automatically; use this
+    /// to compact sooner.
     ///
     /// # Errors
     ///
@@ -314,9 +335,11 @@ impl Kv {
         self.write(&Command::Compact { revision }).await
     }
 
-    /// Grants a lease. Keys [attached](Set::lease) to it are deleted if it is not renewed within `ttl` (100 ms to one year).
+    /// Grants a lease. Keys [attached](Set::lease) to it are deleted if it is not renewed within
+    /// `ttl` (100 ms to one year).
     ///
-    /// The lease expires through a replicated command, never early by the leader's clock. A new leader restarts the TTL, so a leader change delays expiry.
+    /// The lease expires through a replicated command, never early by the leader's clock. A new
+    /// leader restarts the TTL, so a leader change delays expiry.
     ///
     /// # Errors
     ///
@@ -347,7 +370,8 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// As [`Set`]; [`Failure::LeaseUnknown`](super::Failure::LeaseUnknown) if the lease has expired or was revoked.
+    /// As [`Set`]; [`Failure::LeaseUnknown`](super::Failure::LeaseUnknown) if the lease has expired
+    /// or was revoked.
     ///
     /// # Cancel safety
     ///
@@ -384,7 +408,8 @@ impl Kv {
         Ok(leases)
     }
 
-    /// Determines the outcome of a write that failed as [unknown](ClientError::Unknown). If it was applied, its response decodes as a [`Response`].
+    /// Determines the outcome of a write that failed as [unknown](ClientError::Unknown). If it was
+    /// applied, its response decodes as a [`Response`].
     ///
     /// # Errors
     ///

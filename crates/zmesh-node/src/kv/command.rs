@@ -13,8 +13,9 @@
 //! range     start | end, each with a length
 //! ```
 //!
-//! Unless stated otherwise, a key is preceded by its length (2 bytes) and a value by its length (4 bytes).
-//! [Transactions](transaction), [queries](query) and [responses](response) have their own files.
+//! Unless stated otherwise, a key is preceded by its length (2 bytes) and a value by its length (4
+//! bytes). [Transactions](transaction), [queries](query) and [responses](response) have their own
+//! files.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -64,7 +65,8 @@ pub enum Command {
         /// The revision, capped at the current one.
         revision: u64,
     },
-    /// Expires a lease unless it was renewed since its timer started. The leader proposes this when the TTL elapses.
+    /// Expires a lease unless it was renewed since its timer started. The leader proposes this when
+    /// the TTL elapses.
     Expire {
         /// The lease.
         lease: u64,
@@ -99,12 +101,14 @@ pub enum Command {
     Transaction(Transaction),
 }
 
-/// The store's size limits. They are part of the replicated state, and so identical on all replicas.
+/// The store's size limits. They are part of the replicated state, and so identical on all
+/// replicas.
 ///
 /// Sizes count keys and values, plus 100 bytes per value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Limits {
-    /// Maximum bytes of current keys and values [default: 2 GiB]. Writes that would exceed it are rejected; writes that free space always succeed.
+    /// Maximum bytes of current keys and values [default: 2 GiB]. Writes that would exceed it are
+    /// rejected; writes that free space always succeed.
     pub bytes_max: u64,
     /// Maximum changes in the history [default: 100,000]. The oldest are dropped first.
     pub history_changes_max: u64,

@@ -25,7 +25,8 @@ pub enum Error {
     /// A key, a value or the number of operations exceeds its limits. Nothing was changed.
     #[error(transparent)]
     Invalid(#[from] InvalidCommand),
-    /// The lock was lost before it was acquired or released: its lease expired or its key was deleted. Writes with its fencing token are rejected.
+    /// The lock was lost before it was acquired or released: its lease expired or its key was
+    /// deleted. Writes with its fencing token are rejected.
     #[error("the lock {name} was lost")]
     LockLost {
         /// The name of the lock.

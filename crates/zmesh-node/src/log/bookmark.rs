@@ -1,6 +1,8 @@
 //! Bookmarks: offsets bound to one incarnation of a topic.
 //!
-//! A bare offset changes meaning when its topic is deleted and recreated, or when the cluster is replaced. The client therefore tracks which topic an offset came from, and later operations on that offset are rejected if the topic has changed.
+//! A bare offset changes meaning when its topic is deleted and recreated, or when the cluster is
+//! replaced. The client therefore tracks which topic an offset came from, and later operations on
+//! that offset are rejected if the topic has changed.
 //!
 //! Pure.
 
@@ -18,9 +20,12 @@ pub(super) struct Origin {
     pub(super) id: u64,
 }
 
-/// An offset bound to its topic, for applications that store their own position. [`Topic::tail_at`](super::Topic::tail_at) and [`read_at`](super::Topic::read_at) resume from it, and fail if the topic was deleted and recreated or belongs to another cluster.
+/// An offset bound to its topic, for applications that store their own position.
+/// [`Topic::tail_at`](super::Topic::tail_at) and [`read_at`](super::Topic::read_at) resume from it,
+/// and fail if the topic was deleted and recreated or belongs to another cluster.
 ///
-/// The text form is `OFFSET@TOPIC.CLUSTER`, using the topic id and cluster id. It contains no spaces.
+/// The text form is `OFFSET@TOPIC.CLUSTER`, using the topic id and cluster id. It contains no
+/// spaces.
 ///
 /// # Examples
 ///

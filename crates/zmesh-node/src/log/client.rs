@@ -36,9 +36,15 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to the replicated log: ordered topics of records with stable offsets. Clones are cheap.
 ///
-/// The node must run, or be linked to, a replica of every Raft group that it uses. Failed operations are retried until the timeout (5 s unless set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. Retries never duplicate records: the handle and its clones share one [session](crate::replica::session) per Raft group.
+/// The node must run, or be linked to, a replica of every Raft group that it uses. Failed
+/// operations are retried until the timeout (5 s unless set with
+/// [`with_timeout`](Self::with_timeout)), so a leader change is not an error. Retries never
+/// duplicate records: the handle and its clones share one [session](crate::replica::session) per
+/// Raft group.
 ///
-/// The model follows Kafka, with cursors from Liftbridge. Unlike a Kafka partition, a topic has no files or heartbeats of its own: a stable hash of its name assigns it to one of a few Raft groups, whose Raft log holds the only copy of its records.
+/// The model follows Kafka, with cursors from Liftbridge. Unlike a Kafka partition, a topic has no
+/// files or heartbeats of its own: a stable hash of its name assigns it to one of a few Raft
+/// groups, whose Raft log holds the only copy of its records.
 ///
 /// # Examples
 ///
@@ -78,14 +84,16 @@ impl Log {
         }
     }
 
-    /// Creates a handle for a node that runs a replica of every Raft group, given in group order. Operations try these replicas first, and tails are served without network I/O.
+    /// Creates a handle for a node that runs a replica of every Raft group, given in group order.
+    /// Operations try these replicas first, and tails are served without network I/O.
     #[cfg(feature = "replica")]
     pub fn local(node: &Node, replicas: Vec<Replica>) -> Self {
         let groups = u16::try_from(replicas.len()).unwrap_or(GROUPS_MAX);
         Self { local: Arc::new(replicas), ..Self::new(node) }.with_groups(groups)
     }
 
-    /// Sets the number of Raft groups, from 1 to 16 [default: as announced by the replicas]. With a wrong number, topics are not found.
+    /// Sets the number of Raft groups, from 1 to 16 [default: as announced by the replicas]. With a
+    /// wrong number, topics are not found.
     pub fn with_groups(mut self, groups: u16) -> Self {
         self.groups = Arc::new(OnceLock::from(groups.clamp(1, GROUPS_MAX)));
         self.clients = Arc::default();
@@ -98,9 +106,12 @@ impl Log {
         self.with_groups(groups)
     }
 
-    /// Sets the operation timeout, including retries [default: 5 s]. For an append, the timeout starts when its batch is sent. Before that, the append may wait equally long for queue capacity and for the preceding batch.
+    /// Sets the operation timeout, including retries [default: 5 s]. For an append, the timeout
+    /// starts when its batch is sent. Before that, the append may wait equally long for queue
+    /// capacity and for the preceding batch.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
-        // Clients store their timeout, so new ones are needed. The original handle keeps the session.
+        // Clients store their timeout, so new ones are needed. The original handle keeps the
+        // session.
         self.timeout = timeout;
         self.clients = Arc::default();
         self
@@ -112,16 +123,21 @@ impl Log {
         self.with_timeout(timeout)
     }
 
-    /// Returns a handle to a topic, which need not exist. If the name is invalid, every operation fails.
+    /// Returns a handle to a topic, which need not exist. If the name is invalid, every operation
+    /// fails.
     ///
-    /// Appends through the handle and its clones preserve call order. Separate handles to the same topic are not ordered relative to each other.
+    /// Appends through the handle and its clones preserve call order. Separate handles to the same
+    /// topic are not ordered relative to each other.
     pub fn topic(&self, name: impl Into<String>) -> Topic {
         Topic::new(self.clone(), name.into())
     }
 
-    /// Lists the topics whose names start with `prefix`, sorted by name, starting after `after` (empty for the first page). Returns at most `limit` topics, capped at 1,000. If `limit` is at most 1,000, a shorter page is the last one.
+    /// Lists the topics whose names start with `prefix`, sorted by name, starting after `after`
+    /// (empty for the first page). Returns at most `limit` topics, capped at 1,000. If `limit` is
+    /// at most 1,000, a shorter page is the last one.
     ///
-    /// The Raft groups are queried sequentially, each through its leader. A topic that exists throughout the call is never omitted.
+    /// The Raft groups are queried sequentially, each through its leader. A topic that exists
+    /// throughout the call is never omitted.
     ///
     /// # Errors
     ///

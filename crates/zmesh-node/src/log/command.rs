@@ -17,7 +17,10 @@
 //! expectation     0: any; 1: no such cursor; 2: `expected`
 //! ```
 //!
-//! A command that names a topic may end with the topic id (u64). It is rejected if the id differs, which means that the topic was deleted and recreated. An append may include the id only if it has an expected offset. Below feature level 2, a command with an id is rejected as malformed, and an append with an id as having malformed records.
+//! A command that names a topic may end with the topic id (u64). It is rejected if the id differs,
+//! which means that the topic was deleted and recreated. An append may include the id only if it
+//! has an expected offset. Below feature level 2, a command with an id is rejected as malformed,
+//! and an append with an id as having malformed records.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -49,7 +52,8 @@ pub const CARRY: u8 = 10;
 #[doc(hidden)]
 pub const COMPACT: u8 = 11;
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) at which commands may include a topic id.
+/// The first [feature level](crate::replica::FEATURE_LEVEL) at which commands may include a topic
+/// id.
 #[doc(hidden)]
 pub const TOPIC_ID_LEVEL: u32 = 2;
 const TOPIC_ID_BYTES: usize = 8;
@@ -62,7 +66,8 @@ const MUST_EXIST: u8 = 2;
 pub enum Command {
     /// Appends records to a topic atomically.
     Append(Append),
-    /// Relocates records into this entry. The parts are not decoded here; those that do not match the log are skipped. Proposed by the leader.
+    /// Relocates records into this entry. The parts are not decoded here; those that do not match
+    /// the log are skipped. Proposed by the leader.
     Carry(Bytes),
     /// Deletes a cursor. Succeeds if it does not exist.
     ClearCursor {
@@ -78,7 +83,8 @@ pub enum Command {
         /// The elapsed time, in seconds.
         step: u32,
     },
-    /// Starts a compaction round or performs one step of it. The body is not decoded here; a step that does not match the log is rejected. Proposed by the leader.
+    /// Starts a compaction round or performs one step of it. The body is not decoded here; a step
+    /// that does not match the log is rejected. Proposed by the leader.
     Compact(Bytes),
     /// Replaces the options of a topic.
     Configure {
@@ -99,7 +105,8 @@ pub enum Command {
         /// The topic.
         topic: Bytes,
     },
-    /// A consumer group command. Like an append, creating or joining a consumer group creates a missing topic.
+    /// A consumer group command. Like an append, creating or joining a consumer group creates a
+    /// missing topic.
     Group {
         /// The topic.
         topic: Bytes,
@@ -234,7 +241,8 @@ impl Command {
         Ok(out.freeze())
     }
 
-    /// Decodes a command. Variable-length fields are slices of `bytes`. The records of an append are not validated.
+    /// Decodes a command. Variable-length fields are slices of `bytes`. The records of an append
+    /// are not validated.
     ///
     /// # Errors
     ///
@@ -288,7 +296,8 @@ impl Command {
         Ok(out.freeze())
     }
 
-    /// Like [`decode`](Self::decode), but also returns the topic id, if present. `level` is the agreed feature level.
+    /// Like [`decode`](Self::decode), but also returns the topic id, if present. `level` is the
+    /// agreed feature level.
     #[doc(hidden)]
     pub fn decode_with_id(
         bytes: &Bytes,
@@ -360,7 +369,8 @@ impl Append {
         Self::with_headers(topic, timestamp, &records)
     }
 
-    /// Like [`new`](Self::new), but for records with headers, which require [feature level](crate::replica::FEATURE_LEVEL) 3.
+    /// Like [`new`](Self::new), but for records with headers, which require [feature
+    /// level](crate::replica::FEATURE_LEVEL) 3.
     ///
     /// # Errors
     ///

@@ -30,7 +30,8 @@ pub enum Error {
     /// A record or the whole batch exceeds its limits. Nothing was sent.
     #[error(transparent)]
     InvalidRecord(#[from] InvalidRecord),
-    /// A record has headers, but a replica runs an older release that does not support them. Nothing was sent.
+    /// A record has headers, but a replica runs an older release that does not support them.
+    /// Nothing was sent.
     #[error(
         "a member runs an earlier release without record headers: upgrade it, or append without headers"
     )]

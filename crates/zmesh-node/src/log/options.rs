@@ -1,6 +1,7 @@
 //! Topic options.
 //!
-//! Pure. Options are validated by the client, and again by every replica when the command is applied.
+//! Pure. Options are validated by the client, and again by every replica when the command is
+//! applied.
 
 use std::time::Duration;
 
@@ -13,33 +14,48 @@ pub const AGE_MIN: Duration = Duration::from_secs(1);
 /// The maximum retention age.
 pub const AGE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// The retention policy and limits of a topic. Without limits, records are retained until the topic is [trimmed](super::Topic::trim).
+/// The retention policy and limits of a topic. Without limits, records are retained until the topic
+/// is [trimmed](super::Topic::trim).
 ///
-/// Size and count limits are enforced on the next append, and the age limit shortly after it is reached. Records are never removed early. They are removed in whole index intervals: a few KiB, or one batch if that is larger. With several limits, the first one reached applies.
+/// Size and count limits are enforced on the next append, and the age limit shortly after it is
+/// reached. Records are never removed early. They are removed in whole index intervals: a few KiB,
+/// or one batch if that is larger. With several limits, the first one reached applies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct TopicOptions {
-    /// The minimum time to retain records [default: forever; from 1 s to 100 years, in whole seconds]. Age is counted in steps of up to 10 s, only while there is a leader, and independently of the wall clock. A record may be removed late, but never early.
+    /// The minimum time to retain records [default: forever; from 1 s to 100 years, in whole
+    /// seconds]. Age is counted in steps of up to 10 s, only while there is a leader, and
+    /// independently of the wall clock. A record may be removed late, but never early.
     pub age: Option<Duration>,
     /// Retain at least this many bytes of the newest records [default: all; at least 1].
     pub bytes: Option<u64>,
     /// Retain exactly this many of the newest records [default: all; at least 1].
     pub records: Option<u64>,
-    /// Enables key compaction [default: off], which requires every record to have a key. The other limits still apply.
+    /// Enables key compaction [default: off], which requires every record to have a key. The other
+    /// limits still apply.
     pub compaction: Option<Compaction>,
     /// The maximum size of a record's key and value [default: 1 MiB; up to 8 MiB minus 1 KiB].
     pub record_bytes_max: u32,
 }
 
-/// Options for key compaction, which drops records superseded by a later record with the same key, as in Kafka's compacted topics.
+/// Options for key compaction, which drops records superseded by a later record with the same key,
+/// as in Kafka's compacted topics.
 ///
-/// The leader compacts periodically, in rounds. The latest record of each key is retained with its offset and timestamp, so reading from any offset to the end yields the latest value of every key written since. Dropped records leave offset gaps, which readers skip. A record with an empty value is a tombstone: it marks its key as deleted and is itself dropped after a delay. The newest few KiB of a topic, or the newest batch if that is larger, are not compacted.
+/// The leader compacts periodically, in rounds. The latest record of each key is retained with its
+/// offset and timestamp, so reading from any offset to the end yields the latest value of every key
+/// written since. Dropped records leave offset gaps, which readers skip. A record with an empty
+/// value is a tombstone: it marks its key as deleted and is itself dropped after a delay. The
+/// newest few KiB of a topic, or the newest batch if that is larger, are not compacted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Compaction {
-    /// The minimum age before a record is compacted [default: 0; in whole seconds, up to 100 years; measured like [`TopicOptions::age`]]. Readers that lag by less see every record.
+    /// The minimum age before a record is compacted [default: 0; in whole seconds, up to 100 years;
+    /// measured like [`TopicOptions::age`]]. Readers that lag by less see every record.
     pub after: Duration,
-    /// The minimum time to retain tombstones [default: 24 h; same range and measurement as `after`]. Readers that lag by less see the deletion; others may keep the key's last value.
+    /// The minimum time to retain tombstones [default: 24 h; same range and measurement as
+    /// `after`]. Readers that lag by less see the deletion; others may keep the key's last value.
     pub tombstones_for: Duration,
-    /// A round starts when this percentage of the topic's bytes is uncompacted and old enough [default: 50; 1 to 100]. Each round rewrites all surviving records, so higher values rewrite less but use more space.
+    /// A round starts when this percentage of the topic's bytes is uncompacted and old enough
+    /// [default: 50; 1 to 100]. Each round rewrites all surviving records, so higher values rewrite
+    /// less but use more space.
     pub dirty_percent: u8,
 }
 

@@ -1,8 +1,11 @@
 //! Assigns topics to Raft groups.
 //!
-//! Pure. A stable hash of the topic name selects one of a fixed number of Raft groups, so more topics do not add Raft groups or heartbeats. This resembles partitioning; Liftbridge's author described the approach for Raft groups.
+//! Pure. A stable hash of the topic name selects one of a fixed number of Raft groups, so more
+//! topics do not add Raft groups or heartbeats. This resembles partitioning; Liftbridge's author
+//! described the approach for Raft groups.
 
-/// The maximum number of Raft groups. Each adds labels to every node that replicates it, and a node has at most 64 labels.
+/// The maximum number of Raft groups. Each adds labels to every node that replicates it, and a node
+/// has at most 64 labels.
 pub const GROUPS_MAX: u16 = 16;
 /// The label with which a node that runs log replicas announces the number of Raft groups.
 pub const GROUPS_LABEL: &str = "_log.groups";
@@ -23,7 +26,8 @@ pub fn service(group: u16) -> &'static str {
 
 /// The zero-based Raft group of a topic: the CRC32C of its name modulo `groups`.
 ///
-/// The number of Raft groups is fixed when the cluster is created. With a different number, most topics would map elsewhere and their records would not be found.
+/// The number of Raft groups is fixed when the cluster is created. With a different number, most
+/// topics would map elsewhere and their records would not be found.
 ///
 /// # Panics
 ///
@@ -37,7 +41,8 @@ pub fn group_of(topic: &str, groups: u16) -> u16 {
 mod tests {
     use super::*;
 
-    /// Clients in other languages must compute the same Raft group. These values are in the wire documentation.
+    /// Clients in other languages must compute the same Raft group. These values are in the wire
+    /// documentation.
     #[test]
     fn group_of_a_topic_never_changes() {
         let found = ["orders", "payments", "a", "events.eu-west_1"]

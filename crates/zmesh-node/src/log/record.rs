@@ -5,9 +5,12 @@
 //! headers   bytes u16 | header...                               follows the value if bit 15 of key bytes is set
 //! ```
 //!
-//! [Headers](crate::protocol::headers) are encoded as in envelopes. Below [feature level](crate::replica::FEATURE_LEVEL) 3, bit 15 is part of the key length, so such a record is rejected for its key size.
+//! [Headers](crate::protocol::headers) are encoded as in envelopes. Below [feature
+//! level](crate::replica::FEATURE_LEVEL) 3, bit 15 is part of the key length, so such a record is
+//! rejected for its key size.
 //!
-//! Numbers are little endian. Records are proposed, logged and returned to readers exactly as the producer encoded them. Pure; decoding never panics and copies nothing.
+//! Numbers are little endian. Records are proposed, logged and returned to readers exactly as the
+//! producer encoded them. Pure; decoding never panics and copies nothing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -15,7 +18,8 @@ use crate::protocol::headers::Headers;
 
 /// Maximum key size in bytes. A key, if present, must not be empty.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
-/// Maximum record size in bytes, including key and headers: 8 MiB minus 1 KiB, which leaves space for framing in an 8 MiB payload. A node with a lower payload limit accepts less.
+/// Maximum record size in bytes, including key and headers: 8 MiB minus 1 KiB, which leaves space
+/// for framing in an 8 MiB payload. A node with a lower payload limit accepts less.
 pub const RECORD_BYTES_MAX: usize = 8 * 1024 * 1024 - 1024;
 /// Maximum encoded size of the records of one batch, including their headers.
 pub const BATCH_BYTES_MAX: usize = RECORD_BYTES_MAX + RECORD_HEADER_BYTES;
@@ -40,9 +44,13 @@ pub struct Record {
     pub value: Bytes,
 }
 
-/// A record with headers, accepted by [`Topic::append`](super::Topic::append) and the other append methods.
+/// A record with headers, accepted by [`Topic::append`](super::Topic::append) and the other append
+/// methods.
 ///
-/// Readers get the headers from [`Tail::headers`](super::Tail::headers), [`Topic::read_with_headers`](super::Topic::read_with_headers) and [`Delivery::headers`](super::groups::Delivery::headers). Clients on older zmesh releases receive the record without them.
+/// Readers get the headers from [`Tail::headers`](super::Tail::headers),
+/// [`Topic::read_with_headers`](super::Topic::read_with_headers) and
+/// [`Delivery::headers`](super::groups::Delivery::headers). Clients on older zmesh releases receive
+/// the record without them.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct WithHeaders {
     /// The record.
@@ -211,7 +219,8 @@ pub(super) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, Inva
     Ok(records)
 }
 
-/// The encoded size of the first `count` records and whether any has headers, or `None` if the input is too short. Contents are not validated.
+/// The encoded size of the first `count` records and whether any has headers, or `None` if the
+/// input is too short. Contents are not validated.
 pub(super) fn length(bytes: &[u8], count: u32, level: u32) -> Option<(usize, bool)> {
     let (mut rest, mut any_has_headers) = (bytes, false);
     for _ in 0..count {
@@ -285,7 +294,8 @@ mod tests {
         );
     }
 
-    /// Older releases read the bit as part of the length, and all members must reject the record identically.
+    /// Older releases read the bit as part of the length, and all members must reject the record
+    /// identically.
     #[test]
     fn headers_are_unknown_below_their_level() {
         let headers = Headers::from_pairs([("a", "b")]).unwrap();

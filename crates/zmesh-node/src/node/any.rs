@@ -11,7 +11,8 @@ use super::route::{Choice, Filter};
 use super::{Node, Request, TickError};
 use crate::id::NodeId;
 
-/// Addresses one of the peers that match a filter; created by [`Node::any`]. A peer is chosen for each message.
+/// Addresses one of the peers that match a filter; created by [`Node::any`]. A peer is chosen for
+/// each message.
 ///
 /// # Examples
 ///

@@ -55,9 +55,12 @@ impl Body {
 /// Defines the header methods of a builder that has the field `body: Encoded`.
 macro_rules! header_methods {
     () => {
-        /// Adds a header, which the handler reads from [`Peer::headers`](crate::node::Peer::headers). A peer that runs an earlier release receives the message without headers, unless they are [required](Self::require_headers).
+        /// Adds a header, which the handler reads from
+        /// [`Peer::headers`](crate::node::Peer::headers). A peer that runs an earlier release
+        /// receives the message without headers, unless they are [required](Self::require_headers).
         ///
-        /// A malformed name, a value with control characters, or more than 64 headers or 8 KiB makes the call fail with `Invalid`, and nothing is sent.
+        /// A malformed name, a value with control characters, or more than 64 headers or 8 KiB
+        /// makes the call fail with `Invalid`, and nothing is sent.
         ///
         /// ```
         /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RequestError> {
@@ -69,7 +72,8 @@ macro_rules! header_methods {
             self
         }
 
-        /// Sends the message only to a peer that supports headers. Otherwise the call fails with `NoHeaders`, and nothing is sent.
+        /// Sends the message only to a peer that supports headers. Otherwise the call fails with
+        /// `NoHeaders`, and nothing is sent.
         pub fn require_headers(mut self) -> Self {
             self.body = self.body.map(Body::needing_headers);
             self

@@ -27,7 +27,8 @@ use crate::transport::libzmq::ZmqTransport;
 use crate::transport::native::NativeTransport;
 use crate::transport::{self, Address, InvalidAddress, Transport};
 
-/// The upper bound of the payload limit: one message must fit into memory, and its length into 4 bytes.
+/// The upper bound of the payload limit: one message must fit into memory, and its length into 4
+/// bytes.
 const PAYLOAD_BYTES_MAX_MAX: usize = 1024 * 1024 * 1024;
 
 /// A value that can be converted to an [`Address`].
@@ -64,7 +65,8 @@ impl IntoAddress for String {
     }
 }
 
-/// Cargo ignores the `[patch]` section of a dependency, so a downstream program gets the stock libzmq.
+/// Cargo ignores the `[patch]` section of a dependency, so a downstream program gets the stock
+/// libzmq.
 const NO_CURVE: &str = "this libzmq was built without encryption, so it would ignore the keys: use the \
                         native transport, or put zmq-sys = { git = \"URL of zmesh's repository\" } \
                         under [patch.crates-io] in the Cargo.toml of your program";
@@ -149,19 +151,22 @@ impl Builder {
         }
     }
 
-    /// The name of the node's mesh [default: `zmesh`]. Nodes with different cluster names refuse each other.
+    /// The name of the node's mesh [default: `zmesh`]. Nodes with different cluster names refuse
+    /// each other.
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.cluster = name.into();
         self
     }
 
-    /// The address to listen on, such as `tcp://127.0.0.1:7700` [default: do not listen]. Port 0 selects any free port.
+    /// The address to listen on, such as `tcp://127.0.0.1:7700` [default: do not listen]. Port 0
+    /// selects any free port.
     pub fn bind(mut self, address: impl IntoAddress) -> Self {
         self.bind = Some(address.into_address());
         self
     }
 
-    /// The address advertised to peers [default: the bound address]. Required when the bound address is a wildcard.
+    /// The address advertised to peers [default: the bound address]. Required when the bound
+    /// address is a wildcard.
     pub fn advertise(mut self, address: impl IntoAddress) -> Self {
         self.advertise = Some(address.into_address());
         self
@@ -171,7 +176,10 @@ impl Builder {
     ///
     /// All nodes can be given the same list: each skips its own address, even under an alias.
     ///
-    /// A node that only dials, without [`bind`](Self::bind), is reachable only from the nodes that it has dialed: two such nodes cannot reach each other, not even through a third. Let one of them listen; on one machine, `bind("tcp://127.0.0.1:0")` is enough. [`Node::unlinked`] reports which addresses have no link, and why.
+    /// A node that only dials, without [`bind`](Self::bind), is reachable only from the nodes that
+    /// it has dialed: two such nodes cannot reach each other, not even through a third. Let one of
+    /// them listen; on one machine, `bind("tcp://127.0.0.1:0")` is enough. [`Node::unlinked`]
+    /// reports which addresses have no link, and why.
     pub fn connect(mut self, address: impl IntoAddress) -> Self {
         self.seeds.push(address.into_address());
         self
@@ -183,15 +191,21 @@ impl Builder {
         self
     }
 
-    /// The heartbeat settings, which determine when a silent peer is considered dead [default: [`Heartbeat::balanced`]].
+    /// The heartbeat settings, which determine when a silent peer is considered dead
+    /// [default: [`Heartbeat::balanced`]].
     pub fn heartbeat(mut self, heartbeat: Heartbeat) -> Self {
         self.heartbeat = heartbeat;
         self
     }
 
-    /// How long an idle node keeps polling before it sleeps [default: 200 µs with a [native](transport::Kind::Native) transport, else zero, which disables busy polling].
+    /// How long an idle node keeps polling before it sleeps
+    /// [default: 200 µs with a [native](transport::Kind::Native) transport, else zero, which
+    /// disables busy polling].
     ///
-    /// The node polls only on a current-thread runtime, where no other thread waits on its sockets, and only while most messages arrive within the limit; other tasks run in between. Time that a replica of the node spends waiting for a fast disk does not count. Larger: slower replies still arrive without a wake-up, but a node that waits for them keeps a CPU busy.
+    /// The node polls only on a current-thread runtime, where no other thread waits on its sockets,
+    /// and only while most messages arrive within the limit; other tasks run in between. Time that
+    /// a replica of the node spends waiting for a fast disk does not count. Larger: slower replies
+    /// still arrive without a wake-up, but a node that waits for them keeps a CPU busy.
     pub fn busy_poll(mut self, limit: Duration) -> Self {
         self.busy_poll = Some(limit);
         self
@@ -203,19 +217,25 @@ impl Builder {
         self
     }
 
-    /// The maximum payload size, in both directions [default: 8 MiB; at most 1 GiB]. Larger: one message may block a link for longer and costs more memory. Use the same limit on all nodes.
+    /// The maximum payload size, in both directions [default: 8 MiB; at most 1 GiB]. Larger: one
+    /// message may block a link for longer and costs more memory. Use the same limit on all nodes.
     pub fn payload_bytes_max(mut self, bytes: usize) -> Self {
         self.payload_bytes_max = bytes;
         self
     }
 
-    /// The maximum number of messages and bytes queued for sending to one peer [default: 10,000 and 64 MiB]. The same limits apply separately to that peer's messages queued for local handlers. Larger: a slow peer or handler costs more memory. Smaller: bursts are refused sooner.
+    /// The maximum number of messages and bytes queued for sending to one peer
+    /// [default: 10,000 and 64 MiB]. The same limits apply separately to that peer's messages
+    /// queued for local handlers. Larger: a slow peer or handler costs more memory. Smaller: bursts
+    /// are refused sooner.
     pub fn queue(mut self, messages_max: usize, bytes_max: usize) -> Self {
         self.queue = QueueLimits { messages_max, bytes_max, ..self.queue };
         self
     }
 
-    /// The maximum number of bytes queued for sending to all peers together [default: 1 GiB]. The same limit applies separately to messages queued for local handlers. Larger: many slow peers cost more memory. Smaller: they affect each other sooner.
+    /// The maximum number of bytes queued for sending to all peers together [default: 1 GiB]. The
+    /// same limit applies separately to messages queued for local handlers. Larger: many slow peers
+    /// cost more memory. Smaller: they affect each other sooner.
     pub fn queue_total(mut self, bytes_max: usize) -> Self {
         self.queue.total_bytes_max = bytes_max;
         self
@@ -233,13 +253,17 @@ impl Builder {
         self
     }
 
-    /// The maximum number of requests and ticks that a peer may send per second on one link, which is also the burst size [default: no limit]. Further requests are answered with `BUSY`; further ticks are dropped and counted. Messages between members of replicated services have no limit.
+    /// The maximum number of requests and ticks that a peer may send per second on one link, which
+    /// is also the burst size [default: no limit]. Further requests are answered with `BUSY`;
+    /// further ticks are dropped and counted. Messages between members of replicated services have
+    /// no limit.
     pub fn peer_rate(mut self, per_second: Option<NonZeroU32>) -> Self {
         self.peer_rate = per_second;
         self
     }
 
-    /// Whether to dial addresses that peers announce or gossip [default: yes]. If not, the node dials only the configured addresses.
+    /// Whether to dial addresses that peers announce or gossip [default: yes]. If not, the node
+    /// dials only the configured addresses.
     pub fn gossip(mut self, gossip: bool) -> Self {
         self.gossip = gossip;
         self
@@ -251,13 +275,15 @@ impl Builder {
         self
     }
 
-    /// The wall clock that timestamps appended records [default: the system clock]. For simulations.
+    /// The wall clock that timestamps appended records [default: the system clock]. For
+    /// simulations.
     pub fn wall(mut self, wall: Wall) -> Self {
         self.wall = wall;
         self
     }
 
-    /// Which transport to use [default: native, or libzmq if an address given here is `inproc`]. Nodes with different transports interoperate.
+    /// Which transport to use [default: native, or libzmq if an address given here is `inproc`].
+    /// Nodes with different transports interoperate.
     pub fn transport_kind(mut self, kind: transport::Kind) -> Self {
         self.transport_kind = Some(kind);
         self
@@ -269,26 +295,31 @@ impl Builder {
         self
     }
 
-    /// The keys of this node [default: none]. With keys every link is encrypted, and every address that the
-    /// node dials must contain the key of its listener: `tcp://HOST:PORT#KEY`.
+    /// The keys of this node [default: none]. With keys every link is encrypted, and every address
+    /// that the node dials must contain the key of its listener: `tcp://HOST:PORT#KEY`.
     pub fn keys(mut self, keys: KeyPair) -> Self {
         self.keys = Some(keys);
         self
     }
 
-    /// Which keys may connect, and their roles, for a node with keys [default: none]. With a list, the node dials only keys that have the peer role; without one, it dials the configured addresses and those learned from them. [`Node::allow`] replaces the list.
+    /// Which keys may connect, and their roles, for a node with keys [default: none]. With a list,
+    /// the node dials only keys that have the peer role; without one, it dials the configured
+    /// addresses and those learned from them. [`Node::allow`] replaces the list.
     pub fn allow(mut self, allowed: AllowList) -> Self {
         self.allowed = Some(allowed);
         self
     }
 
-    /// Allows a node without keys to listen where other machines can reach it, and to dial them [default: no]. Anyone on the network between them can then read, change and forge every message.
+    /// Allows a node without keys to listen where other machines can reach it, and to dial them
+    /// [default: no]. Anyone on the network between them can then read, change and forge every
+    /// message.
     pub fn insecure(mut self, insecure: bool) -> Self {
         self.insecure = insecure;
         self
     }
 
-    /// Starts the bare node. Programs call `start`, in `src/start.rs`, which adds the built-in services.
+    /// Starts the bare node. Programs call `start`, in `src/start.rs`, which adds the built-in
+    /// services.
     pub(crate) fn start_node(mut self) -> Result<Node, StartError> {
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         let node = NodeId::new(&self.id).map_err(|error| StartError::Options(error.to_string()))?;
@@ -510,7 +541,8 @@ impl std::fmt::Debug for Builder {
 mod tests {
     use super::*;
 
-    /// Without CURVE the keys would have no effect, and the links would not be encrypted. Our own builds always have it, so the test simulates a build without it.
+    /// Without CURVE the keys would have no effect, and the links would not be encrypted. Our own
+    /// builds always have it, so the test simulates a build without it.
     #[test]
     fn build_without_curve_refuses_keys() {
         let builder = || Node::builder("a").bind("tcp://127.0.0.1:0");

@@ -1,6 +1,8 @@
 //! A burst: a tick to several peers whose payload can be appended to until it is sent.
 //!
-//! The next user of the core, including the driver, queues the tick first. So a burst adds no delay, nothing overtakes it, and its peers and their queue capacity are unchanged since it started.
+//! The next user of the core, including the driver, queues the tick first. So a burst adds no
+//! delay, nothing overtakes it, and its peers and their queue capacity are unchanged since it
+//! started.
 //!
 //! Pure.
 

@@ -1,6 +1,11 @@
 //! Adaptive busy polling: whether an idle driver keeps polling or sleeps.
 //!
-//! Waking up takes 30 to 60 µs on a small machine, more than anything else in a round trip. A driver that keeps polling, yielding in between, notices a fast reply within a few µs; if the reply is late, CPU time up to the limit is wasted. So it polls only while most recent messages arrived within the limit, whether it was polling or sleeping at the time: a node that gets a thousand requests per second, or only pings, sleeps. Time that a replica spends waiting for a fast disk does not count.
+//! Waking up takes 30 to 60 µs on a small machine, more than anything else in a round trip. A
+//! driver that keeps polling, yielding in between, notices a fast reply within a few µs; if the
+//! reply is late, CPU time up to the limit is wasted. So it polls only while most recent messages
+//! arrived within the limit, whether it was polling or sleeping at the time: a node that gets a
+//! thousand requests per second, or only pings, sleeps. Time that a replica spends waiting for a
+//! fast disk does not count.
 //!
 //! Pure: time enters as `now`.
 
@@ -17,7 +22,8 @@ const CREDIT_MAX: u8 = 8;
 
 /// A yield that returns within this time found no other thread that wanted the CPU.
 const UNCONTENDED_YIELD: Duration = Duration::from_micros(2);
-/// Polls without a yield after such a yield. A yield takes as long as a poll, and may delay a message.
+/// Polls without a yield after such a yield. A yield takes as long as a poll, and may delay a
+/// message.
 const POLLS_WITHOUT_YIELD: u8 = 12;
 
 /// The busy-polling policy of one driver.
@@ -133,14 +139,16 @@ mod tests {
         assert!(!poll.keeps_polling(instant));
     }
 
-    /// A request and its reply, then a pause: only every second event is fast, so polling does not pay.
+    /// A request and its reply, then a pause: only every second event is fast, so polling does not
+    /// pay.
     #[test]
     fn pairs_are_not_worth_it() {
         let mut poll = BusyPoll::new(LIMIT);
         assert_eq!(wasted(&mut poll, [50, 1_000].repeat(1_000)), Duration::ZERO);
     }
 
-    /// A follower gets an entry, syncs it and answers. Returns whether it polled in the last of many such rounds.
+    /// A follower gets an entry, syncs it and answers. Returns whether it polled in the last of
+    /// many such rounds.
     fn polls_through_syncs(between: Duration) -> bool {
         let (mut poll, mut now, sync) = (BusyPoll::new(LIMIT), instant(), LIMIT * 2);
         let mut round = || {

@@ -45,7 +45,8 @@ pub struct Request<R> {
 impl<R> Request<R> {
     /// Waits for the reply at most this long [default: the node's request timeout].
     ///
-    /// The remaining time is sent with the request: a node that receives it too late does not run it.
+    /// The remaining time is sent with the request: a node that receives it too late does not run
+    /// it.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -59,13 +60,16 @@ impl<R> Request<R> {
         Request { shared, target, subject, body, timeout, system, provided, decode: undecoded }
     }
 
-    /// Sends the request only if the peer currently has this label; otherwise the error is [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so no other process gets it either.
+    /// Sends the request only if the peer currently has this label; otherwise the error is
+    /// [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so
+    /// no other process gets it either.
     pub(crate) fn provided(mut self, announced: Option<RequiredLabel>) -> Self {
         self.provided = announced;
         self
     }
 
-    /// How one of the matching nodes is chosen [default: the one with the fewest requests in flight from this node]. Has no effect on a request to a specific node.
+    /// How one of the matching nodes is chosen [default: the one with the fewest requests in flight
+    /// from this node]. Has no effect on a request to a specific node.
     pub fn choose(mut self, by: Choice) -> Self {
         if let Target::Any(_, choice) = &mut self.target {
             *choice = by;
@@ -141,7 +145,8 @@ impl<R> fmt::Debug for Request<R> {
 ///
 /// # Cancel safety
 ///
-/// Dropping it drops the reply. The handler [is notified](crate::node::Peer::cancelled) but not stopped.
+/// Dropping it drops the reply. The handler [is notified](crate::node::Peer::cancelled) but not
+/// stopped.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Response<R> {
     decode: fn(Reply) -> Result<R, RequestError>,
@@ -230,7 +235,8 @@ pub(crate) fn bytes(reply: Reply) -> Result<Bytes, RequestError> {
     Ok(reply.payload)
 }
 
-/// A request to every matching peer; awaiting it returns one result per peer, in the order of their ids. See [`Node::request_all`](super::Node::request_all).
+/// A request to every matching peer; awaiting it returns one result per peer, in the order of their
+/// ids. See [`Node::request_all`](super::Node::request_all).
 #[must_use = "requests are sent when they are awaited"]
 pub struct RequestAll<R> {
     pub(crate) requests: Vec<(NodeId, Request<R>)>,

@@ -1,6 +1,8 @@
 //! Detects CPU contention, under which busy polling is harmful.
 //!
-//! A polling thread yields between polls. A CPU-bound thread then keeps the CPU for a whole time slice, whereas a sleeping thread would be woken immediately. So polling backs off after a long yield, and for longer each time that another follows immediately.
+//! A polling thread yields between polls. A CPU-bound thread then keeps the CPU for a whole time
+//! slice, whereas a sleeping thread would be woken immediately. So polling backs off after a long
+//! yield, and for longer each time that another follows immediately.
 //!
 //! Pure: time enters as instants.
 

@@ -1,7 +1,9 @@
 //! The node as a state machine: one listener, many dialers, one table of peers, and the messages
 //! that travel between them and the application.
 //!
-//! Pure: time enters as `now`, messages as transport events, effects leave through [`Core::poll_output`] and [`Core::poll_send`]. The ticket `T` identifies the caller that waits for a reply: a channel in the real node, a number in a simulation.
+//! Pure: time enters as `now`, messages as transport events, effects leave through
+//! [`Core::poll_output`] and [`Core::poll_send`]. The ticket `T` identifies the caller that waits
+//! for a reply: a channel in the real node, a number in a simulation.
 //!
 //! Invariant: a peer is routable exactly while at least one of its links has joined and not left.
 
@@ -138,7 +140,8 @@ impl<'a> Message<'a> {
 
 static NO_HEADERS: Headers = Headers::new();
 
-/// The maximum size of a system payload. System messages wrap application payloads, and need a minimum size even if the application's limit is small.
+/// The maximum size of a system payload. System messages wrap application payloads, and need a
+/// minimum size even if the application's limit is small.
 pub(crate) fn system_bytes_max(payload_bytes_max: usize) -> usize {
     payload_bytes_max.max(SYSTEM_BYTES_MIN) + SYSTEM_BYTES_EXTRA
 }
@@ -420,7 +423,8 @@ impl<T> Core<T> {
         self.refuse_log.note(now, route, error);
     }
 
-    /// Cancels a request and notifies the node that handles it. Builds that do not know the cancel subject ignore it.
+    /// Cancels a request and notifies the node that handles it. Builds that do not know the cancel
+    /// subject ignore it.
     pub(crate) fn cancel(&mut self, now: Time, request: RequestId) {
         let Some(route) = self.requests.route(request) else { return };
         let Some(waiting) = self.requests.cancel(request) else { return };
@@ -660,7 +664,8 @@ impl<T> Core<T> {
     }
 }
 
-/// The subject of the tick that cancels a request; its payload is the id, as 8 bytes, little-endian.
+/// The subject of the tick that cancels a request; its payload is the id, as 8 bytes,
+/// little-endian.
 pub(crate) const CANCEL_SUBJECT: &str = "_cancel";
 
 /// The subject prefix of a flow-controlled tick, which is sent as a request.

@@ -1,6 +1,8 @@
 //! Shell: Dispatches messages to handlers, as their [queues](super::handler_queue) permit.
 //!
-//! A handler's future is polled once when its message arrives, and becomes a task only if it has to wait. That saves a task for every handler that completes immediately, which most do. A handler that panics fails only its own request.
+//! A handler's future is polled once when its message arrives, and becomes a task only if it has to
+//! wait. That saves a task for every handler that completes immediately, which most do. A handler
+//! that panics fails only its own request.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -81,7 +83,8 @@ pub(crate) struct Dispatcher {
     outcomes: Vec<(ReplyTo, Outcome)>,
     /// Reused for the handlers of one message.
     found: Vec<Handler>,
-    /// When the last request of this turn ended, used as the next one's start time to save a clock read.
+    /// When the last request of this turn ended, used as the next one's start time to save a clock
+    /// read.
     ended: Option<Time>,
 }
 
@@ -352,7 +355,8 @@ impl Dispatcher {
 }
 
 impl Job {
-    /// The bytes that count against the total limit. System handlers have their own limits, and a slow application must not starve them.
+    /// The bytes that count against the total limit. System handlers have their own limits, and a
+    /// slow application must not starve them.
     fn held_bytes(&self) -> usize {
         if self.is_system() { 0 } else { self.call.payload.len() }
     }
@@ -380,7 +384,8 @@ impl Job {
     }
 }
 
-/// The original subject of a flow-controlled tick, which arrives as a request with a system prefix on its subject.
+/// The original subject of a flow-controlled tick, which arrives as a request with a system prefix
+/// on its subject.
 fn flow_controlled_subject(delivery: &Delivery) -> Option<Subject> {
     if delivery.request == RequestId::NONE {
         return None;
@@ -490,7 +495,8 @@ struct Running {
 }
 
 impl Running {
-    /// Polls the handler and converts a panic into an error. Records a request's duration, and returns its end time.
+    /// Polls the handler and converts a panic into an error. Records a request's duration, and
+    /// returns its end time.
     fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<(Outcome, Option<Time>)> {
         // A future that panicked is never polled again, so nothing broken can be observed.
         let outcome = match catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(cx))) {

@@ -18,15 +18,21 @@ const BARRIER_TIMEOUT: Duration = Duration::from_millis(250);
 const TRANSIT_GRACE: Duration = Duration::from_millis(50);
 
 impl Node {
-    /// Stops the node gracefully: it accepts no new requests, finishes and answers those in flight, and then [stops](Self::stop), after `limit` at the latest.
+    /// Stops the node gracefully: it accepts no new requests, finishes and answers those in flight,
+    /// and then [stops](Self::stop), after `limit` at the latest.
     ///
-    /// Peers are notified first, and choose other nodes for requests to [any](Self::request_any) node. They see only the node's system labels. A request that still arrives is refused with [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has no effect. Ticks are still handled. Handlers can use the node until they are done.
+    /// Peers are notified first, and choose other nodes for requests to [any](Self::request_any)
+    /// node. They see only the node's system labels. A request that still arrives is refused with
+    /// [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has no effect. Ticks are still
+    /// handled. Handlers can use the node until they are done.
     ///
-    /// Returns the number of messages that were unfinished at the limit; their callers do not know whether they had an effect. 0 means that nothing was interrupted.
+    /// Returns the number of messages that were unfinished at the limit; their callers do not know
+    /// whether they had an effect. 0 means that nothing was interrupted.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the node continues to refuse requests. Call it again, or call [`stop`](Self::stop).
+    /// If the future is dropped, the node continues to refuse requests. Call it again, or call
+    /// [`stop`](Self::stop).
     ///
     /// # Examples
     ///
@@ -42,7 +48,8 @@ impl Node {
         left
     }
 
-    /// The first phase of [`drain`](Self::drain). The node stays linked afterwards, so that the program can release what its handlers used, and then [`stop`](Self::stop) it.
+    /// The first phase of [`drain`](Self::drain). The node stays linked afterwards, so that the
+    /// program can release what its handlers used, and then [`stop`](Self::stop) it.
     ///
     /// # Cancel safety
     ///
@@ -66,7 +73,8 @@ impl Node {
         shared.unfinished.messages()
     }
 
-    /// Withdraws the application labels, so that even peers without drain support stop choosing this node.
+    /// Withdraws the application labels, so that even peers without drain support stop choosing
+    /// this node.
     fn announce_drain(&self) {
         self.handle.shared.with(|core, now| {
             let mut labels = core.identity().labels.clone();

@@ -1,6 +1,8 @@
 //! Shell: Drives one node: moves events from the transport into the core and effects out of it.
 //!
-//! It is one future on the user's runtime, current-thread or multi-thread: a dedicated thread would cost two wake-ups for every message. It works in turns of limited size and yields between them, so that a flood of messages does not starve other tasks.
+//! It is one future on the user's runtime, current-thread or multi-thread: a dedicated thread would
+//! cost two wake-ups for every message. It works in turns of limited size and yields between them,
+//! so that a flood of messages does not starve other tasks.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -22,7 +24,8 @@ use crate::link::send_queue::QueueLimits;
 use crate::time::Time;
 use crate::transport::{self, Transport};
 
-/// Transport events per turn. Kept small, so that the replies to the first events of a batch are sent while the next are handled.
+/// Transport events per turn. Kept small, so that the replies to the first events of a batch are
+/// sent while the next are handled.
 const EVENTS_PER_TURN: usize = 32;
 /// Messages passed to the transport per lock acquisition.
 const SENDS_PER_TURN: usize = 256;
@@ -48,13 +51,16 @@ pub(crate) struct Driver {
     /// When the last goodbye was passed to the transport.
     drained: Option<Time>,
     finished: watch::Sender<bool>,
-    /// Whether callers that got a reply run before the driver continues, so that their next messages are sent earlier. Off if this would wake other threads, which would steal the tasks.
+    /// Whether callers that got a reply run before the driver continues, so that their next
+    /// messages are sent earlier. Off if this would wake other threads, which would steal the
+    /// tasks.
     yields_to_callers: bool,
     /// Whether a caller got a reply since the driver last yielded.
     resolved: bool,
     /// Whether the last poll ended with such a yield, so that requests may be waiting to be sent.
     callers_ran: bool,
-    /// Whether a message went to a handler, and none was sent since: another task is likely to have work.
+    /// Whether a message went to a handler, and none was sent since: another task is likely to have
+    /// work.
     delivered: bool,
     busy_poll: BusyPoll,
 }
@@ -208,7 +214,8 @@ impl Driver {
         self.timer_due.is_none() || self.timer.as_mut().poll(cx).is_pending()
     }
 
-    /// Sets the timer, unless it already fires early enough: resetting it costs more than an occasional idle turn.
+    /// Sets the timer, unless it already fires early enough: resetting it costs more than an
+    /// occasional idle turn.
     fn arm(&mut self, due: Option<Time>) {
         let Some(due) = due else {
             self.timer_due = None;
@@ -241,7 +248,9 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
-        // A single message is the usual case. It is answered before the transport is polled again, so that the one poll that finds nothing happens after the send. For the same reason, messages from callers that have just run are sent first.
+        // A single message is the usual case. It is answered before the transport is polled again,
+        // so that the one poll that finds nothing happens after the send. For the same reason,
+        // messages from callers that have just run are sent first.
         let mut events_max = if std::mem::take(&mut driver.callers_ran) { 0 } else { 1 };
         for _ in 0..TURNS_BEFORE_YIELD {
             let busy = driver.turn(cx, events_max);
@@ -257,7 +266,8 @@ impl Future for Driver {
             }
             if !busy && events_max > 0 {
                 if driver.busy_poll.keeps_polling(now) {
-                    // A message sent in the meantime wakes the driver ahead of tasks that have yielded.
+                    // A message sent in the meantime wakes the driver ahead of tasks that have
+                    // yielded.
                     driver.shared.lock().waker = Some(cx.waker().clone());
                     // Yield to other processes only when this one has no work left.
                     if !std::mem::take(&mut driver.delivered) && driver.busy_poll.yields() {
@@ -293,7 +303,8 @@ fn now() -> Instant {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // The runtime may shut down before the node is stopped, and waiting callers must be notified. All other outputs of the core need a runtime.
+        // The runtime may shut down before the node is stopped, and waiting callers must be
+        // notified. All other outputs of the core need a runtime.
         self.shared.with(|core, now| core.stop(now));
         self.advance();
         for output in std::mem::take(&mut self.outputs) {

@@ -1,4 +1,5 @@
-//! Logs dropped messages with at most one line a second: a flood of bad messages must not flood the log.
+//! Logs dropped messages with at most one line a second: a flood of bad messages must not flood the
+//! log.
 
 use std::fmt::Display;
 use std::time::Duration;

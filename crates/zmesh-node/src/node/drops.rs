@@ -1,4 +1,5 @@
-//! Shell: Reports ticks that were dropped because a handler queue was full: as an event, in log output, and to the sender.
+//! Shell: Reports ticks that were dropped because a handler queue was full: as an event, in log
+//! output, and to the sender.
 //!
 //! The first loss is reported immediately, and further losses once a second.
 
@@ -14,7 +15,8 @@ use super::shared::Shared;
 use crate::id::NodeId;
 use crate::protocol::envelope::Subject;
 
-/// The subject of the tick that notifies a sender of dropped ticks. Its payload is their number, as 8 bytes, little-endian, and the subject of the last one. Builds that do not know it ignore it.
+/// The subject of the tick that notifies a sender of dropped ticks. Its payload is their number, as
+/// 8 bytes, little-endian, and the subject of the last one. Builds that do not know it ignore it.
 pub(super) const DROPPED_SUBJECT: &str = "_dropped";
 /// Time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);

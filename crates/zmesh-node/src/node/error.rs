@@ -28,7 +28,8 @@ pub enum RequestError {
         /// The peer.
         peer: NodeId,
     },
-    /// The remote node refused the request, or its handler ran and returned an error; `code` indicates which, and whether the handler may have run.
+    /// The remote node refused the request, or its handler ran and returned an error; `code`
+    /// indicates which, and whether the handler may have run.
     #[error("{peer} refused with {code}: {message}")]
     Handler {
         /// The peer.
@@ -50,8 +51,8 @@ pub enum RequestError {
         /// The decoding error.
         error: PayloadError,
     },
-    /// The request [requires](crate::node::Request::require_headers) headers, and the peer runs an earlier release, which
-    /// does not understand them. Nothing was sent.
+    /// The request [requires](crate::node::Request::require_headers) headers, and the peer runs an
+    /// earlier release, which does not understand them. Nothing was sent.
     #[error("{peer} runs an earlier release, without headers: update it, or do not require them")]
     NoHeaders {
         /// The peer.
@@ -135,8 +136,8 @@ pub enum TickError {
     },
     /// The payload cannot be encoded, is larger than the limit, or the subject is not allowed.
     Invalid(InvalidMessage),
-    /// The tick [requires](crate::node::TickWait::require_headers) headers, and the peer runs an earlier release, which
-    /// does not understand them.
+    /// The tick [requires](crate::node::TickWait::require_headers) headers, and the peer runs an
+    /// earlier release, which does not understand them.
     NoHeaders {
         /// The peer.
         peer: NodeId,
@@ -227,7 +228,8 @@ impl InvalidMessage {
 
 /// What a handler returns when it refuses a request.
 ///
-/// `code` and `message` are sent to the caller. Any other error becomes [`ErrorCode::HandlerError`] with its text as the message.
+/// `code` and `message` are sent to the caller. Any other error becomes [`ErrorCode::HandlerError`]
+/// with its text as the message.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct HandlerError {
@@ -275,8 +277,8 @@ impl From<std::convert::Infallible> for HandlerError {
     }
 }
 
-/// Converts any error: a [`HandlerError`] stays as it is, any other becomes a [failure](HandlerError::failed)
-/// with its text and that of its causes.
+/// Converts any error: a [`HandlerError`] stays as it is, any other becomes a
+/// [failure](HandlerError::failed) with its text and that of its causes.
 impl From<Box<dyn Error + Send + Sync>> for HandlerError {
     fn from(error: Box<dyn Error + Send + Sync>) -> Self {
         match error.downcast::<Self>() {

@@ -23,7 +23,8 @@ pub enum Source {
 
 /// What happened to the node, to a peer or to a transport.
 ///
-/// If two nodes have dialed each other, they have two links, which join and leave independently. The peer is routable while at least one link has joined.
+/// If two nodes have dialed each other, they have two links, which join and leave independently.
+/// The peer is routable while at least one link has joined.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
@@ -64,7 +65,8 @@ pub enum Event {
         /// The direction of the link.
         direction: Direction,
     },
-    /// A peer dropped ticks of this node because its handlers are too slow. At most one event a second.
+    /// A peer dropped ticks of this node because its handlers are too slow. At most one event a
+    /// second.
     PeerDroppedTicks {
         /// The peer.
         peer: NodeId,
@@ -100,8 +102,8 @@ pub enum Event {
     Server(ListenerEvent),
     /// The node has stopped; this is the last event.
     Stopped,
-    /// This node dropped ticks because their handlers are too slow. At most one event a second for each
-    /// sender.
+    /// This node dropped ticks because their handlers are too slow. At most one event a second for
+    /// each sender.
     TicksDropped {
         /// The sender of the ticks.
         peer: NodeId,
@@ -110,7 +112,9 @@ pub enum Event {
         /// The number of ticks dropped since the last such event.
         ticks: u64,
     },
-    /// A configured address has no link, and the failure has persisted or is not transient. Repeated once a minute, and when the cause changes. [`Node::unlinked`](super::Node::unlinked) lists all such addresses.
+    /// A configured address has no link, and the failure has persisted or is not transient.
+    /// Repeated once a minute, and when the cause changes.
+    /// [`Node::unlinked`](super::Node::unlinked) lists all such addresses.
     Unlinked(Unlinked),
     /// A transport can send and receive.
     TransportReady(Source),

@@ -1,6 +1,7 @@
 //! Shell: Failover for a request to any one of several nodes.
 //!
-//! A request that had no effect is sent to the next matching node, until its deadline. A request whose effect is unknown is never sent again.
+//! A request that had no effect is sent to the next matching node, until its deadline. A request
+//! whose effect is unknown is never sent again.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 
 use super::error::{HandlerError, RequestError, TickError};
 
-/// Implements `From` for each listed error. A blanket conversion is impossible, because [`HandlerError`] is an error type itself.
+/// Implements `From` for each listed error. A blanket conversion is impossible, because
+/// [`HandlerError`] is an error type itself.
 macro_rules! failures {
     ($($error:ty),+ $(,)?) => {
         $(impl From<$error> for HandlerError {

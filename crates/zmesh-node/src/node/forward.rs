@@ -1,6 +1,7 @@
 //! The wire format of messages that are forwarded to remote nodes.
 //!
-//! They all use one system subject. A header before the payload holds the sender, the destination and the original subject. `docs/internals/sites.md` has the layout.
+//! They all use one system subject. A header before the payload holds the sender, the destination
+//! and the original subject. `docs/internals/sites.md` has the layout.
 //!
 //! Pure.
 
@@ -131,7 +132,8 @@ impl Spread {
     }
 }
 
-/// The encoded size of a receiver without its name and head, and the maximum size of the shared fields.
+/// The encoded size of a receiver without its name and head, and the maximum size of the shared
+/// fields.
 const RECEIVER_BYTES: usize = 1 + 8 + 4;
 const SPREAD_BYTES: usize = 1 + 65 + 256 + 4;
 
@@ -140,7 +142,8 @@ pub(crate) fn refusal(by: &NodeId, message: &str) -> String {
     format!("{by}\n{message}")
 }
 
-/// Splits a relayed error into the refusing node and the message. Without a prefix, the responder refused.
+/// Splits a relayed error into the refusing node and the message. Without a prefix, the responder
+/// refused.
 pub(crate) fn refused_by(responder: &NodeId, text: &str) -> (NodeId, String) {
     let named = text.split_once('\n').and_then(|(by, rest)| Some((NodeId::new(by).ok()?, rest)));
     let (by, message) = named.unwrap_or_else(|| (responder.clone(), text));
@@ -162,7 +165,8 @@ mod tests {
         }
     }
 
-    /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with them.
+    /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with
+    /// them.
     #[test]
     fn bytes_are_those_of_the_document() {
         let whole = forward().header().encode(&forward().payload);

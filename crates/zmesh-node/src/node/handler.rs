@@ -56,7 +56,8 @@ impl Peer {
         self.subject.as_str()
     }
 
-    /// The headers of the message. To propagate them with everything that the handler sends, use [`Node::with_headers`](crate::node::Node::with_headers).
+    /// The headers of the message. To propagate them with everything that the handler sends, use
+    /// [`Node::with_headers`](crate::node::Node::with_headers).
     ///
     /// ```
     /// use zmesh::{HandlerError, Peer};
@@ -77,7 +78,9 @@ impl Peer {
         self.deadline.map(|deadline| deadline.saturating_since(self.clock.now()))
     }
 
-    /// Completes when the request is cancelled: the deadline has passed, the caller has dropped its request, or the link to the caller is lost. Never completes for a tick. A caller with an earlier release of zmesh does not report that it dropped its request.
+    /// Completes when the request is cancelled: the deadline has passed, the caller has dropped its
+    /// request, or the link to the caller is lost. Never completes for a tick. A caller with an
+    /// earlier release of zmesh does not report that it dropped its request.
     ///
     /// A handler is not stopped automatically, since it may be in the middle of an operation.
     ///

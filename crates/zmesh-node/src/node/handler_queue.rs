@@ -1,6 +1,8 @@
 //! Handler queues: messages that wait for a node's handlers, and their limits.
 //!
-//! A queue lets a limited number of messages run concurrently; the others wait, and their senders are served round-robin. The per-sender and total limits are those of the send queues: a slow handler must not cost more memory than a slow peer.
+//! A queue lets a limited number of messages run concurrently; the others wait, and their senders
+//! are served round-robin. The per-sender and total limits are those of the send queues: a slow
+//! handler must not cost more memory than a slow peer.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -69,7 +71,8 @@ pub enum Keep {
     Oldest,
     /// Keep the newest messages.
     Newest,
-    /// Keep only the latest message of each subject, regardless of the backlog limit: a newer message replaces a queued one.
+    /// Keep only the latest message of each subject, regardless of the backlog limit: a newer
+    /// message replaces a queued one.
     LatestOfSubject,
 }
 
@@ -147,7 +150,8 @@ impl<J> HandlerQueue<J> {
         Self { limits, state: Mutex::new(state) }
     }
 
-    /// Acquires a slot for running a handler, if one is free; otherwise the message has to be queued.
+    /// Acquires a slot for running a handler, if one is free; otherwise the message has to be
+    /// queued.
     pub(crate) fn enter(&self) -> bool {
         let mut state = self.state.lock();
         let enters = state.running < self.limits.running_max;
@@ -169,7 +173,8 @@ impl<J> HandlerQueue<J> {
         self.state.lock().running > 0
     }
 
-    /// Queues a message that found no free slot. Checks again first: another thread may have released a slot since, and nothing would then pop the message.
+    /// Queues a message that found no free slot. Checks again first: another thread may have
+    /// released a slot since, and nothing would then pop the message.
     pub(crate) fn push(&self, sender: &NodeId, message: Waiting<J>) -> Pushed<J> {
         let mut state = self.state.lock();
         if state.running < self.limits.running_max {

@@ -12,11 +12,13 @@ use crate::link::greeting::PeerInfo;
 use crate::protocol::system::Labels;
 use crate::transport::{Address, LinkId, Route, RoutingId};
 
-/// The label of a node that supports the `publish` module's messages. Its value is the incarnation, so that they reach no other incarnation. Every key may announce it.
+/// The label of a node that supports the `publish` module's messages. Its value is the incarnation,
+/// so that they reach no other incarnation. Every key may announce it.
 pub(crate) const PUBLISH_LABEL: &str = "_publish";
 /// The label that a node announces when it dials another site. Every key may announce it.
 pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
-/// The label of a short-lived node, such as a CLI command. It is not advertised to other sites. Every key may announce it.
+/// The label of a short-lived node, such as a CLI command. It is not advertised to other sites.
+/// Every key may announce it.
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 /// The label of a node that has subscriptions and will send them to publishers.
 pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
@@ -65,7 +67,8 @@ pub(crate) enum RemoteChange {
     Vanished,
 }
 
-/// A remote node, which is reached through another node. See [`Node::reachable`](super::Node::reachable).
+/// A remote node, which is reached through another node. See
+/// [`Node::reachable`](super::Node::reachable).
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct FarView {
@@ -167,7 +170,8 @@ impl Peers {
         changed
     }
 
-    /// Sets or removes the indirect route to a node. What a linked node announces directly takes precedence.
+    /// Sets or removes the indirect route to a node. What a linked node announces directly takes
+    /// precedence.
     pub(crate) fn set_remote(&mut self, node: &NodeId, remote: Option<Remote>) -> RemoteChange {
         let Some(remote) = remote else {
             let Some(peer) = self.peers.get_mut(node) else { return RemoteChange::None };
@@ -261,13 +265,16 @@ impl Peers {
         self.revision
     }
 
-    /// Joined peers with their labels, sorted by id. A peer that is linked with two incarnations is omitted while messages would reach a different incarnation than the one that announced the labels.
+    /// Joined peers with their labels, sorted by id. A peer that is linked with two incarnations is
+    /// omitted while messages would reach a different incarnation than the one that announced the
+    /// labels.
     pub(crate) fn announcing(&self) -> impl Iterator<Item = (&NodeId, &Labels)> {
         let known = self.peers.iter().filter(|(_, peer)| peer.reached() == Some(peer.labels_of));
         known.map(|(node, peer)| (node, &peer.labels))
     }
 
-    /// Whether the incarnation that a message would reach announces this label; `None` if there is no such peer.
+    /// Whether the incarnation that a message would reach announces this label; `None` if there is
+    /// no such peer.
     pub(crate) fn announces(&self, node: &str, announced: &RequiredLabel) -> Option<bool> {
         let peer = self.peers.get(node)?;
         let value = peer.labels.get(&*announced.label);
@@ -275,8 +282,8 @@ impl Peers {
         Some(is_same && peer.reached() == Some(peer.labels_of))
     }
 
-    /// The peer with this id and the route to it. A link that we dialed is preferred, since it has its own
-    /// queue in the transport.
+    /// The peer with this id and the route to it. A link that we dialed is preferred, since it has
+    /// its own queue in the transport.
     pub(crate) fn route(&self, node: &str) -> Option<(&NodeId, Route)> {
         let (node, peer) = self.peers.get_key_value(node)?;
         Some((node, peer.route()?))

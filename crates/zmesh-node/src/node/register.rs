@@ -23,12 +23,17 @@ use crate::protocol::handlers::{AlreadyRegistered, InvalidPattern, Pattern, Verb
 const SERVED_MAX: usize = 1_024;
 
 impl Node {
-    /// Handles requests whose subject matches `pattern`: an exact subject, or one with `*` for one word and `>` for
-    /// the rest.
+    /// Handles requests whose subject matches `pattern`: an exact subject, or one with `*` for one
+    /// word and `>` for the rest.
     ///
-    /// Requests are handled concurrently, up to 1,024 at a time. Further requests are queued, and their senders are served round-robin. A sender that exceeds the limits of [`Builder::queue`](super::Builder::queue) is refused with `BUSY`, and an expired request is not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers of raw bytes.
+    /// Requests are handled concurrently, up to 1,024 at a time. Further requests are queued, and
+    /// their senders are served round-robin. A sender that exceeds the limits of
+    /// [`Builder::queue`](super::Builder::queue) is refused with `BUSY`, and an expired request is
+    /// not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers of raw
+    /// bytes.
     ///
-    /// The handler's future is first polled by the task that receives messages: a long computation before its first await blocks the whole node.
+    /// The handler's future is first polled by the task that receives messages: a long computation
+    /// before its first await blocks the whole node.
     ///
     /// # Errors
     ///
@@ -66,9 +71,14 @@ impl Node {
 
     /// Handles requests sequentially: use [`serve`](Self::serve) unless their order matters.
     ///
-    /// The handler gets requests whose subject matches `pattern`: an exact subject, or one with `*` for one word and `>` for the rest.
+    /// The handler gets requests whose subject matches `pattern`: an exact subject, or one with `*`
+    /// for one word and `>` for the rest.
     ///
-    /// Messages of one peer are handled one at a time, in the order in which it sent them, regardless of subject; messages of different peers are handled concurrently. So a slow handler blocks all other sequentially handled messages of the same peer, and handlers that call each other in a cycle deadlock until their requests time out. If a message is blocked by another subject for more than a second, a warning is logged with both subjects.
+    /// Messages of one peer are handled one at a time, in the order in which it sent them,
+    /// regardless of subject; messages of different peers are handled concurrently. So a slow
+    /// handler blocks all other sequentially handled messages of the same peer, and handlers that
+    /// call each other in a cycle deadlock until their requests time out. If a message is blocked
+    /// by another subject for more than a second, a warning is logged with both subjects.
     ///
     /// # Errors
     ///
@@ -88,9 +98,13 @@ impl Node {
         self.on(pattern).request(handler)
     }
 
-    /// Handles ticks whose subject matches `pattern`, with the ordering of [`on_request`](Self::on_request). Every matching handler gets the tick.
+    /// Handles ticks whose subject matches `pattern`, with the ordering of
+    /// [`on_request`](Self::on_request). Every matching handler gets the tick.
     ///
-    /// If the handlers are too slow and the queue is full, ticks are dropped. This is reported by an [event](super::Event) and in log output, here and at the sender. [`On::backlog`] and [`On::keep`] set the queue length and which ticks are kept; [`Node::tick_wait`] applies backpressure instead.
+    /// If the handlers are too slow and the queue is full, ticks are dropped. This is reported by
+    /// an [event](super::Event) and in log output, here and at the sender. [`On::backlog`] and
+    /// [`On::keep`] set the queue length and which ticks are kept; [`Node::tick_wait`] applies
+    /// backpressure instead.
     ///
     /// # Errors
     ///
@@ -104,12 +118,14 @@ impl Node {
         self.on(pattern).tick(handler)
     }
 
-    /// Registers a handler with the options of [`On`]. Without options, messages are handled with the ordering of [`on_request`](Self::on_request).
+    /// Registers a handler with the options of [`On`]. Without options, messages are handled with
+    /// the ordering of [`on_request`](Self::on_request).
     pub fn on(&self, pattern: &str) -> On<'_> {
         On::new(self, Pattern::new(pattern))
     }
 
-    /// Like [`on`](Self::on), for subjects that match a regular expression, anywhere in the subject unless `^` and `$` anchor it. Subjects that start with `_` never match.
+    /// Like [`on`](Self::on), for subjects that match a regular expression, anywhere in the subject
+    /// unless `^` and `$` anchor it. Subjects that start with `_` never match.
     pub fn on_regex(&self, expression: &str) -> On<'_> {
         On::new(self, Pattern::regex(expression))
     }
@@ -124,7 +140,8 @@ impl Node {
         self.handle.shared.registry.write().handlers.remove(id).is_some()
     }
 
-    /// Wraps all current and future handlers in a middleware. The first one added is the outermost. System handlers are not wrapped.
+    /// Wraps all current and future handlers in a middleware. The first one added is the outermost.
+    /// System handlers are not wrapped.
     pub fn wrap(&self, middleware: impl Middleware) {
         let mut registry = self.handle.shared.registry.write();
         let added: Arc<dyn Middleware> = Arc::new(middleware);
@@ -169,30 +186,35 @@ impl<'a> On<'a> {
 }
 
 impl On<'_> {
-    /// Starts messages of one peer in order but lets them run concurrently, at most `max` at a time for this
-    /// handler. Further requests are refused with `BUSY`, further ticks are dropped and counted, unless a
-    /// [backlog](Self::backlog) lets them wait.
+    /// Starts messages of one peer in order but lets them run concurrently, at most `max` at a time
+    /// for this handler. Further requests are refused with `BUSY`, further ticks are dropped and
+    /// counted, unless a [backlog](Self::backlog) lets them wait.
     pub fn concurrent(mut self, max: usize) -> Self {
         self.has_own_queue = true;
         (self.order.is_by_peer, self.order.running_max) = (false, max);
         self
     }
 
-    /// Handles the messages of each peer sequentially, in the order in which it sent them, independently of other handlers.
+    /// Handles the messages of each peer sequentially, in the order in which it sent them,
+    /// independently of other handlers.
     pub fn ordered(mut self) -> Self {
         self.has_own_queue = true;
         (self.order.is_by_peer, self.order.running_max) = (true, 1);
         self
     }
 
-    /// How many messages of one peer may be queued for this handler [default: none with [`concurrent`](Self::concurrent), otherwise the limit of [`Builder::queue`](super::Builder::queue), which always applies]. The handler then runs independently of other handlers.
+    /// How many messages of one peer may be queued for this handler
+    /// [default: none with [`concurrent`](Self::concurrent), otherwise the limit of
+    /// [`Builder::queue`](super::Builder::queue), which always applies]. The handler then runs
+    /// independently of other handlers.
     pub fn backlog(mut self, messages: usize) -> Self {
         self.has_own_queue = true;
         self.backlog = Some(messages);
         self
     }
 
-    /// Which messages are kept when the [backlog](Self::backlog) is full [default: the oldest]. The handler then runs independently of other handlers.
+    /// Which messages are kept when the [backlog](Self::backlog) is full [default: the oldest]. The
+    /// handler then runs independently of other handlers.
     ///
     /// ```
     /// # fn example(node: zmesh::Node) -> Result<(), zmesh::RegisterError> {

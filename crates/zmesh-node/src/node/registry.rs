@@ -43,5 +43,6 @@ pub(crate) struct Order {
     pub(crate) keep: Keep,
 }
 
-/// The queue of handlers whose messages keep the order in which their peer sent them, whatever the subject.
+/// The queue of handlers whose messages keep the order in which their peer sent them, whatever the
+/// subject.
 pub(crate) const SHARED_QUEUE: u64 = 0;

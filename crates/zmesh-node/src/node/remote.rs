@@ -12,7 +12,8 @@ use crate::protocol::system::Labels;
 use crate::transport::Address;
 
 impl Node {
-    /// The nodes of other sites that this node reaches through a hub, in the order of their ids. All sending methods reach them just like [`peers`](Self::peers).
+    /// The nodes of other sites that this node reaches through a hub, in the order of their ids.
+    /// All sending methods reach them just like [`peers`](Self::peers).
     pub fn reachable(&self) -> Vec<FarView> {
         self.handle.shared.with(|core, _| core.peers().remote().collect())
     }
@@ -24,7 +25,9 @@ impl Node {
         }
     }
 
-    /// Sends a system tick to several nodes, each of which must currently announce the given label. Their payloads have different heads and the same tail, which crosses each inter-site link once.
+    /// Sends a system tick to several nodes, each of which must currently announce the given label.
+    /// Their payloads have different heads and the same tail, which crosses each inter-site link
+    /// once.
     pub(crate) fn system_spread(
         &self,
         subject: &Subject,
@@ -69,8 +72,8 @@ impl Node {
         self.handle.shared.with(|core, now| core.connect_outside(now, address))
     }
 
-    /// Calls `see` for each linked node, and returns the [revision](Self::peers_revision) at which they were seen.
-    /// `see` must not call the node.
+    /// Calls `see` for each linked node, and returns the [revision](Self::peers_revision) at which
+    /// they were seen. `see` must not call the node.
     pub(crate) fn for_each_linked(&self, see: impl FnMut(Linked<'_>)) -> u64 {
         self.handle.shared.with(|core, _| {
             core.neighbours().for_each(see);

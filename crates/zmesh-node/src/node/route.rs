@@ -1,7 +1,7 @@
 //! Peer selection: filters and load-balancing strategies.
 //!
-//! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of these by a [`Choice`]. Both
-//! see a peer only as a [`Candidate`].
+//! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of these by a
+//! [`Choice`]. Both see a peer only as a [`Candidate`].
 //!
 //! Pure: randomness is passed in, and equal inputs give equal choices.
 
@@ -14,7 +14,8 @@ use std::sync::Arc;
 use crate::id::NodeId;
 use crate::protocol::system::Labels;
 
-/// The label for a node's location, such as a data centre. Messages for any node stay in the sender's zone if possible.
+/// The label for a node's location, such as a data centre. Messages for any node stay in the
+/// sender's zone if possible.
 pub const ZONE_LABEL: &str = "zone";
 /// The label for the preferred zone of leaders. Set the same value on all members.
 pub const LEADER_ZONE_LABEL: &str = "leader-zone";
@@ -40,8 +41,8 @@ pub struct Candidate<'a> {
 /// Order (`gt`, `gte`, `lt`, `lte`, `between`) compares numbers if both sides are finite decimal
 /// numbers, and otherwise texts byte by byte.
 ///
-/// A peer without the label never matches, except for `ne` and `not_one_of`, which it always matches.
-/// [`not`](Self::not) inverts the whole result, so `gt(..).not()` matches such a peer too.
+/// A peer without the label never matches, except for `ne` and `not_one_of`, which it always
+/// matches. [`not`](Self::not) inverts the whole result, so `gt(..).not()` matches such a peer too.
 ///
 /// # Text form
 ///
@@ -145,8 +146,8 @@ impl Filter {
         Self::test(name, Test::Contains(part.to_owned()))
     }
 
-    /// Matches peers for which `predicate` is true. It runs while the node is locked, so it must be quick,
-    /// and must not call the node, which would deadlock.
+    /// Matches peers for which `predicate` is true. It runs while the node is locked, so it must be
+    /// quick, and must not call the node, which would deadlock.
     pub fn predicate(predicate: impl Fn(&Candidate<'_>) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(Expression::Predicate(Box::new(predicate))))
     }
@@ -182,7 +183,8 @@ impl Filter {
         self.and(Self(Arc::new(Expression::Down)))
     }
 
-    /// Includes the sending node among the candidates, if its own labels match and it has a handler for the subject [default: only its peers].
+    /// Includes the sending node among the candidates, if its own labels match and it has a handler
+    /// for the subject [default: only its peers].
     ///
     /// For instances of one program that call any or all instances:
     ///
@@ -328,13 +330,16 @@ pub enum Choice {
     Random,
     /// Round robin: the least recently chosen peer, across all filters.
     RoundRobin,
-    /// The same node for the same key, as long as that node is available. When a node joins or leaves, only its own keys move. All nodes make the same choice, in any language: see [`sticky_weight`]. So a node that matches and has a handler may choose itself.
+    /// The same node for the same key, as long as that node is available. When a node joins or
+    /// leaves, only its own keys move. All nodes make the same choice, in any language: see
+    /// [`sticky_weight`]. So a node that matches and has a handler may choose itself.
     Sticky(Vec<u8>),
 }
 
 /// Chooses peers, and keeps the round-robin state.
 ///
-/// The state is kept per peer and not per filter, so that calls with different filters do not disturb each other's order and nothing has to be stored per filter.
+/// The state is kept per peer and not per filter, so that calls with different filters do not
+/// disturb each other's order and nothing has to be stored per filter.
 #[derive(Debug)]
 pub struct Chooser {
     rng: fastrand::Rng,
@@ -349,7 +354,8 @@ impl Chooser {
         Self { rng, choices: 0, chosen: BTreeMap::new() }
     }
 
-    /// Picks one of `candidates`; `None` only if there are none. Except for [`Choice::Random`], their order does not matter.
+    /// Picks one of `candidates`; `None` only if there are none. Except for [`Choice::Random`],
+    /// their order does not matter.
     pub fn choose<'a>(
         &mut self,
         choice: &Choice,
@@ -392,7 +398,8 @@ impl Chooser {
         Some(node)
     }
 
-    /// Reservoir sampling over a stream of unknown length: the n-th candidate replaces the pick with probability 1/n.
+    /// Reservoir sampling over a stream of unknown length: the n-th candidate replaces the pick
+    /// with probability 1/n.
     fn random<'a>(
         &mut self,
         candidates: impl Iterator<Item = Candidate<'a>>,
@@ -407,7 +414,8 @@ impl Chooser {
     }
 }
 
-/// The weight of `node` for `key`: the candidate with the highest weight has the key (rendezvous hashing).
+/// The weight of `node` for `key`: the candidate with the highest weight has the key (rendezvous
+/// hashing).
 ///
 /// FNV-1a over the key, a zero byte and the id, then the finalizer of SplitMix64, since FNV alone
 /// hardly mixes the last bytes into the high bits.

@@ -1,4 +1,5 @@
-//! Shell: The state shared by a node's handles and its [driver](super::driver): the core behind a lock, and the driver's waker.
+//! Shell: The state shared by a node's handles and its [driver](super::driver): the core behind a
+//! lock, and the driver's waker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -67,7 +68,8 @@ pub(super) struct State {
     pub(super) waker: Option<Waker>,
     /// When the driver's timer fires.
     pub(super) wakes_at: Option<Time>,
-    /// The pause set by [`Node::expect_pause`](super::Node::expect_pause), until the driver's next turn.
+    /// The pause set by [`Node::expect_pause`](super::Node::expect_pause), until the driver's next
+    /// turn.
     pub(super) pause: Option<Duration>,
 }
 
@@ -106,7 +108,8 @@ impl Shared {
         }
     }
 
-    /// Calls into the core until `call` returns a result, retrying whenever messages have left a queue.
+    /// Calls into the core until `call` returns a result, retrying whenever messages have left a
+    /// queue.
     pub(crate) async fn until<R>(
         &self,
         mut call: impl FnMut(&mut Core<Ticket>, Time) -> Option<R>,
@@ -130,12 +133,15 @@ impl Shared {
         }
     }
 
-    /// Whether a drain refuses this peer's requests. Finishing handlers may still call their own node.
+    /// Whether a drain refuses this peer's requests. Finishing handlers may still call their own
+    /// node.
     pub(crate) fn refuses(&self, peer: &NodeId) -> bool {
         self.refuses.load(Ordering::Relaxed) && self.with(|core, _| core.identity().node != *peer)
     }
 
-    /// Whether this node is itself a candidate for a message to any or all matching nodes. A sticky choice must be the same on every node, so it includes the sender. A node without a handler is excluded, since it could only refuse.
+    /// Whether this node is itself a candidate for a message to any or all matching nodes. A sticky
+    /// choice must be the same on every node, so it includes the sender. A node without a handler
+    /// is excluded, since it could only refuse.
     pub(crate) fn counts(
         &self,
         filter: &Filter,

@@ -1,6 +1,7 @@
 //! Shell: A fast path for system requests that an existing task answers.
 //!
-//! A handler that has to wait costs a task and a channel per request. To avoid that, it may have a shortcut, which is offered each request first.
+//! A handler that has to wait costs a task and a channel per request. To avoid that, it may have a
+//! shortcut, which is offered each request first.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use super::handler::Outcome;
 use crate::protocol::envelope::Format;
 use crate::time::Time;
 
-/// Takes a request, or leaves it to the handler. It runs in the node's driver: it must neither block nor panic, and must bound the number of requests that it takes.
+/// Takes a request, or leaves it to the handler. It runs in the node's driver: it must neither
+/// block nor panic, and must bound the number of requests that it takes.
 pub(crate) type Shortcut = Arc<dyn Fn(&mut Offer<'_>) + Send + Sync>;
 
 /// Sends the outcome of a request.

@@ -34,7 +34,8 @@ pub struct Counters {
     pub replies_dropped_full: u64,
     /// Ticks that were refused to the caller because the queue was full.
     pub ticks_refused_full: u64,
-    /// Responses to unknown peers, and system messages, that were dropped because a queue was full or the connection lost.
+    /// Responses to unknown peers, and system messages, that were dropped because a queue was full
+    /// or the connection lost.
     pub dropped_full: u64,
     /// Application messages that could not be sent because the connection was lost.
     pub dropped_not_connected: u64,

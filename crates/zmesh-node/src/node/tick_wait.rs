@@ -1,6 +1,10 @@
-//! Shell: Flow-controlled ticks, which wait for capacity in the sender's queue and at the receiver's handlers.
+//! Shell: Flow-controlled ticks, which wait for capacity in the sender's queue and at the
+//! receiver's handlers.
 //!
-//! Such a tick is sent as a request to a system subject, and the receiver acknowledges it when the handler has started. A sender has a limited window of unacknowledged ticks per receiver and subject. Releases without this feature get ordinary ticks, for which the sender waits only on its own queue.
+//! Such a tick is sent as a request to a system subject, and the receiver acknowledges it when the
+//! handler has started. A sender has a limited window of unacknowledged ticks per receiver and
+//! subject. Releases without this feature get ordinary ticks, for which the sender waits only on
+//! its own queue.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -25,13 +29,18 @@ pub(crate) const FLOW_CONTROL_SUBJECT: &str = "_tick";
 const ACK_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Node {
-    /// Sends a one-way message like [`tick`](Self::tick), but with backpressure: waits while this node's send queue or the peer's handler is full.
+    /// Sends a one-way message like [`tick`](Self::tick), but with backpressure: waits while this
+    /// node's send queue or the peer's handler is full.
     ///
-    /// A sender that awaits each tick therefore cannot outrun the handler for long, and none of its ticks is dropped for lack of capacity. Up to 64 ticks are in flight at a time. A peer with an earlier release of zmesh does not report a slow handler; then only this node's queue applies backpressure.
+    /// A sender that awaits each tick therefore cannot outrun the handler for long, and none of its
+    /// ticks is dropped for lack of capacity. Up to 64 ticks are in flight at a time. A peer with
+    /// an earlier release of zmesh does not report a slow handler; then only this node's queue
+    /// applies backpressure.
     ///
     /// # Errors
     ///
-    /// The same as for [`tick`](Self::tick), and nothing was sent; [`TickError::Full`] if there is no capacity within the node's request timeout, or that of [`TickWait::timeout`].
+    /// The same as for [`tick`](Self::tick), and nothing was sent; [`TickError::Full`] if there is
+    /// no capacity within the node's request timeout, or that of [`TickWait::timeout`].
     ///
     /// # Cancel safety
     ///

@@ -1,8 +1,12 @@
 //! Spans around requests, handlers, publications and commits.
 //!
-//! They have the target `zmesh::span` and the level TRACE, so that they do not appear in log output by accident. While they are disabled, each costs one level check. With the feature `otlp`, `traceparent` links the spans of all nodes: for `zmesh serve --otlp`, and for programs that add a `tracing-opentelemetry` layer themselves.
+//! They have the target `zmesh::span` and the level TRACE, so that they do not appear in log output
+//! by accident. While they are disabled, each costs one level check. With the feature `otlp`,
+//! `traceparent` links the spans of all nodes: for `zmesh serve --otlp`, and for programs that add
+//! a `tracing-opentelemetry` layer themselves.
 //!
-//! System messages have spans only within an existing trace; otherwise heartbeats and elections would dominate.
+//! System messages have spans only within an existing trace; otherwise heartbeats and elections
+//! would dominate.
 
 use std::fmt::Display;
 
@@ -137,7 +141,8 @@ impl Span {
     }
 }
 
-/// Whether a message with this subject has a span. A system message has one only within another span.
+/// Whether a message with this subject has a span. A system message has one only within another
+/// span.
 fn is_traced(subject: &str) -> bool {
     is_tracing_enabled() && (!subject.starts_with('_') || !tracing::Span::current().is_disabled())
 }

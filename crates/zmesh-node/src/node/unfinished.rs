@@ -1,4 +1,5 @@
-//! Shell: Tracks messages whose handlers have not finished: a drain waits for them, and their callers may cancel them.
+//! Shell: Tracks messages whose handlers have not finished: a drain waits for them, and their
+//! callers may cancel them.
 //!
 //! A handler that completes immediately is never tracked, so most messages cost nothing.
 
@@ -170,7 +171,8 @@ mod tests {
     use super::*;
     use crate::transport::LinkId;
 
-    /// Each kind of cancellation is seen both by waiters and by later checks, and no state is left afterwards.
+    /// Each kind of cancellation is seen both by waiters and by later checks, and no state is left
+    /// afterwards.
     #[test]
     fn cancellation_is_noticed() {
         let unfinished = Arc::new(Unfinished::default());

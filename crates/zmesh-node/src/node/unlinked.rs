@@ -9,12 +9,14 @@ use super::Node;
 use crate::time::Time;
 use crate::transport::Address;
 
-/// How long a link may be missing before a warning is logged. Nodes that start together have no peers at first, and the name of a killed node is free again after 1.5 ping intervals.
+/// How long a link may be missing before a warning is logged. Nodes that start together have no
+/// peers at first, and the name of a killed node is free again after 1.5 ping intervals.
 const GRACE: Duration = Duration::from_secs(4);
 /// The minimum time between two warnings with the same cause, and with different causes.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of tracked links, and of warnings per minute: unauthenticated peers may invent names.
+/// Maximum number of tracked links, and of warnings per minute: unauthenticated peers may invent
+/// names.
 const FAILURES_MAX: usize = 1_024;
 const LINES_MAX: u32 = 30;
 
@@ -36,7 +38,8 @@ impl Unlinked {
 }
 
 impl Node {
-    /// The configured addresses ([`Builder::connect`](super::Builder::connect)) that have no link, with the reasons. The node keeps retrying them. Its own addresses are omitted.
+    /// The configured addresses ([`Builder::connect`](super::Builder::connect)) that have no link,
+    /// with the reasons. The node keeps retrying them. Its own addresses are omitted.
     pub fn unlinked(&self) -> Vec<Unlinked> {
         self.handle.shared.with(|core, now| core.unlinked(now))
     }
@@ -121,7 +124,8 @@ mod tests {
         Time::from_start(Duration::from_secs(seconds))
     }
 
-    /// A start or restart causes no warning; a lasting failure is reported once a minute, and when its cause changes.
+    /// A start or restart causes no warning; a lasting failure is reported once a minute, and when
+    /// its cause changes.
     #[test]
     fn lasting_failure_is_reported_and_repeated_rarely() {
         let mut failures = Failures::default();

@@ -24,7 +24,8 @@ type Receiver = (NodeId, Box<str>);
 #[derive(Debug)]
 pub(crate) struct Window {
     pub(crate) permits: Arc<Semaphore>,
-    /// The incarnation of the peer that was probed, and whether it acknowledges flow-controlled ticks.
+    /// The incarnation of the peer that was probed, and whether it acknowledges flow-controlled
+    /// ticks.
     pub(crate) supports_acks: Mutex<Option<(Incarnation, bool)>>,
 }
 

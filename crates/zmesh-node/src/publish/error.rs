@@ -11,14 +11,16 @@ use crate::log;
 use crate::node::{InvalidMessage, RequestError, TickError};
 use crate::protocol::handlers::InvalidPattern;
 
-/// Why a message was not published. [`effect`](Self::effect) reports whether a subscriber may have received it.
+/// Why a message was not published. [`effect`](Self::effect) reports whether a subscriber may have
+/// received it.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
     /// The payload cannot be encoded, is larger than the limit, or the subject is not allowed.
     #[error("invalid message: {0}")]
     Invalid(#[from] InvalidMessage),
-    /// Appending the message to its topic failed, or the outcome is unknown. It was not sent to any subscriber.
+    /// Appending the message to its topic failed, or the outcome is unknown. It was not sent to any
+    /// subscriber.
     #[error(transparent)]
     Log(#[from] log::Error),
     /// The node is at its label limit, and needs one more label for pub/sub.
@@ -90,7 +92,8 @@ pub enum SubscribeError {
     /// The node is at its label limit, and needs one more label for pub/sub.
     #[error("the node has 64 labels, and needs one of them for pub/sub")]
     NoLabel,
-    /// Some nodes have not confirmed the subscription. To continue without them, subscribe again after they have left.
+    /// Some nodes have not confirmed the subscription. To continue without them, subscribe again
+    /// after they have left.
     #[error(
         "the subscription was not confirmed by {} within {after:?}{}",
         names(nodes),

@@ -1,10 +1,14 @@
 //! The message queue of one subscription, with reordering, loss detection and overflow policies.
 //!
-//! Each publisher counts the messages that it sends and drops, and includes both counts in each message. So a subscriber knows exactly how many are missing, and where. Two nodes may have two connections, so messages can be reordered when one of them joins: early messages wait briefly for their predecessors.
+//! Each publisher counts the messages that it sends and drops, and includes both counts in each
+//! message. So a subscriber knows exactly how many are missing, and where. Two nodes may have two
+//! connections, so messages can be reordered when one of them joins: early messages wait briefly
+//! for their predecessors.
 //!
 //! Pure: time enters as `now`.
 //!
-//! Invariant: messages of one publisher are delivered in the order in which it sent them, each once.
+//! Invariant: messages of one publisher are delivered in the order in which it sent them, each
+//! once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,7 +20,8 @@ use crate::time::Time;
 
 /// How long an out-of-order message waits for its predecessors.
 const REORDER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of out-of-order messages per publisher. Beyond it, their predecessors are considered lost.
+/// Maximum number of out-of-order messages per publisher. Beyond it, their predecessors are
+/// considered lost.
 const EARLY_MAX: usize = 1_024;
 /// The approximate memory overhead of a message, excluding subject and payload.
 const MESSAGE_BYTES: usize = 128;
@@ -27,13 +32,16 @@ const OVERHEAD_BYTES_MAX: usize = 9 << 10;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum OnSlow {
-    /// Publishers wait for capacity, each at most this long, and then drop the message. After such a timeout they do not wait for the subscriber again until it has consumed a message. The limits apply per publisher.
+    /// Publishers wait for capacity, each at most this long, and then drop the message. After such
+    /// a timeout they do not wait for the subscriber again until it has consumed a message. The
+    /// limits apply per publisher.
     Block(Duration),
     /// The oldest messages are dropped.
     DropOldest,
     /// The subscription ends with [`Loss::TooSlow`].
     Fail,
-    /// Only the latest message of each subject is queued, at the position of the message that it replaces. If there are too many subjects, the oldest messages are dropped.
+    /// Only the latest message of each subject is queued, at the position of the message that it
+    /// replaces. If there are too many subjects, the oldest messages are dropped.
     KeepLatest,
 }
 
@@ -329,7 +337,8 @@ impl Inbox {
         self.shrink();
     }
 
-    /// Evicts items until the queue is within its limits. One message is always allowed, however large.
+    /// Evicts items until the queue is within its limits. One message is always allowed, however
+    /// large.
     fn shrink(&mut self) {
         while self.is_over() {
             if self.on_slow == OnSlow::Fail {
@@ -383,7 +392,8 @@ impl Inbox {
         let Some(source) = self.sources.get_mut(&incarnation) else { return };
         source.waiting -= 1;
         source.lost += u64::from(is_lost);
-        // A publisher that does not block needs to know only of losses. For one that does, the first consumed message schedules a report, and half of the queue makes it urgent.
+        // A publisher that does not block needs to know only of losses. For one that does, the
+        // first consumed message schedules a report, and half of the queue makes it urgent.
         let taken = source.progress().taken - source.reported.taken;
         let is_reportable = taken == 1 || taken == (self.messages_max as u64).div_ceil(2);
         if is_lost || is_reportable && matches!(self.on_slow, OnSlow::Block(_)) {

@@ -1,6 +1,8 @@
 //! The subscription index: finds the subscriptions that match a subject.
 //!
-//! The patterns are those of [handlers](crate::protocol::handlers). Exact subjects are found by one lookup. Patterns with wildcards are sorted, so a search follows the words of a subject as in a trie, and prunes every prefix that no pattern starts with.
+//! The patterns are those of [handlers](crate::protocol::handlers). Exact subjects are found by one
+//! lookup. Patterns with wildcards are sorted, so a search follows the words of a subject as in a
+//! trie, and prunes every prefix that no pattern starts with.
 //!
 //! Pure.
 

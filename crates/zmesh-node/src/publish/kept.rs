@@ -1,6 +1,8 @@
-//! Shell: Messages persisted in a topic of the log, for subscribers that start late or must miss nothing.
+//! Shell: Messages persisted in a topic of the log, for subscribers that start late or must miss
+//! nothing.
 //!
-//! The publisher appends them, and these subscribers read only the topic. So there is a single order, with no gap or duplicate between historical and live messages.
+//! The publisher appends them, and these subscribers read only the topic. So there is a single
+//! order, with no gap or duplicate between historical and live messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, ready};
@@ -45,7 +47,8 @@ pub(super) struct Reader {
     has_ended: bool,
 }
 
-/// The record that stores a message. Its key is the subject, so that a compacted topic retains the latest of each.
+/// The record that stores a message. Its key is the subject, so that a compacted topic retains the
+/// latest of each.
 pub(super) fn record(node: &Node, content: &Content) -> WithHeaders {
     let kept =
         Kept { origin: node.incarnation(), from: node.id().clone(), content: content.clone() };

@@ -78,7 +78,8 @@ impl Message {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Loss {
-    /// The topic could not be read. The subscription continues if the error is [retryable](log::Error::is_retryable); otherwise it has ended.
+    /// The topic could not be read. The subscription continues if the error is
+    /// [retryable](log::Error::is_retryable); otherwise it has ended.
     #[error(transparent)]
     Log(#[from] log::Error),
     /// Messages of one publisher are missing at this position; later messages follow.

@@ -5,7 +5,8 @@
 //!               ^ a subscription without capacity stays open until it has some, or times out
 //! ```
 //!
-//! Subscribers that lose their link are remembered for a while, and the messages that they miss are counted and reported when they return. A queue group is a subscription with several candidates.
+//! Subscribers that lose their link are remembered for a while, and the messages that they miss are
+//! counted and reported when they return. A queue group is a subscription with several candidates.
 //!
 //! Pure: time enters as `now`.
 //!
@@ -157,7 +158,8 @@ pub struct SubscriberView {
     pub linked: bool,
     /// The number of messages sent to the subscription.
     pub sent: u64,
-    /// The number of messages that it missed: dropped because a queue was full, lost in transit, or dropped by a slow subscriber.
+    /// The number of messages that it missed: dropped because a queue was full, lost in transit, or
+    /// dropped by a slow subscriber.
     pub lost: u64,
 }
 
@@ -320,8 +322,8 @@ impl Publisher {
         Offer { began: now, bytes, open, full: BTreeSet::new(), sent: 0 }
     }
 
-    /// Takes those subscriptions out of an offer that can be served now. The caller sends each batch, and
-    /// then calls [`settle`](Self::settle).
+    /// Takes those subscriptions out of an offer that can be served now. The caller sends each
+    /// batch, and then calls [`settle`](Self::settle).
     pub(super) fn batches(&self, offer: &mut Offer) -> Vec<Batch> {
         let mut by_node: BTreeMap<NodeId, Vec<Batch>> = BTreeMap::new();
         let mut open = Vec::new();
@@ -380,7 +382,8 @@ impl Publisher {
         offer.open.extend(batch.open);
     }
 
-    /// Drops the message for recipients that do not block or have timed out. Returns until when to wait for the others; `None` if the offer is done.
+    /// Drops the message for recipients that do not block or have timed out. Returns until when to
+    /// wait for the others; `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut Offer) -> Option<Time> {
         let mut until = None;
         let (began, full) = (offer.began, std::mem::take(&mut offer.full));

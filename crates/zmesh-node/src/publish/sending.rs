@@ -35,7 +35,9 @@ impl Publish {
         Self { node, subject, body, via: None, topic: None }
     }
 
-    /// Sends a header with the message, which subscribers find in [`Message::headers`](super::Message). Subscribers with an earlier release of zmesh get the message without headers.
+    /// Sends a header with the message, which subscribers find in
+    /// [`Message::headers`](super::Message). Subscribers with an earlier release of zmesh get the
+    /// message without headers.
     ///
     /// The rules and the error are those of [`Request::header`](crate::node::Request::header).
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
@@ -43,15 +45,18 @@ impl Publish {
         self
     }
 
-    /// Relays the message through a peer, which publishes it to the nodes linked to it. Two nodes that only dial are not linked to each other, but may both be linked to one that listens.
+    /// Relays the message through a peer, which publishes it to the nodes linked to it. Two nodes
+    /// that only dial are not linked to each other, but may both be linked to one that listens.
     ///
-    /// The message still counts as this node's: it is not echoed back, and subscribers see this node as the sender.
+    /// The message still counts as this node's: it is not echoed back, and subscribers see this
+    /// node as the sender.
     pub fn via(mut self, peer: impl AsRef<str>) -> Self {
         self.via = Some(peer.as_ref().into());
         self
     }
 
-    /// First appends the message to a topic of the log, for subscribers with a [`History`](super::History). They are not included in the returned count.
+    /// First appends the message to a topic of the log, for subscribers with a
+    /// [`History`](super::History). They are not included in the returned count.
     pub fn keep(mut self, topic: &Topic) -> Self {
         self.topic = Some(Box::new(topic.clone()));
         self

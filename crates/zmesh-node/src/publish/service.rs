@@ -1,4 +1,5 @@
-//! Shell: Pub/sub on a node: feeds messages from other nodes into the publisher and subscriber state machines, and sends their output.
+//! Shell: Pub/sub on a node: feeds messages from other nodes into the publisher and subscriber
+//! state machines, and sends their output.
 //!
 //! A task, started by the first subscription, sends this node's subscriptions to the publishers.
 //!
@@ -106,7 +107,8 @@ impl Service {
 
     // ---- publishing ------------------------------------------------------------------------
 
-    /// Finds the recipients of a message published by `from`. If the subscriptions of a newly linked node are still expected, the error is the time until which to wait for them.
+    /// Finds the recipients of a message published by `from`. If the subscriptions of a newly
+    /// linked node are still expected, the error is the time until which to wait for them.
     pub(super) fn offer(
         &self,
         node: &Node,
@@ -184,7 +186,8 @@ impl Service {
         }
     }
 
-    /// A burst that starts with this message; `None` if it must be sent unbatched, or is for this node too.
+    /// A burst that starts with this message; `None` if it must be sent unbatched, or is for this
+    /// node too.
     fn burst(
         &self,
         links: &Links,
@@ -199,7 +202,8 @@ impl Service {
         Some(Burst { subject: BURST, heads: heads.collect::<Option<_>>()?, tail })
     }
 
-    /// Appends a message to the last burst if possible. Returns the burst's numbers of subscriptions and messages.
+    /// Appends a message to the last burst if possible. Returns the burst's numbers of
+    /// subscriptions and messages.
     pub(super) fn extend_burst(&self, node: &Node, content: &Content) -> Option<(usize, usize)> {
         let (in_burst, bytes) = (content.bytes_in_burst()?, content.payload.len());
         let Publishing { table, audience, .. } = &mut *self.publishing.lock();
@@ -224,7 +228,8 @@ impl Service {
         ))
     }
 
-    /// Sends a message to nodes of which some are in other sites, crossing each inter-site link once.
+    /// Sends a message to nodes of which some are in other sites, crossing each inter-site link
+    /// once.
     fn spread(
         &self,
         node: &Node,
@@ -323,7 +328,8 @@ impl Service {
 
     /// Adds a subscription, and returns its id; `None` if there are too many.
     pub(super) fn subscribe(self: &Arc<Self>, node: &Node, options: Options) -> Option<u64> {
-        // Without this label, publishers that join later may publish before they know the subscriptions.
+        // Without this label, publishers that join later may publish before they know the
+        // subscriptions.
         if node.labels().len() < LABELS_MAX {
             node.set_system_label(SUBSCRIBES_LABEL, Some("1".to_owned()));
         }

@@ -1,4 +1,5 @@
-//! Shell: Starts pub/sub on every node, so that a node knows the subscribers before it first publishes.
+//! Shell: Starts pub/sub on every node, so that a node knows the subscribers before it first
+//! publishes.
 
 use std::sync::Arc;
 

@@ -1,6 +1,8 @@
 //! The subscribing side of a node: its subscriptions, and what each publisher knows of them.
 //!
-//! A publisher gets the full list of subscriptions when it joins, and deltas afterwards. It confirms each revision, one at a time, so the node knows which publishers lack a subscription. The same requests report the subscriber's progress.
+//! A publisher gets the full list of subscriptions when it joins, and deltas afterwards. It
+//! confirms each revision, one at a time, so the node knows which publishers lack a subscription.
+//! The same requests report the subscriber's progress.
 //!
 //! Pure: time enters as `now`.
 
@@ -19,7 +21,8 @@ use crate::time::{Time, earliest};
 const REMOVED_MAX: usize = 1_000;
 /// The delay before retrying a publisher that refused or did not respond.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long a disconnected publisher is remembered: longer than it remembers us, so that its counts never refer to state that we have dropped.
+/// How long a disconnected publisher is remembered: longer than it remembers us, so that its counts
+/// never refer to state that we have dropped.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(900);
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
@@ -207,7 +210,8 @@ impl Subscriber {
         }
     }
 
-    /// Handles a join of `node`, or of any node if `None`. Updates in transit may have been lost, so the node gets the full list again.
+    /// Handles a join of `node`, or of any node if `None`. Updates in transit may have been lost,
+    /// so the node gets the full list again.
     pub(super) fn joined(&mut self, node: Option<&NodeId>) {
         for (known, publisher) in &mut self.publishers {
             if node.is_none_or(|node| node == known) {
@@ -216,7 +220,8 @@ impl Subscriber {
         }
     }
 
-    /// The next update that is due. The caller reports the response with [`answered`](Self::answered).
+    /// The next update that is due. The caller reports the response with
+    /// [`answered`](Self::answered).
     pub(super) fn poll_update(&mut self, now: Time) -> Option<Update> {
         let revision = self.revision;
         let (node, publisher) = self
@@ -287,7 +292,8 @@ impl Subscriber {
         }
     }
 
-    /// The linked publishers that have not confirmed a subscription, each with its last error, if any.
+    /// The linked publishers that have not confirmed a subscription, each with its last error, if
+    /// any.
     pub(super) fn unaware(&self, id: u64) -> impl Iterator<Item = (&NodeId, Option<&str>)> {
         let unaware = self.publishers.iter().filter(move |(_, publisher)| publisher.known < id);
         unaware.map(|(node, publisher)| (node, publisher.refusal.as_deref()))
@@ -309,7 +315,8 @@ impl Subscriber {
         due
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) or [`poll_update`](Self::poll_update) is next due.
+    /// When [`handle_timeout`](Self::handle_timeout) or [`poll_update`](Self::poll_update) is next
+    /// due.
     pub(super) fn poll_timeout(&mut self) -> Option<Time> {
         self.soonest = None;
         let inboxes = self.subscriptions.values().filter_map(|it| it.inbox.poll_timeout()).min();

@@ -54,14 +54,17 @@ impl Subscribe {
         self.with(|options| options.on_slow = on_slow)
     }
 
-    /// The maximum number of messages and bytes queued for the program [default: 10,000 and 64 MiB]. Larger: a slow program costs more memory. Smaller: bursts cause loss or blocking sooner. One message is always allowed.
+    /// The maximum number of messages and bytes queued for the program
+    /// [default: 10,000 and 64 MiB]. Larger: a slow program costs more memory. Smaller: bursts
+    /// cause loss or blocking sooner. One message is always allowed.
     pub fn queue(self, messages_max: usize, bytes_max: usize) -> Self {
         self.with(|options| {
             (options.messages_max, options.bytes_max) = (messages_max.max(1), bytes_max);
         })
     }
 
-    /// Joins a queue group: each message goes to one of the subscriptions with this name, on any node. They are served round-robin, skipping any whose queue is full.
+    /// Joins a queue group: each message goes to one of the subscriptions with this name, on any
+    /// node. They are served round-robin, skipping any whose queue is full.
     pub fn group(mut self, name: impl AsRef<str>) -> Self {
         let name = name.as_ref();
         if name.is_empty() || name.len() > GROUP_BYTES_MAX {
@@ -75,9 +78,13 @@ impl Subscribe {
         self.with(|options| options.echo = true)
     }
 
-    /// Reads the messages from a topic of the log, to which publishers [append](super::Publish::keep) them: first the historical messages and then the live ones, without gaps or duplicates.
+    /// Reads the messages from a topic of the log, to which publishers
+    /// [append](super::Publish::keep) them: first the historical messages and then the live ones,
+    /// without gaps or duplicates.
     ///
-    /// The subscriber pulls messages at its own rate, so the slow-subscriber policy and the queue group do not apply. The queue limits bound how much [`History::Latest`] may load. Records that are not published messages are skipped.
+    /// The subscriber pulls messages at its own rate, so the slow-subscriber policy and the queue
+    /// group do not apply. The queue limits bound how much [`History::Latest`] may load. Records
+    /// that are not published messages are skipped.
     pub fn history(mut self, topic: &Topic, history: History) -> Self {
         self.history = Some((topic.clone(), history));
         self
@@ -142,8 +149,8 @@ impl fmt::Debug for Subscribe {
 
 /// A stream of the messages of matching subjects, from all current and future linked publishers.
 ///
-/// With the feature `stream` it is a stream of the same items as those of [`next`](Self::next). Dropping it
-/// ends the subscription.
+/// With the feature `stream` it is a stream of the same items as those of [`next`](Self::next).
+/// Dropping it ends the subscription.
 #[derive(Debug)]
 pub struct Subscription(Source);
 
@@ -163,7 +170,8 @@ struct Live {
 impl Subscription {
     /// Waits for the next message; `None` after the node has stopped, or after [`Loss::TooSlow`].
     ///
-    /// Messages of one publisher arrive in the order in which it published them, each once. There is no order between publishers.
+    /// Messages of one publisher arrive in the order in which it published them, each once. There
+    /// is no order between publishers.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! The wire format of pub/sub, specified in `docs/internals/publish.md`.
 //!
-//! Numbers are little-endian. Bytes after the last field are ignored, so that later builds may append fields.
+//! Numbers are little-endian. Bytes after the last field are ignored, so that later builds may
+//! append fields.
 //!
 //! Pure; decoding never panics, and never allocates based on a declared length.
 
@@ -100,7 +101,8 @@ pub(super) struct Content {
     pub(super) format: Format,
     pub(super) subject: Subject,
     pub(super) payload: Bytes,
-    /// Not part of this encoding: they are carried in the envelope of the tick or request, or in the record.
+    /// Not part of this encoding: they are carried in the envelope of the tick or request, or in
+    /// the record.
     pub(super) headers: Headers,
 }
 
@@ -188,7 +190,8 @@ impl Answer {
 }
 
 impl Envelope {
-    /// Encodes a message whose parts are borrowed, so that the payload is copied once for each peer.
+    /// Encodes a message whose parts are borrowed, so that the payload is copied once for each
+    /// peer.
     pub(super) fn encode(
         origin: Incarnation,
         targets: &[(u64, Counts)],
@@ -200,7 +203,8 @@ impl Envelope {
         out.freeze()
     }
 
-    /// Encodes the per-node head that precedes the [content](Content::encode), which all nodes share.
+    /// Encodes the per-node head that precedes the [content](Content::encode), which all nodes
+    /// share.
     pub(super) fn head(
         origin: Incarnation,
         targets: &[(u64, Counts)],
@@ -395,7 +399,8 @@ mod tests {
         }
     }
 
-    /// `docs/internals/publish.md` shows these bytes: clients in other languages are tested with them.
+    /// `docs/internals/publish.md` shows these bytes: clients in other languages are tested with
+    /// them.
     #[test]
     fn bytes_are_those_of_the_document() {
         let document = include_str!("../../../../docs/internals/publish.md");

@@ -1,4 +1,5 @@
-//! Acknowledgement levels: the level a client requests for a write, and the level the write reached.
+//! Acknowledgement levels: the level a client requests for a write, and the level the write
+//! reached.
 //!
 //! A client prefixes the submission with the level:
 //!
@@ -7,10 +8,11 @@
 //! 0x11                leader      0x13 | minimum u8   all
 //! ```
 //!
-//! No submission starts with one of these bytes. The level is not part of the submission, so the same command may be resubmitted with a different level.
+//! No submission starts with one of these bytes. The level is not part of the submission, so the
+//! same command may be resubmitted with a different level.
 //!
-//! The levels correspond to Kafka's `acks` and `min.insync.replicas`, with Raft's quorum in between. Pure;
-//! decoding never panics and copies nothing.
+//! The levels correspond to Kafka's `acks` and `min.insync.replicas`, with Raft's quorum in
+//! between. Pure; decoding never panics and copies nothing.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,7 +24,8 @@ const LEADER: u8 = 0x11;
 const QUORUM: u8 = 0x12;
 const ALL: u8 = 0x13;
 
-/// The result of a committed and applied command, of an answered query, or of a command that reached the lower [level](AckLevel) its caller requested.
+/// The result of a committed and applied command, of an answered query, or of a command that
+/// reached the lower [level](AckLevel) its caller requested.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Applied {
     /// The log index of the command; for a query, the applied index it was answered at.
@@ -45,16 +48,21 @@ pub struct Applied {
 /// | `all` | it is also on every in-sync replica | only with the disks of all in-sync replicas |
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub enum Acks {
-    /// No response and no retry. The caller does not learn whether the write was applied; a write that does not reach a leader is counted on the node that drops it.
+    /// No response and no retry. The caller does not learn whether the write was applied; a write
+    /// that does not reach a leader is counted on the node that drops it.
     None,
-    /// The write is on the leader's disk only. It is lost if a new leader does not have it. The state machine's response is not available yet.
+    /// The write is on the leader's disk only. It is lost if a new leader does not have it. The
+    /// state machine's response is not available yet.
     Leader,
     /// The write is on the disks of a quorum, and applied.
     #[default]
     Quorum,
-    /// The write is applied and on the disks of all in-sync voters: those that were fully caught up within the [lag limit](super::Options::in_sync_lag_max). The leader does not wait for a voter that drops out of the in-sync set.
+    /// The write is applied and on the disks of all in-sync voters: those that were fully caught up
+    /// within the [lag limit](super::Options::in_sync_lag_max). The leader does not wait for a
+    /// voter that drops out of the in-sync set.
     All {
-        /// The minimum number of in-sync replicas, including the leader. With fewer, the write is rejected.
+        /// The minimum number of in-sync replicas, including the leader. With fewer, the write is
+        /// rejected.
         min_insync: u8,
     },
 }
@@ -129,7 +137,8 @@ impl FromStr for Acks {
 
 /// The durability of an acknowledged write. The discriminants are part of the wire format.
 ///
-/// The `Unsynced` levels count copies that were written but possibly not synced: the write may be lost if that many machines lose power. Replicas that do not sync every write announce this.
+/// The `Unsynced` levels count copies that were written but possibly not synced: the write may be
+/// lost if that many machines lose power. Replicas that do not sync every write announce this.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[repr(u8)]
@@ -173,7 +182,8 @@ impl AckLevel {
         None
     }
 
-    /// The wire value: the lowest two bits are the level, and the highest bit is set if some copies may be unsynced.
+    /// The wire value: the lowest two bits are the level, and the highest bit is set if some copies
+    /// may be unsynced.
     pub const fn number(self) -> u8 {
         self as u8
     }
@@ -307,7 +317,8 @@ mod tests {
         }
     }
 
-    /// The level of a reply is compared with the requested level; the unsynced flag must not make it stronger.
+    /// The level of a reply is compared with the requested level; the unsynced flag must not make
+    /// it stronger.
     #[test]
     fn level_satisfies_weaker_acks_and_unsynced_is_not_durable() {
         for level in AckLevel::LEVELS {

@@ -1,6 +1,7 @@
 //! Shell: Lists and changes the members of a replicated service, from any node of the mesh.
 //!
-//! The node needs no local replica: it sends requests to the leader, or to another replica that forwards them. Every change is idempotent, so it can be retried when a response is lost.
+//! The node needs no local replica: it sends requests to the leader, or to another replica that
+//! forwards them. Every change is idempotent, so it can be retried when a response is lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,7 +49,8 @@ impl Admin {
         Self { node: node.clone(), service: service.to_owned(), clock: Clock::start() }
     }
 
-    /// The replicated services that connected nodes run, sorted by name. A node that has just started may not have discovered all of its peers.
+    /// The replicated services that connected nodes run, sorted by name. A node that has just
+    /// started may not have discovered all of its peers.
     pub fn services(node: &Node) -> Vec<String> {
         let mut services = BTreeSet::new();
         for peer in node.peers() {
@@ -65,13 +67,15 @@ impl Admin {
         &self.service
     }
 
-    /// Whether a connected node with this name has a data directory for the service, either as a member or waiting to be added.
+    /// Whether a connected node with this name has a data directory for the service, either as a
+    /// member or waiting to be added.
     pub fn runs(&self, node: &NodeId) -> bool {
         let label = labels::raft_id_label(&self.service);
         self.node.peers().iter().any(|peer| peer.node == *node && peer.labels.contains_key(&label))
     }
 
-    /// Lists the members. The leader responds if there is one, because only the leader tracks follower progress.
+    /// Lists the members. The leader responds if there is one, because only the leader tracks
+    /// follower progress.
     ///
     /// # Errors
     ///
@@ -126,7 +130,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`add_learner`](Self::add_learner). The code is `MEMBER_UNKNOWN` if the node was not a member before the call.
+    /// See [`add_learner`](Self::add_learner). The code is `MEMBER_UNKNOWN` if the node was not a
+    /// member before the call.
     ///
     /// # Cancel safety
     ///
@@ -213,7 +218,8 @@ impl Admin {
     ) -> Result<Applied, ClientError> {
         let name = Bytes::copy_from_slice(member.as_str().as_bytes());
         let subject = Operation::Member(verb).subject(&self.service);
-        // A node being added may still be connecting, so `MEMBER_UNKNOWN` is retried. For a removal it is final.
+        // A node being added may still be connecting, so `MEMBER_UNKNOWN` is retried. For a removal
+        // it is final.
         let attempts = match verb {
             Verb::Remove => Attempts::of_members().answered_by(ErrorCode::MemberUnknown),
             Verb::Add | Verb::Promote | Verb::Replace | Verb::Transfer => Attempts::of_members(),
@@ -222,7 +228,8 @@ impl Admin {
         operation::decode(bytes).ok_or(ClientError::InvalidAnswer { node })
     }
 
-    /// Tries each replica in turn until one responds or the timeout expires. The request may be executed twice.
+    /// Tries each replica in turn until one responds or the timeout expires. The request may be
+    /// executed twice.
     async fn ask(
         &self,
         subject: &str,

@@ -1,4 +1,5 @@
-//! Read access to the applied commands still in the log, for state machines that refer to the log instead of keeping copies.
+//! Read access to the applied commands still in the log, for state machines that refer to the log
+//! instead of keeping copies.
 //!
 //! Pure except for the [`Log`], which may read from disk.
 
@@ -9,11 +10,16 @@ use crate::wal::EntryKind;
 
 /// The applied commands that are still in the log.
 ///
-/// Through [`Sessions`](super::Sessions), a state machine sees its own commands without their envelopes. These include commands that the session rejected or deduplicated, which [`Machine::skip`](super::Machine::skip) reports.
+/// Through [`Sessions`](super::Sessions), a state machine sees its own commands without their
+/// envelopes. These include commands that the session rejected or deduplicated, which
+/// [`Machine::skip`](super::Machine::skip) reports.
 pub trait AppliedLog {
-    /// Returns commands in order, starting at index `from`, up to `bytes_max` bytes. At least one entry is read if any exists. Entries without a command for this state machine are omitted, so the result may be empty even though more follow: see [`AppliedCommands::next`].
+    /// Returns commands in order, starting at index `from`, up to `bytes_max` bytes. At least one
+    /// entry is read if any exists. Entries without a command for this state machine are omitted,
+    /// so the result may be empty even though more follow: see [`AppliedCommands::next`].
     ///
-    /// A command may be a slice of a larger block read from disk, and keeps that whole block in memory.
+    /// A command may be a slice of a larger block read from disk, and keeps that whole block in
+    /// memory.
     ///
     /// # Errors
     ///
@@ -26,11 +32,13 @@ pub trait AppliedLog {
 pub struct AppliedCommands {
     /// The commands, each with its log index.
     pub commands: Vec<(u64, Bytes)>,
-    /// The index to continue from: one past the last entry read, whether or not it was included. Equals `from` if no entry at or after `from` has been applied.
+    /// The index to continue from: one past the last entry read, whether or not it was included.
+    /// Equals `from` if no entry at or after `from` has been applied.
     pub next: u64,
 }
 
-/// An empty applied log, for a state machine that stores its whole state or has not applied anything.
+/// An empty applied log, for a state machine that stores its whole state or has not applied
+/// anything.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoAppliedLog;
 
@@ -43,7 +51,8 @@ impl AppliedLog for NoAppliedLog {
 /// The reason the applied log could not be read.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum AppliedLogError {
-    /// The entries were compacted: this replica started from a newer snapshot, or the state machine had released them.
+    /// The entries were compacted: this replica started from a newer snapshot, or the state machine
+    /// had released them.
     #[error("the log begins with entry {first}")]
     Forgotten {
         /// The first index in the log.
@@ -57,7 +66,8 @@ pub enum AppliedLogError {
     },
 }
 
-/// Maximum number of entries read per call. Most of them may be omitted from the result, and the read blocks other work.
+/// Maximum number of entries read per call. Most of them may be omitted from the result, and the
+/// read blocks other work.
 const ENTRIES_MAX: u64 = 4_096;
 
 /// A view of the Raft log up to the applied index.

@@ -1,6 +1,11 @@
-//! Shell: Opens a replica's data directory, or bootstraps a new cluster with the other initial members.
+//! Shell: Opens a replica's data directory, or bootstraps a new cluster with the other initial
+//! members.
 //!
-//! A Raft id identifies a data directory and is never reused, so a member that lost its disk cannot vote under its old identity. The id is generated at random, written to disk, and only then announced as a label. Once every initial member has announced an id, each computes the same member list. A replica that starts later fetches this list from a running one. A replica whose new Raft id is not in the list must have lost its disk, and does not participate.
+//! A Raft id identifies a data directory and is never reused, so a member that lost its disk cannot
+//! vote under its old identity. The id is generated at random, written to disk, and only then
+//! announced as a label. Once every initial member has announced an id, each computes the same
+//! member list. A replica that starts later fetches this list from a running one. A replica whose
+//! new Raft id is not in the list must have lost its disk, and does not participate.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,7 +29,8 @@ use crate::replica::announce::{announce, announce_former, announce_member};
 use crate::replica::error::{StopCause, Stopped};
 use crate::wal::{Disk, OpenMode};
 
-/// The timeout for fetching the initial members from a peer, and the interval between searches for such a peer.
+/// The timeout for fetching the initial members from a peer, and the interval between searches for
+/// such a peer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The file that holds a directory's Raft id until the WAL contains it.
@@ -208,7 +214,8 @@ pub(super) async fn finish(
     }
 }
 
-/// Waits until a connected node runs a replica, and fetches the initial members from it. A new directory starts from the same members and then follows the log.
+/// Waits until a connected node runs a replica, and fetches the initial members from it. A new
+/// directory starts from the same members and then follows the log.
 async fn find_cluster(
     node: &Node,
     name: &str,
@@ -261,7 +268,8 @@ async fn fetch_bootstrap(
     found
 }
 
-/// Waits until every initial member has announced its Raft id, or one of them has formed a cluster that includes ours.
+/// Waits until every initial member has announced its Raft id, or one of them has formed a cluster
+/// that includes ours.
 async fn wait_for_initial_members(
     node: &Node,
     name: &str,
@@ -313,7 +321,8 @@ async fn wait_for_initial_members(
 /// Whether other initial members have formed a cluster different from the one we would form now.
 enum PeerCluster {
     NotYet,
-    /// Our Raft id is among its members. Another initial member has since lost its directory or acknowledged writes.
+    /// Our Raft id is among its members. Another initial member has since lost its directory or
+    /// acknowledged writes.
     IncludesUs(Bootstrap),
     ExcludesUs {
         cluster: String,
@@ -371,7 +380,8 @@ pub fn new_raft_id() -> u64 {
     }
 }
 
-/// Reads the directory's Raft id from its file, or generates and persists one before it is announced.
+/// Reads the directory's Raft id from its file, or generates and persists one before it is
+/// announced.
 fn raft_id(node: &Node, disk: &dyn Disk, dir: &Path) -> Result<u64, BootstrapError> {
     let file = dir.join(RAFT_ID_FILE);
     let io = |error| BootstrapError::Io { file: file.clone(), error };

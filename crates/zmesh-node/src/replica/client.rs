@@ -1,8 +1,15 @@
-//! Shell: A client of a replicated service. It discovers the replicas and makes writes safe to retry.
+//! Shell: A client of a replicated service. It discovers the replicas and makes writes safe to
+//! retry.
 //!
-//! Each write has an id, so the client can resubmit the same bytes when a response is lost and the write is still applied only once. A client's first writes are named commands: their id is random, and each costs one log entry. For further writes the client opens a [session](super::sessions), in which each write has a sequence number; clones of the client share it. If the session expires or the cluster is replaced, the client opens a new session and resubmits only writes that were definitely not applied.
+//! Each write has an id, so the client can resubmit the same bytes when a response is lost and the
+//! write is still applied only once. A client's first writes are named commands: their id is
+//! random, and each costs one log entry. For further writes the client opens a
+//! [session](super::sessions), in which each write has a sequence number; clones of the client
+//! share it. If the session expires or the cluster is replaced, the client opens a new session and
+//! resubmits only writes that were definitely not applied.
 //!
-//! Invariants: a command keeps its id unless every earlier submission definitely had no effect, and an id is only sent to the cluster it belongs to.
+//! Invariants: a command keeps its id unless every earlier submission definitely had no effect, and
+//! an id is only sent to the cluster it belongs to.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,11 +52,20 @@ const NUMBERS_KNOWN_MAX: usize = 1_024;
 
 /// A handle to a replicated service of the mesh. Clones are cheap and share a session.
 ///
-/// Each write is one entry in the replicated log. The ninth write opens the session, which costs one more entry. A short-lived program therefore needs no session, and a program that keeps writing should reuse its client.
+/// Each write is one entry in the replicated log. The ninth write opens the session, which costs
+/// one more entry. A short-lived program therefore needs no session, and a program that keeps
+/// writing should reuse its client.
 ///
-/// The node must run a replica itself ([`local`](Self::local)) or be connected to at least one. Any replica forwards operations to the leader. Failed operations are retried until the timeout (5 s unless set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. A write is applied at most once, no matter how often it is submitted. If its outcome is not known in time, [`ClientError::Unknown`] carries its id, which [`inquire`](Self::inquire) can look up later.
+/// The node must run a replica itself ([`local`](Self::local)) or be connected to at least one. Any
+/// replica forwards operations to the leader. Failed operations are retried until the timeout (5 s
+/// unless set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. A
+/// write is applied at most once, no matter how often it is submitted. If its outcome is not known
+/// in time, [`ClientError::Unknown`] carries its id, which [`inquire`](Self::inquire) can look up
+/// later.
 ///
-/// If the cluster is replaced, the client uses the new one for its next operation. A program that holds state valid in only one cluster, such as a position, should use a [pinned](Self::pinned) client, which returns [`ClientError::OtherCluster`] instead.
+/// If the cluster is replaced, the client uses the new one for its next operation. A program that
+/// holds state valid in only one cluster, such as a position, should use a [pinned](Self::pinned)
+/// client, which returns [`ClientError::OtherCluster`] instead.
 ///
 /// # Examples
 ///
@@ -89,7 +105,8 @@ struct ClusterInfo {
     cluster: Uuid,
     /// The agreed feature level.
     level: u32,
-    /// The feature level these replicas support. It becomes the agreed level once all members support it.
+    /// The feature level these replicas support. It becomes the agreed level once all members
+    /// support it.
     supported: u32,
     /// An applied log index.
     applied: u64,
@@ -102,7 +119,8 @@ struct Shared {
     /// The first writes, which are named commands without a session.
     names: Mutex<Vec<Name>>,
     session: Mutex<Option<Arc<Sequencer>>>,
-    /// The cluster that assigned each number: session ids and service-specific numbers such as revisions.
+    /// The cluster that assigned each number: session ids and service-specific numbers such as
+    /// revisions.
     numbers: Mutex<BTreeMap<u64, Uuid>>,
     parallel: Mutex<Parallel>,
     /// Held while a session is being opened.
@@ -153,15 +171,21 @@ impl Client {
         self.with_timeout(timeout)
     }
 
-    /// Writes without a session: a write is retried only if it definitely had no effect. A lost response fails the write immediately, and [`inquire`](Self::inquire) cannot determine the outcome.
+    /// Writes without a session: a write is retried only if it definitely had no effect. A lost
+    /// response fails the write immediately, and [`inquire`](Self::inquire) cannot determine the
+    /// outcome.
     pub fn at_most_once(mut self) -> Self {
         self.at_most_once = true;
         self
     }
 
-    /// Returns a client for a single idempotent write. The write is applied once, regardless of which program submits it or how often, and every submission with the same key returns the original outcome. It always waits for a quorum.
+    /// Returns a client for a single idempotent write. The write is applied once, regardless of
+    /// which program submits it or how often, and every submission with the same key returns the
+    /// original outcome. It always waits for a quorum.
     ///
-    /// The replicas remember the last 65,536 commands that had a key or were among a client's first writes, and up to 16 MiB of their responses. A write retried after its key was evicted is applied again. Keys do not carry over to a recreated cluster.
+    /// The replicas remember the last 65,536 commands that had a key or were among a client's first
+    /// writes, and up to 16 MiB of their responses. A write retried after its key was evicted is
+    /// applied again. Keys do not carry over to a recreated cluster.
     ///
     /// # Examples
     ///
@@ -184,7 +208,9 @@ impl Client {
         self.cluster.or_else(local).or_else(|| self.shared.binding.lock().cluster())
     }
 
-    /// Returns a client pinned to `cluster`, for use with cluster-specific values such as a revision, a lease or a lock. Against any other cluster, operations fail with [`ClientError::OtherCluster`] and have no effect.
+    /// Returns a client pinned to `cluster`, for use with cluster-specific values such as a
+    /// revision, a lease or a lock. Against any other cluster, operations fail with
+    /// [`ClientError::OtherCluster`] and have no effect.
     pub fn of_cluster(&self, cluster: Uuid) -> Self {
         let shared = match self.cluster() == Some(cluster) {
             true => Arc::clone(&self.shared),
@@ -196,7 +222,8 @@ impl Client {
         Self { cluster: Some(cluster), shared, ..self.clone() }
     }
 
-    /// Returns a client [pinned](Self::of_cluster) to the current cluster. It shares this client's session.
+    /// Returns a client [pinned](Self::of_cluster) to the current cluster. It shares this client's
+    /// session.
     ///
     /// # Errors
     ///
@@ -214,7 +241,8 @@ impl Client {
         Ok(Self { cluster: Some(cluster), ..self.clone() })
     }
 
-    /// Waits until a replica of a formed cluster is connected, and returns what the replicas have announced.
+    /// Waits until a replica of a formed cluster is connected, and returns what the replicas have
+    /// announced.
     async fn await_cluster(&self, deadline: Time) -> Result<ClusterInfo, ClientError> {
         let mut attempts = Attempts::read_only();
         loop {
@@ -261,11 +289,14 @@ impl Client {
         &self.node
     }
 
-    /// Submits a command and waits until it is applied. Returns the responding replica and the result, which has the index at which the command was first applied and the term of the response.
+    /// Submits a command and waits until it is applied. Returns the responding replica and the
+    /// result, which has the index at which the command was first applied and the term of the
+    /// response.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the command may have been applied, or may still be.
+    /// [`ClientError`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the command may
+    /// have been applied, or may still be.
     ///
     /// # Cancel safety
     ///
@@ -274,14 +305,17 @@ impl Client {
         self.write(command, Acks::Quorum).await
     }
 
-    /// Like [`command`](Self::command), but returns once `acks` is reached. The result reports the level reached, which may be higher than requested.
+    /// Like [`command`](Self::command), but returns once `acks` is reached. The result reports the
+    /// level reached, which may be higher than requested.
     ///
-    /// Below the quorum level a command has no session: it is applied at most once and is not resubmitted if its outcome is unknown. With [`Acks::All`], a write is retried until the timeout while too few replicas are in sync.
+    /// Below the quorum level a command has no session: it is applied at most once and is not
+    /// resubmitted if its outcome is unknown. With [`Acks::All`], a write is retried until the
+    /// timeout while too few replicas are in sync.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; with the code `NOT_ON_ALL` the write is committed and applied, but did not reach its
-    /// level.
+    /// [`ClientError`]; with the code `NOT_ON_ALL` the write is committed and applied, but did not
+    /// reach its level.
     ///
     /// # Cancel safety
     ///
@@ -315,7 +349,8 @@ impl Client {
         Ok((node, Acknowledged::of(applied)))
     }
 
-    /// Performs a linearizable read: a quorum confirms the leader, so the result reflects every write acknowledged before the call.
+    /// Performs a linearizable read: a quorum confirms the leader, so the result reflects every
+    /// write acknowledged before the call.
     ///
     /// # Errors
     ///
@@ -345,7 +380,8 @@ impl Client {
         self.request_replica(replica, &super::operation::stale_subject(self.name), query).await
     }
 
-    /// Sends a blocking query to any replica. Returns when its condition is met on that replica, or shortly before the timeout.
+    /// Sends a blocking query to any replica. Returns when its condition is met on that replica, or
+    /// shortly before the timeout.
     ///
     /// # Errors
     ///
@@ -365,7 +401,8 @@ impl Client {
         self.query_as(Operation::Wait, query).await
     }
 
-    /// Sends a blocking query to the given replica. Returns when its condition is met on that replica, or shortly before the timeout.
+    /// Sends a blocking query to the given replica. Returns when its condition is met on that
+    /// replica, or shortly before the timeout.
     ///
     /// # Errors
     ///
@@ -382,12 +419,15 @@ impl Client {
         self.request_replica(replica, &Operation::Wait.subject(self.name), query).await
     }
 
-    /// The peers that run a replica of the cluster, sorted by id. Empty while the cluster is undetermined.
+    /// The peers that run a replica of the cluster, sorted by id. Empty while the cluster is
+    /// undetermined.
     pub fn replicas(&self) -> Vec<NodeId> {
         self.current_route().map(|route| route.replicas.clone()).unwrap_or_default()
     }
 
-    /// The agreed feature level as last seen by this node; see [`FEATURE_LEVEL`](super::FEATURE_LEVEL). It never decreases, so all replicas support what it allows. Newer features must be requested in an older form.
+    /// The agreed feature level as last seen by this node; see
+    /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). It never decreases, so all replicas support what it
+    /// allows. Newer features must be requested in an older form.
     pub fn agreed_level(&self) -> u32 {
         match &self.local {
             Some(replica) => replica.agreed_level(),
@@ -395,7 +435,9 @@ impl Client {
         }
     }
 
-    /// Makes the replicas assign only numbers above `number` from now on: revisions, leases, fencing tokens and session ids. Use it when a service takes over the data of another whose clients may still hold such numbers; see [`Submission::Above`].
+    /// Makes the replicas assign only numbers above `number` from now on: revisions, leases,
+    /// fencing tokens and session ids. Use it when a service takes over the data of another whose
+    /// clients may still hold such numbers; see [`Submission::Above`].
     ///
     /// # Errors
     ///
@@ -424,7 +466,9 @@ impl Client {
 
     /// Looks up a command whose outcome was [unknown](ClientError::Unknown).
     ///
-    /// The outcome is available while the session is open and this client still tracks the command. The oldest commands are evicted after about a thousand later ones, or 256 KiB of their responses.
+    /// The outcome is available while the session is open and this client still tracks the command.
+    /// The oldest commands are evicted after about a thousand later ones, or 256 KiB of their
+    /// responses.
     ///
     /// # Errors
     ///
@@ -450,7 +494,9 @@ impl Client {
         Ok(inquiry)
     }
 
-    /// Closes the session, if one is open, so that the replicas need not keep it until it expires. The outcomes of in-flight writes from this client and its clones become unknown. The next write opens a new session.
+    /// Closes the session, if one is open, so that the replicas need not keep it until it expires.
+    /// The outcomes of in-flight writes from this client and its clones become unknown. The next
+    /// write opens a new session.
     ///
     /// # Errors
     ///
@@ -484,7 +530,9 @@ impl Client {
         Ok((node, applied))
     }
 
-    /// Records which cluster assigned a number. Returns false if this client already holds the same number from another cluster; the number is then ambiguous, and the caller should request a new one.
+    /// Records which cluster assigned a number. Returns false if this client already holds the same
+    /// number from another cluster; the number is then ambiguous, and the caller should request a
+    /// new one.
     pub(crate) fn record_number_if_unambiguous(&self, number: u64, cluster: Uuid) -> bool {
         let mut numbers = self.shared.numbers.lock();
         let is_known_apart = *numbers.entry(number).or_insert(cluster) == cluster;

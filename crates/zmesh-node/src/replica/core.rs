@@ -1,8 +1,13 @@
 //! The I/O-free core of a replica: accepts proposals and reads, and produces their results.
 //!
-//! One turn consumes all pending inputs, proposes all commands in one message, starts one read round for all reads, and outputs the frames to send, the writes to persist and the completed operations. The [parent module](super) describes the order in which a driver handles these.
+//! One turn consumes all pending inputs, proposes all commands in one message, starts one read
+//! round for all reads, and outputs the frames to send, the writes to persist and the completed
+//! operations. The [parent module](super) describes the order in which a driver handles these.
 //!
-//! Pure: time enters as `now`, effects leave through the `take` functions. Invariants: every accepted ticket is answered exactly once; a quorum write succeeds only when its entry is committed with the term in which it was proposed; a read is served from a state that contains every write acknowledged before the read started.
+//! Pure: time enters as `now`, effects leave through the `take` functions. Invariants: every
+//! accepted ticket is answered exactly once; a quorum write succeeds only when its entry is
+//! committed with the term in which it was proposed; a read is served from a state that contains
+//! every write acknowledged before the read started.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -50,16 +55,20 @@ pub(super) mod transfer;
 
 pub use members::MemberChange;
 
-/// Maximum number of entries applied in one turn before yielding to other work. Small entries may exceed it slightly.
+/// Maximum number of entries applied in one turn before yielding to other work. Small entries may
+/// exceed it slightly.
 const APPLIED_MAX: u64 = 16_384;
 
-/// Maximum number of commands or queries per prefetch, chosen so that their data fits in the CPU cache.
+/// Maximum number of commands or queries per prefetch, chosen so that their data fits in the CPU
+/// cache.
 const PREFETCHED_MAX: usize = 64;
 
-/// The number of election timeouts for which a new leader assumes that followers are in sync: long enough for them to respond, short enough that a dead one causes little delay.
+/// The number of election timeouts for which a new leader assumes that followers are in sync: long
+/// enough for them to respond, short enough that a dead one causes little delay.
 const GRACE_ELECTIONS: u32 = 2;
 
-/// A replica without disk, network or clock. `T` is the ticket by which the caller identifies an operation.
+/// A replica without disk, network or clock. `T` is the ticket by which the caller identifies an
+/// operation.
 pub struct Core<M, T, L: Log = SharedLog> {
     consensus: Consensus<L>,
     machine: M,
@@ -163,7 +172,8 @@ pub struct Event {
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Creates a core from the persisted state. Committed entries are applied during the first turns.
+    /// Creates a core from the persisted state. Committed entries are applied during the first
+    /// turns.
     ///
     /// # Errors
     ///
@@ -279,14 +289,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     ///
     /// [`ProposeError`]: the change was not proposed.
     pub fn change_membership(&mut self, changes: &[Change]) -> Result<(), ProposeError> {
-        // An empty change would leave a joint configuration, which the consensus layer does automatically.
+        // An empty change would leave a joint configuration, which the consensus layer does
+        // automatically.
         if changes.is_empty() {
             return Ok(());
         }
         self.consensus.propose_changes(changes).map(|_| ())
     }
 
-    /// Sets whether the disk has free space for more entries. Without it, entries from a leader are dropped, and proposals are rejected unless leadership moves to a member with free space. The remaining space is reserved for writes already in progress, because a write that does not fit would block every later vote.
+    /// Sets whether the disk has free space for more entries. Without it, entries from a leader are
+    /// dropped, and proposals are rejected unless leadership moves to a member with free space. The
+    /// remaining space is reserved for writes already in progress, because a write that does not
+    /// fit would block every later vote.
     pub fn set_room(&mut self, has_space: bool) {
         if has_space != self.has_space {
             match has_space {
@@ -380,7 +394,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.set_synced(synced);
     }
 
-    /// Stops the core permanently after a failed write or sync. No pending operation may be acknowledged.
+    /// Stops the core permanently after a failed write or sync. No pending operation may be
+    /// acknowledged.
     pub fn fail(&mut self, reason: String) {
         if self.failure.is_some() {
             return;
@@ -407,7 +422,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.persists.pop_front()
     }
 
-    /// Whether this replica is about to spend time writing or applying while peers wait for its outgoing messages: followers for entries, or the leader for an acknowledgement.
+    /// Whether this replica is about to spend time writing or applying while peers wait for its
+    /// outgoing messages: followers for entries, or the leader for an acknowledgement.
     pub fn is_busy(&self) -> bool {
         !self.persists.is_empty() || (self.may_apply() && !self.is_leader())
     }
@@ -449,7 +465,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.applied
     }
 
-    /// The commit index that is safe to persist. A leader may have committed entries that it holds only in memory, while its disk still has older entries at those indexes.
+    /// The commit index that is safe to persist. A leader may have committed entries that it holds
+    /// only in memory, while its disk still has older entries at those indexes.
     pub fn durable_commit(&self) -> u64 {
         self.consensus.commit().min(self.consensus.persisted_index())
     }
@@ -522,7 +539,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.membership().node(self.consensus.leader()?).cloned()
     }
 
-    /// Reports a change of role, term or leader. When leadership is lost, unconfirmed reads fail. Proposals keep waiting, because the log will show whether they were committed.
+    /// Reports a change of role, term or leader. When leadership is lost, unconfirmed reads fail.
+    /// Proposals keep waiting, because the log will show whether they were committed.
     fn observe(&mut self) {
         let (role, term) = (self.consensus.role(), self.consensus.term());
         let event = Event { role, term, leader: self.leader() };

@@ -1,6 +1,7 @@
 //! A replica's persistent state: the WAL with its metadata, the snapshots, and small marker files.
 //!
-//! [`Store`](store::Store) does the writing; each of the other modules reads, verifies, repairs or records one thing.
+//! [`Store`](store::Store) does the writing; each of the other modules reads, verifies, repairs or
+//! records one thing.
 
 mod condemned;
 mod error;

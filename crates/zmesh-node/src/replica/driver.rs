@@ -42,7 +42,8 @@ const FRAME_BYTES: usize = 8 * 1024;
 /// How often a leader checks whether all members announce a newer feature level.
 const LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a replica serves status requests while blocked on disk, and the maximum age of that status.
+/// How often a replica serves status requests while blocked on disk, and the maximum age of that
+/// status.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -82,7 +83,8 @@ pub(super) async fn run<M: Machine>(
         options,
         // The incarnation is random, so the election timeouts are too.
         rng: fastrand::Rng::with_seed(node.incarnation().0),
-        // Align the ticks of all replicas on a node, so that their messages to the same peer can be batched.
+        // Align the ticks of all replicas on a node, so that their messages to the same peer can be
+        // batched.
         now: step_before(shared.clock.now(), tick_interval),
     };
     let mut core = Core::new(setup).map_err(|error| Stopped::new(cause(&error), &error))?;
@@ -127,7 +129,8 @@ pub(super) async fn run<M: Machine>(
     ended
 }
 
-/// Waits for disk I/O. If it is slow, status requests are served from the cached status, because the writing thread holds the log, which a fresh status needs.
+/// Waits for disk I/O. If it is slow, status requests are served from the cached status, because
+/// the writing thread holds the log, which a fresh status needs.
 async fn serve_status_during<D>(
     status: &Status,
     shared: &Shared,
@@ -145,7 +148,8 @@ async fn serve_status_during<D>(
     }
 }
 
-/// Caps commands and messages at the node's payload size. An entry too large for any message would never be committed, nor would any later entry.
+/// Caps commands and messages at the node's payload size. An entry too large for any message would
+/// never be committed, nor would any later entry.
 fn fit(options: &mut Options, payload_bytes_max: usize) {
     let bytes = payload_bytes_max.saturating_sub(FRAME_BYTES).max(1);
     options.command_bytes_max = options.command_bytes_max.min(bytes);
@@ -202,7 +206,8 @@ struct Driver<M> {
     pass: Pass,
     /// The number of membership changes when the members were last read.
     membership_changes: u64,
-    /// How long this replica withholds its vote from other candidates after responding to a leader, and the time at which promises from before the restart expire.
+    /// How long this replica withholds its vote from other candidates after responding to a leader,
+    /// and the time at which promises from before the restart expire.
     promise: Duration,
     old_promise_expiry: Time,
     /// Callers waiting until this replica can stop.
@@ -229,7 +234,8 @@ impl<M: Machine> Driver<M> {
         while !self.shared.is_closed() && !self.node.is_stopped() {
             let due = earliest(self.core.poll_timeout(), self.store.poll_timeout());
             let due = earliest(due, self.scrub_due());
-            // Resetting the timer takes a system call, which costs more than an occasional idle turn.
+            // Resetting the timer takes a system call, which costs more than an occasional idle
+            // turn.
             if let Some(due) = due.map(|due| self.shared.clock.instant(due))
                 && (timer.is_elapsed() || due < timer.deadline())
             {
@@ -253,7 +259,8 @@ impl<M: Machine> Driver<M> {
                     None => std::future::pending().await,
                 }
             };
-            // Completed work has priority: it is rare and keeps the directory locked. The order is fixed so that simulations are reproducible.
+            // Completed work has priority: it is rare and keeps the directory locked. The order is
+            // fixed so that simulations are reproducible.
             tokio::select! {
                 biased;
                 read = scrub => {
@@ -381,7 +388,8 @@ impl<M: Machine> Driver<M> {
         work.done(&mut self.core, &self.store, &mut self.unwritten, done);
     }
 
-    /// Sends frames, announces changes and completes operations. Returns whether any frame or reply was sent.
+    /// Sends frames, announces changes and completes operations. Returns whether any frame or reply
+    /// was sent.
     fn flush_outputs(&mut self) -> bool {
         let changes = self.core.consensus().membership_changes();
         if changes != self.membership_changes {
@@ -427,7 +435,8 @@ impl<M: Machine> Driver<M> {
         self.core.unreachable(to);
     }
 
-    /// Raises the agreed feature level as soon as all members announce a newer one. A new leader checks immediately.
+    /// Raises the agreed feature level as soon as all members announce a newer one. A new leader
+    /// checks immediately.
     fn check_levels(&mut self) {
         let now = self.shared.clock.now();
         if !self.core.may_raise_level() {
@@ -445,7 +454,8 @@ impl<M: Machine> Driver<M> {
         announce::announce_agreed(&self.node, self.name, self.agreed);
     }
 
-    /// Announces the applied index to clients, so that their new named commands are not mistaken for evicted ones.
+    /// Announces the applied index to clients, so that their new named commands are not mistaken
+    /// for evicted ones.
     fn announce_applied(&self) {
         let applied = self.core.applied();
         self.shared.applied.store(applied, Ordering::Relaxed);

@@ -42,13 +42,15 @@ pub enum ReplicaError {
         /// The number that the write requires.
         min_insync: u8,
     },
-    /// A disk read, write or sync failed, and the replica has stopped permanently. Pending operations may have taken effect.
+    /// A disk read, write or sync failed, and the replica has stopped permanently. Pending
+    /// operations may have taken effect.
     #[error("replica has stopped: {reason}")]
     Io {
         /// The disk error.
         reason: String,
     },
-    /// A member already exists with this name and a different directory, or with this directory and a different name. It must be removed first. Nothing was changed.
+    /// A member already exists with this name and a different directory, or with this directory and
+    /// a different name. It must be removed first. Nothing was changed.
     #[error("{node} is already a member, with a different data directory")]
     MemberExists {
         /// The existing member.
@@ -69,7 +71,8 @@ pub enum ReplicaError {
     /// The payload is not a valid node name. Nothing was changed.
     #[error("invalid node name")]
     MemberName,
-    /// The node runs a build that does not support the feature level of the cluster. Nothing was changed.
+    /// The node runs a build that does not support the feature level of the cluster. Nothing was
+    /// changed.
     #[error(
         "{node} runs an older zmesh, of feature level {level}, and the members have agreed on \
          {agreed}: upgrade {node}, then add it again"
@@ -82,17 +85,19 @@ pub enum ReplicaError {
         /// The level that the members have agreed on.
         agreed: u32,
     },
-    /// There is no such member or, when adding one, no peer with this name has a directory for this cluster. Nothing was changed.
+    /// There is no such member or, when adding one, no peer with this name has a directory for this
+    /// cluster. Nothing was changed.
     #[error("{node} is not a member, or is not linked to the leader")]
     MemberUnknown {
         /// The name that was given.
         node: NodeId,
     },
-    /// No leader is known, or no quorum confirmed the leader within the deadline. A write was not proposed; a
-    /// read was not answered.
+    /// No leader is known, or no quorum confirmed the leader within the deadline. A write was not
+    /// proposed; a read was not answered.
     #[error("no quorum")]
     NoQuorum,
-    /// The cluster has not formed: the replica is waiting for other initial members or for a cluster to join. Nothing was proposed.
+    /// The cluster has not formed: the replica is waiting for other initial members or for a
+    /// cluster to join. Nothing was proposed.
     #[error("the cluster has not formed{}", waiting_for(missing))]
     NotFormed {
         /// Initial members that have not been seen.
@@ -101,13 +106,16 @@ pub enum ReplicaError {
     /// The disk has no space for more entries. Nothing was proposed; reads still work.
     #[error("no space left for the log")]
     NoSpace,
-    /// Another replica is the leader. The operation was not proposed here, or a new leader overwrote its entry, so it can never take effect.
+    /// Another replica is the leader. The operation was not proposed here, or a new leader
+    /// overwrote its entry, so it can never take effect.
     #[error("not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The write is committed, and therefore on the disks of a quorum, but did not reach its level: an in-sync replica did not acknowledge it in time, too few replicas are in sync, or the leader changed.
+    /// The write is committed, and therefore on the disks of a quorum, but did not reach its level:
+    /// an in-sync replica did not acknowledge it in time, too few replicas are in sync, or the
+    /// leader changed.
     #[error("committed at index {index}, but not on all in-sync replicas")]
     NotOnAll {
         /// Its log index.
@@ -124,7 +132,8 @@ pub enum ReplicaError {
     /// Too many proposals are waiting for a quorum. Nothing was proposed.
     #[error("too many proposals are waiting for a quorum")]
     ProposalsFull,
-    /// Without this member, too few responsive voters would remain for a quorum. Nothing was changed.
+    /// Without this member, too few responsive voters would remain for a quorum. Nothing was
+    /// changed.
     #[error("without {node} only {answering} of {voters} voters would answer")]
     QuorumAtRisk {
         /// The member that was to be removed.
@@ -137,7 +146,8 @@ pub enum ReplicaError {
     /// The proposal was not committed within its deadline. It may be committed later.
     #[error("no quorum acknowledged in time")]
     QuorumFailed,
-    /// This replica's cluster was superseded by another, and the replica has stopped. Nothing was proposed.
+    /// This replica's cluster was superseded by another, and the replica has stopped. Nothing was
+    /// proposed.
     #[error("cluster {by} superseded {was}, which this replica belongs to")]
     Superseded {
         /// The cluster of this replica.
@@ -200,7 +210,8 @@ fn waiting_for(missing: &[NodeId]) -> String {
     }
 }
 
-/// The reason a [`Client`](super::Client) operation, or a membership change through a [`Replica`](super::Replica), failed. [`Self::effect`] reports whether it may have taken effect.
+/// The reason a [`Client`](super::Client) operation, or a membership change through a
+/// [`Replica`](super::Replica), failed. [`Self::effect`] reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -213,7 +224,8 @@ pub enum ClientError {
     /// No peer running a replica connected within the timeout. Nothing was sent.
     #[error("no peer runs a replica: is the address right, and the node up?")]
     NoReplica,
-    /// The operation is bound to a different cluster than the connected replicas: the cluster was replaced, or the address is wrong. The operation had no effect.
+    /// The operation is bound to a different cluster than the connected replicas: the cluster was
+    /// replaced, or the address is wrong. The operation had no effect.
     #[error("expected cluster {was}, but the replicas belong to {is}: nothing was done")]
     OtherCluster {
         /// The cluster that the operation is bound to.
@@ -229,7 +241,9 @@ pub enum ClientError {
         /// The replica's message.
         message: String,
     },
-    /// Replicas of two clusters are connected, and neither supersedes the other. A client already bound to one of them keeps using it; this client is unbound and cannot choose. The operation had no effect.
+    /// Replicas of two clusters are connected, and neither supersedes the other. A client already
+    /// bound to one of them keeps using it; this client is unbound and cannot choose. The operation
+    /// had no effect.
     #[error("there are replicas of two clusters, {one} and {other}: nothing was done")]
     TwoClusters {
         /// The first cluster.
@@ -244,7 +258,8 @@ pub enum ClientError {
         code: ErrorCode,
         /// Its message.
         message: String,
-        /// The id with which [`Client::inquire`](super::Client::inquire) can look up the outcome later; `None` for a command without a session.
+        /// The id with which [`Client::inquire`](super::Client::inquire) can look up the outcome
+        /// later; `None` for a command without a session.
         command: Option<CommandId>,
     },
 }
@@ -311,7 +326,8 @@ impl ClientError {
         Self::Unknown { code: ErrorCode::OtherCluster, message, command: None }
     }
 
-    /// Checks that an operation bound to the cluster `was` (`None` if unbound) may be sent to a replica of the cluster `is` (`None` if not yet formed).
+    /// Checks that an operation bound to the cluster `was` (`None` if unbound) may be sent to a
+    /// replica of the cluster `is` (`None` if not yet formed).
     pub(super) fn check(was: Option<Uuid>, is: Option<Uuid>) -> Result<(), Self> {
         match (was, is) {
             (Some(was), Some(is)) if was != is => Err(Self::OtherCluster { was, is }),
@@ -375,11 +391,13 @@ pub struct Stopped {
 pub enum StopCause {
     /// A normal shutdown: the replica or its node was stopped.
     Asked,
-    /// The settings do not match the data directory, or another process uses it. Nothing was changed on disk.
+    /// The settings do not match the data directory, or another process uses it. Nothing was
+    /// changed on disk.
     Configuration,
     /// Files are damaged or missing. Nothing was changed on disk.
     Corrupt,
-    /// The disk or the consensus layer failed. Acknowledged writes are on the disks of a quorum; a restart will show what this disk holds.
+    /// The disk or the consensus layer failed. Acknowledged writes are on the disks of a quorum; a
+    /// restart will show what this disk holds.
     Failed,
 }
 

@@ -30,7 +30,8 @@ use crate::wal::{Disk, RealDisk};
 
 /// A handle to a running replica. Clones are cheap and refer to the same replica.
 ///
-/// Dropping the last handle stops the replica, as does stopping its node. In both cases, acknowledged writes are on disk.
+/// Dropping the last handle stops the replica, as does stopping its node. In both cases,
+/// acknowledged writes are on disk.
 #[derive(Clone)]
 pub struct Replica {
     pub(super) handle: Arc<Handle>,
@@ -53,13 +54,16 @@ impl Replica {
     /// Starts a replica of `machine` on `node`, as the service `name`: its commands arrive under
     /// `_name.command` and its queries under `_name.query`.
     ///
-    /// Returns immediately. If the directory is empty, the cluster forms as soon as every initial member has been seen; [`ready`](Self::ready) waits for that and for a leader.
+    /// Returns immediately. If the directory is empty, the cluster forms as soon as every initial
+    /// member has been seen; [`ready`](Self::ready) waits for that and for a leader.
     ///
-    /// Writes and syncs run on dedicated threads, so a hung disk stalls the replica but nothing else on the node.
+    /// Writes and syncs run on dedicated threads, so a hung disk stalls the replica but nothing
+    /// else on the node.
     ///
     /// # Panics
     ///
-    /// Panics outside a tokio runtime, or if a replica with this name was already started on this node. [`try_start_on`](Self::try_start_on) returns an error for the latter.
+    /// Panics outside a tokio runtime, or if a replica with this name was already started on this
+    /// node. [`try_start_on`](Self::try_start_on) returns an error for the latter.
     pub fn start<M>(node: &Node, name: &'static str, settings: ReplicaSettings, machine: M) -> Self
     where
         M: Machine + Send + 'static,
@@ -86,7 +90,8 @@ impl Replica {
             .expect("a replica with this name is already running on the node")
     }
 
-    /// Like [`start`](Self::start), but on the given disk, and returns an error if the name is taken.
+    /// Like [`start`](Self::start), but on the given disk, and returns an error if the name is
+    /// taken.
     ///
     /// # Errors
     ///
@@ -161,7 +166,8 @@ impl Replica {
         self.handle.shared.leadership.subscribe()
     }
 
-    /// The cluster that this replica belongs to, once formed. It does not change while the node runs.
+    /// The cluster that this replica belongs to, once formed. It does not change while the node
+    /// runs.
     pub fn cluster(&self) -> Option<Uuid> {
         self.handle.shared.cluster.get().copied()
     }
@@ -175,7 +181,8 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// After `timeout`, [`ReplicaError::NotFormed`] if the cluster has not formed, otherwise [`ReplicaError::NoQuorum`]. [`ReplicaError::Io`] if the replica has stopped.
+    /// After `timeout`, [`ReplicaError::NotFormed`] if the cluster has not formed, otherwise
+    /// [`ReplicaError::NoQuorum`]. [`ReplicaError::Io`] if the replica has stopped.
     ///
     /// # Cancel safety
     ///
@@ -209,11 +216,14 @@ impl Replica {
         }
     }
 
-    /// Proposes a command on this replica, which must be the leader, and waits until it is applied. The command has no session, so proposing it again applies it again. See [`Client`](super::Client).
+    /// Proposes a command on this replica, which must be the leader, and waits until it is applied.
+    /// The command has no session, so proposing it again applies it again. See
+    /// [`Client`](super::Client).
     ///
     /// # Errors
     ///
-    /// [`ReplicaError`]; its [`effect`](ReplicaError::effect) reports whether the command may still take effect.
+    /// [`ReplicaError`]; its [`effect`](ReplicaError::effect) reports whether the command may still
+    /// take effect.
     ///
     /// # Cancel safety
     ///
@@ -227,7 +237,8 @@ impl Replica {
         }
     }
 
-    /// Like [`propose`](Self::propose), but returns once `acks` is reached. For [`Acks::None`], that is when the command is accepted for the next proposal.
+    /// Like [`propose`](Self::propose), but returns once `acks` is reached. For [`Acks::None`],
+    /// that is when the command is accepted for the next proposal.
     ///
     /// # Errors
     ///
@@ -261,7 +272,8 @@ impl Replica {
         }
     }
 
-    /// Performs a linearizable read, which reflects every write acknowledged before the call. This replica must be the leader.
+    /// Performs a linearizable read, which reflects every write acknowledged before the call. This
+    /// replica must be the leader.
     ///
     /// # Errors
     ///
@@ -276,7 +288,8 @@ impl Replica {
         self.handle.shared.operate(input).await
     }
 
-    /// Queries this replica's applied state, which may be arbitrarily stale. The result carries the applied index.
+    /// Queries this replica's applied state, which may be arbitrarily stale. The result carries the
+    /// applied index.
     ///
     /// # Errors
     ///
@@ -290,7 +303,8 @@ impl Replica {
         self.handle.shared.operate(input).await
     }
 
-    /// Runs a blocking query. Returns as soon as its condition is met on this replica, or after `timeout` with the state at that time. This replica need not be the leader.
+    /// Runs a blocking query. Returns as soon as its condition is met on this replica, or after
+    /// `timeout` with the state at that time. This replica need not be the leader.
     ///
     /// # Errors
     ///
@@ -360,12 +374,14 @@ impl Replica {
         service::send(node, name, &self.handle.shared, bytes).await
     }
 
-    /// The agreed feature level as of this replica's applied index; see [`FEATURE_LEVEL`](super::FEATURE_LEVEL). Zero before the cluster has formed.
+    /// The agreed feature level as of this replica's applied index; see
+    /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). Zero before the cluster has formed.
     pub fn agreed_level(&self) -> u32 {
         self.handle.shared.agreed.load(Ordering::Relaxed)
     }
 
-    /// The applied index last announced to clients, which is recent enough for their named commands.
+    /// The applied index last announced to clients, which is recent enough for their named
+    /// commands.
     pub(crate) fn announced_applied(&self) -> u64 {
         self.handle.shared.applied.load(Ordering::Relaxed)
     }
@@ -376,7 +392,10 @@ impl Replica {
         WeakReplica(Arc::downgrade(&self.handle))
     }
 
-    /// Prepares this replica for shutdown. If it is the leader, it transfers leadership to the most up-to-date responsive voter. The transfer starts immediately, without polling the future. The future completes once another replica is the leader and every operation is answered, or after `timeout`.
+    /// Prepares this replica for shutdown. If it is the leader, it transfers leadership to the most
+    /// up-to-date responsive voter. The transfer starts immediately, without polling the future.
+    /// The future completes once another replica is the leader and every operation is answered, or
+    /// after `timeout`.
     ///
     /// # Cancel safety
     ///
@@ -417,7 +436,8 @@ impl Drop for PanicGuard {
     }
 }
 
-/// Waits until another cluster announces that it superseded this one. The replica then stops, and the reason describes how to recover.
+/// Waits until another cluster announces that it superseded this one. The replica then stops, and
+/// the reason describes how to recover.
 async fn superseded(shared: &Shared, node: &Node, name: &str, cluster: Uuid) -> Stopped {
     let by = successor(node, name, cluster).await;
     // Only one task waits for this, so the cell is still empty.

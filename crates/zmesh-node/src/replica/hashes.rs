@@ -1,8 +1,12 @@
 //! Compares the states of the replicas of a service.
 //!
-//! At a mark, which is a log entry, every replica takes an image of its state, hashes it in the background and sends the hash to the others. If a replica's state differs from the majority's, its state machine is nondeterministic or its memory or disk is corrupt, and its responses cannot be trusted.
+//! At a mark, which is a log entry, every replica takes an image of its state, hashes it in the
+//! background and sends the hash to the others. If a replica's state differs from the majority's,
+//! its state machine is nondeterministic or its memory or disk is corrupt, and its responses cannot
+//! be trusted.
 //!
-//! A different build may encode the same state differently, so hashes of different [formats](super::Machine::format) are not compared.
+//! A different build may encode the same state differently, so hashes of different
+//! [formats](super::Machine::format) are not compared.
 //!
 //! Pure. Memory: a few numbers for each member.
 
@@ -173,7 +177,8 @@ mod tests {
         Divergence { index, others }
     }
 
-    /// Uses published test vectors so that other programs can compare. The hash is independent of write boundaries.
+    /// Uses published test vectors so that other programs can compare. The hash is independent of
+    /// write boundaries.
     #[test]
     fn sum_is_fnv_over_all_bytes() {
         let write = |parts: &'static [&'static [u8]]| -> Image {
@@ -216,7 +221,8 @@ mod tests {
         assert_eq!(found, Comparison::OthersDiffer(divergence(9, &[2])), "there is no majority");
     }
 
-    /// Equal states are counted; hashes of other entries, other terms and non-members are not compared.
+    /// Equal states are counted; hashes of other entries, other terms and non-members are not
+    /// compared.
     #[test]
     fn only_states_after_the_same_entry_are_compared() {
         let mut hashes = Hashes::default();

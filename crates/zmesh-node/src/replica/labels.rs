@@ -8,7 +8,8 @@ use crate::node::Node;
 use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use crate::protocol::system::Labels;
 
-/// The label listing the services for which a node has, or had, a member's directory. All services share it, because the number of labels is limited.
+/// The label listing the services for which a node has, or had, a member's directory. All services
+/// share it, because the number of labels is limited.
 pub(super) const MEMBERS_LABEL: &str = "_members";
 
 /// The label in which the leader announces its role.
@@ -16,7 +17,8 @@ pub(super) fn role_label(name: &str) -> String {
     format!("_{name}.role")
 }
 
-/// The connected nodes in the preferred leader zone, if this node is outside it. Nodes that prefer a different zone are excluded, because they would transfer leadership back.
+/// The connected nodes in the preferred leader zone, if this node is outside it. Nodes that prefer
+/// a different zone are excluded, because they would transfer leadership back.
 pub(super) fn preferred_leaders(node: &Node) -> Vec<NodeId> {
     let (own, mut preferred) = (node.labels(), Vec::new());
     let wanted = own.get(LEADER_ZONE_LABEL);
@@ -55,7 +57,8 @@ pub(super) fn cluster_label(name: &str) -> String {
     format!("_{name}.cluster")
 }
 
-/// The label in which a replica announces the clusters that its cluster superseded, newest first, separated by spaces.
+/// The label in which a replica announces the clusters that its cluster superseded, newest first,
+/// separated by spaces.
 pub(super) fn former_label(name: &str) -> String {
     format!("_{name}.former")
 }
@@ -71,7 +74,8 @@ pub(super) fn announced_levels(node: &Node, name: &str, cluster: &str) -> BTreeM
         .collect()
 }
 
-/// The Raft id and newest supported feature level that a connected node announces, if its directory belongs to the cluster.
+/// The Raft id and newest supported feature level that a connected node announces, if its directory
+/// belongs to the cluster.
 pub(super) fn announced_by(
     node: &Node,
     name: &str,

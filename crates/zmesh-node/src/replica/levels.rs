@@ -1,4 +1,5 @@
-//! Numeric labels that a node announces: its supported feature level, and the agreed feature level and applied index of each service.
+//! Numeric labels that a node announces: its supported feature level, and the agreed feature level
+//! and applied index of each service.
 //!
 //! ```text
 //! _level    2                newest level the build supports; if absent, level 1
@@ -30,7 +31,8 @@ pub(crate) fn agreed(labels: &Labels, service: &str) -> u32 {
     number(labels, AGREED_LABEL, service).and_then(|it| it.try_into().ok()).unwrap_or(LEVEL_MIN)
 }
 
-/// The applied index that a replica of a service announces. Replicas refresh it as they evict named commands, so it is recent enough for a client's new commands.
+/// The applied index that a replica of a service announces. Replicas refresh it as they evict named
+/// commands, so it is recent enough for a client's new commands.
 pub(super) fn applied(labels: &Labels, service: &str) -> u64 {
     number(labels, APPLIED_LABEL, service).unwrap_or(0)
 }

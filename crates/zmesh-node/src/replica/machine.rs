@@ -1,7 +1,7 @@
 //! The replicated state machine: the trait that a service implements.
 //!
-//! Pure, and deterministic above all: every replica applies the same commands in the same order and must
-//! reach the same state, byte for byte.
+//! Pure, and deterministic above all: every replica applies the same commands in the same order and
+//! must reach the same state, byte for byte.
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
@@ -15,37 +15,48 @@ use crate::member::{LEVEL_MAX, LEVEL_MIN};
 
 /// A state that only changes by committed commands.
 ///
-/// The state must not depend on time, randomness, hash map iteration order or the replica it runs on. An invalid command must produce an error response, not a panic, which would recur on every restart.
+/// The state must not depend on time, randomness, hash map iteration order or the replica it runs
+/// on. An invalid command must produce an error response, not a panic, which would recur on every
+/// restart.
 pub trait Machine {
-    /// Applies a command, once per index and in order, and returns the response, which the replica that
-    /// proposed the command passes to its caller.
+    /// Applies a command, once per index and in order, and returns the response, which the replica
+    /// that proposed the command passes to its caller.
     ///
     /// Time-dependent behaviour must also be driven by commands: see [`Effects::set_alarm`].
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes;
 
-    /// Notifies the state machine that the command at `index` is not applied, because it is a duplicate or its session rejected it. State machines that reread the log need this; see [`AppliedLog`].
+    /// Notifies the state machine that the command at `index` is not applied, because it is a
+    /// duplicate or its session rejected it. State machines that reread the log need this; see
+    /// [`AppliedLog`].
     fn skip(&mut self, _index: u64, _command: &Bytes) {}
 
-    /// Answers a query against the current state. `past` provides the applied commands that are still in the log.
+    /// Answers a query against the current state. `past` provides the applied commands that are
+    /// still in the log.
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes;
 
-    /// Polls a blocking query, returning `None` until its condition is met. It is polled again whenever commands are applied. On timeout, [`Self::query`] answers instead.
+    /// Polls a blocking query, returning `None` until its condition is met. It is polled again
+    /// whenever commands are applied. On timeout, [`Self::query`] answers instead.
     fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
         Some(self.query(query, past))
     }
 
-    /// Passes the upcoming commands so that the state machine can prefetch their data into the CPU cache in one batch. The bytes need not be valid commands.
+    /// Passes the upcoming commands so that the state machine can prefetch their data into the CPU
+    /// cache in one batch. The bytes need not be valid commands.
     fn prefetch_commands(&self, _commands: &mut dyn Iterator<Item = Bytes>) {}
 
     /// Like [`prefetch_commands`](Self::prefetch_commands), for queries.
     fn prefetch_queries(&self, _queries: &mut dyn Iterator<Item = Bytes>) {}
 
-    /// The log's low-water mark: the lowest index that the state still refers to, or `None` if the state is self-contained. The log retains entries from this index on, regardless of snapshots. It never decreases as commands are applied.
+    /// The log's low-water mark: the lowest index that the state still refers to, or `None` if the
+    /// state is self-contained. The log retains entries from this index on, regardless of
+    /// snapshots. It never decreases as commands are applied.
     fn log_floor(&self) -> Option<u64> {
         None
     }
 
-    /// Whether a [blocking query](Self::poll_query) that had no result at index `since` may have one now. If true, the query is polled. This is called for every blocking query whenever commands are applied, so it must be cheap.
+    /// Whether a [blocking query](Self::poll_query) that had no result at index `since` may have
+    /// one now. If true, the query is polled. This is called for every blocking query whenever
+    /// commands are applied, so it must be cheap.
     fn may_answer(&self, _query: &Bytes, _since: u64) -> bool {
         true
     }
@@ -55,7 +66,9 @@ pub trait Machine {
         None
     }
 
-    /// Reports the outcome of a command. `is_in_flight` is true if the leader has queued or proposed the command and it is still undecided. Only for state machines whose commands have ids; see [`Sessions`](super::Sessions).
+    /// Reports the outcome of a command. `is_in_flight` is true if the leader has queued or
+    /// proposed the command and it is still undecided. Only for state machines whose commands have
+    /// ids; see [`Sessions`](super::Sessions).
     fn inquire(&self, _id: CommandId, _is_under_way: bool) -> Bytes {
         Bytes::new()
     }
@@ -65,31 +78,36 @@ pub trait Machine {
         Vec::new()
     }
 
-    /// A no-op command that [marks](Effects::mark) its position in the log, if the state machine has one. The leader proposes it periodically.
+    /// A no-op command that [marks](Effects::mark) its position in the log, if the state machine
+    /// has one. The leader proposes it periodically.
     fn mark(&self) -> Option<Bytes> {
         None
     }
 
-    /// A command that raises all later [numbers](Effects::number) far above those assigned up to `index`. `None` if the state machine assigns no numbers.
+    /// A command that raises all later [numbers](Effects::number) far above those assigned up to
+    /// `index`. `None` if the state machine assigns no numbers.
     fn leap(&self, _index: u64) -> Option<Bytes> {
         None
     }
 
-    /// Whether `index` is so old that clients need a newer applied index soon, because the state machine is about to evict the data that deduplicates their commands.
+    /// Whether `index` is so old that clients need a newer applied index soon, because the state
+    /// machine is about to evict the data that deduplicates their commands.
     fn is_long_ago(&self, _index: u64) -> bool {
         false
     }
 
-    /// The format of the snapshots [default: 0]. If a new build encodes the same state differently, it must
-    /// return another number: replicas only compare states of the same format.
+    /// The format of the snapshots [default: 0]. If a new build encodes the same state differently,
+    /// it must return another number: replicas only compare states of the same format.
     fn format(&self) -> u32 {
         0
     }
 
-    /// Captures the current state. This is called between two commands, so it must be cheap: the [`Image`] does the slow work in the background while commands continue to be applied.
+    /// Captures the current state. This is called between two commands, so it must be cheap: the
+    /// [`Image`] does the slow work in the background while commands continue to be applied.
     fn snapshot(&self) -> Image;
 
-    /// Replaces the state with one written by an [`Image`]. This runs on the replica's thread and blocks it.
+    /// Replaces the state with one written by an [`Image`]. This runs on the replica's thread and
+    /// blocks it.
     ///
     /// # Errors
     ///
@@ -102,7 +120,10 @@ pub type Image = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// A replicated timer: a command to propose after a delay.
 ///
-/// Clocks differ between replicas, so the leader only proposes the command when the timer expires, and repeats the proposal until the timer is cleared. The effect is decided when the command is applied. The command must identify its target exactly, because the target may have changed in the meantime.
+/// Clocks differ between replicas, so the leader only proposes the command when the timer expires,
+/// and repeats the proposal until the timer is cleared. The effect is decided when the command is
+/// applied. The command must identify its target exactly, because the target may have changed in
+/// the meantime.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Alarm {
     /// Identifies the timer within its state machine.
@@ -129,8 +150,8 @@ thread_local! {
     static OWN_LEVEL: Cell<u32> = const { Cell::new(FEATURE_LEVEL) };
 }
 
-/// Limits the feature level that replicas on this thread support, for tests of clusters with members of
-/// different builds.
+/// Limits the feature level that replicas on this thread support, for tests of clusters with
+/// members of different builds.
 #[doc(hidden)]
 pub fn understand_only(level: u32) {
     OWN_LEVEL.set(level);
@@ -159,21 +180,24 @@ impl Default for Effects {
 }
 
 impl Effects {
-    /// Creates effects for a cluster that has agreed on `level`, for callers that apply commands themselves.
+    /// Creates effects for a cluster that has agreed on `level`, for callers that apply commands
+    /// themselves.
     pub fn at_level(level: u32) -> Self {
         Self { alarms: Vec::new(), marked: false, level, lift: 0 }
     }
 
     /// The feature level that the cluster has agreed on; see [`FEATURE_LEVEL`].
     ///
-    /// A command, field or rule from a later level must be treated as unknown, producing the same response and state as a build that does not support it. Other members may run such builds, and all must reach the same state.
+    /// A command, field or rule from a later level must be treated as unknown, producing the same
+    /// response and state as a build that does not support it. Other members may run such builds,
+    /// and all must reach the same state.
     pub fn level(&self) -> u32 {
         self.level.min(own_level())
     }
 
-    /// The number that the command at `index` assigns to what it creates, such as a revision: higher than
-    /// those of all commands before it, even if the state continues that of another cluster. See
-    /// [`Submission::Above`](crate::replica::submission::Submission::Above).
+    /// The number that the command at `index` assigns to what it creates, such as a revision:
+    /// higher than those of all commands before it, even if the state continues that of another
+    /// cluster. See [`Submission::Above`](crate::replica::submission::Submission::Above).
     pub fn number(&self, index: u64) -> u64 {
         index.saturating_add(self.lift)
     }
@@ -193,7 +217,8 @@ impl Effects {
         self.alarms.push((id, None));
     }
 
-    /// Takes the timer changes in order: each id with the timer that was set, or `None` if it was cleared. For programs that apply commands to a state machine themselves.
+    /// Takes the timer changes in order: each id with the timer that was set, or `None` if it was
+    /// cleared. For programs that apply commands to a state machine themselves.
     pub fn take_alarms(&mut self) -> Vec<(u64, Option<Alarm>)> {
         std::mem::take(&mut self.alarms)
     }

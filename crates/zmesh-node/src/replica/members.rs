@@ -13,13 +13,21 @@ use crate::replica::ack::Applied;
 use crate::replica::operation::{Operation, Verb};
 
 impl Replica {
-    /// Adds a node as a learner. The node must run a [joining](super::ReplicaSettings::joining) replica and be connected to the leader. It receives all entries but does not vote until it is [promoted](Self::promote). The leader's [`Status::followers`](super::Status::followers) shows its progress.
+    /// Adds a node as a learner. The node must run a [joining](super::ReplicaSettings::joining)
+    /// replica and be connected to the leader. It receives all entries but does not vote until it
+    /// is [promoted](Self::promote). The leader's [`Status::followers`](super::Status::followers)
+    /// shows its progress.
     ///
-    /// Like all membership changes, this can be called on any replica, which forwards it to the leader. It returns once the leader has applied the change. Only one change runs at a time, and a change that is already in effect succeeds.
+    /// Like all membership changes, this can be called on any replica, which forwards it to the
+    /// leader. It returns once the leader has applied the change. Only one change runs at a time,
+    /// and a change that is already in effect succeeds.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; its [effect](ClientError::effect) reports whether the change may have been applied. The code is `MEMBER_UNKNOWN` if no connected node with this name is waiting to be added, or `MEMBER_EXISTS` if a member with this name has a different directory and must be removed first.
+    /// [`ClientError`]; its [effect](ClientError::effect) reports whether the change may have been
+    /// applied. The code is `MEMBER_UNKNOWN` if no connected node with this name is waiting to be
+    /// added, or `MEMBER_EXISTS` if a member with this name has a different directory and must be
+    /// removed first.
     ///
     /// # Cancel safety
     ///
@@ -61,7 +69,8 @@ impl Replica {
         self.change_member(Verb::Promote, node, timeout).await
     }
 
-    /// Removes a member permanently; its directory can never rejoin. A leader transfers leadership first.
+    /// Removes a member permanently; its directory can never rejoin. A leader transfers leadership
+    /// first.
     ///
     /// # Errors
     ///
@@ -74,7 +83,8 @@ impl Replica {
         self.change_member(Verb::Remove, node, timeout).await
     }
 
-    /// Transfers leadership to a voter. The voter is brought up to date first, and commands wait meanwhile.
+    /// Transfers leadership to a voter. The voter is brought up to date first, and commands wait
+    /// meanwhile.
     ///
     /// # Errors
     ///

@@ -14,35 +14,66 @@ use crate::wal;
 pub struct Options {
     /// Options of the consensus layer.
     pub consensus: consensus::Options,
-    /// Maximum number of proposals waiting for a quorum [default: 16,384]. Larger values use more memory while there is no quorum; smaller values reject bursts.
+    /// Maximum number of proposals waiting for a quorum [default: 16,384]. Larger values use more
+    /// memory while there is no quorum; smaller values reject bursts.
     pub proposals_max: usize,
-    /// Maximum total size of the commands waiting for a quorum, in bytes [default: 32 MiB]. The trade-off is the same as for `proposals_max`. Must not exceed the limit of the consensus layer.
+    /// Maximum total size of the commands waiting for a quorum, in bytes [default: 32 MiB]. The
+    /// trade-off is the same as for `proposals_max`. Must not exceed the limit of the consensus
+    /// layer.
     pub proposal_bytes_max: usize,
     /// Maximum number of reads waiting for a quorum [default: 65,536].
     pub reads_max: usize,
-    /// A voter is in sync if it was fully caught up at some point within this period [default: 10 s]; see [`Acks::All`](super::Acks::All). With larger values, `all` writes wait longer for a slow or dead replica; with smaller values, a short pause drops a replica from the in-sync set.
+    /// A voter is in sync if it was fully caught up at some point within this period
+    /// [default: 10 s]; see [`Acks::All`](super::Acks::All). With larger values, `all` writes wait
+    /// longer for a slow or dead replica; with smaller values, a short pause drops a replica from
+    /// the in-sync set.
     pub in_sync_lag_max: Duration,
-    /// Maximum lag, in entries, at which a learner may be promoted [default: 1,000]. With larger values the quorum may have to wait for it; with smaller values it may never get close enough under load.
+    /// Maximum lag, in entries, at which a learner may be promoted [default: 1,000]. With larger
+    /// values the quorum may have to wait for it; with smaller values it may never get close enough
+    /// under load.
     pub promote_lag_max: u64,
     /// Maximum command size in bytes [default: 8 MiB + 8 KiB].
     pub command_bytes_max: usize,
-    /// The number of entries since the last snapshot that triggers a new one [default: 500,000]. Larger values mean more entries to replay at startup and to keep in memory and on disk. Smaller values mean more snapshots, but none is taken before the log has grown by the size of the last one.
+    /// The number of entries since the last snapshot that triggers a new one [default: 500,000].
+    /// Larger values mean more entries to replay at startup and to keep in memory and on disk.
+    /// Smaller values mean more snapshots, but none is taken before the log has grown by the size
+    /// of the last one.
     pub snapshot_entries: u64,
-    /// The log growth in bytes since the last snapshot that triggers a new one [default: 64 MiB]. The trade-off is the same as for `snapshot_entries`. Up to twice this much log is retained, or twice the size of the last snapshot if that is larger, so that a corrupt snapshot loses no data.
+    /// The log growth in bytes since the last snapshot that triggers a new one [default: 64 MiB].
+    /// The trade-off is the same as for `snapshot_entries`. Up to twice this much log is retained,
+    /// or twice the size of the last snapshot if that is larger, so that a corrupt snapshot loses
+    /// no data.
     pub snapshot_bytes: u64,
-    /// The chunk size for sending a snapshot to a replica that needs compacted entries [default: 256 KiB, maximum: 1 MiB]. At most four chunks are in flight. Larger chunks delay other messages longer; smaller chunks need more messages.
+    /// The chunk size for sending a snapshot to a replica that needs compacted entries
+    /// [default: 256 KiB, maximum: 1 MiB]. At most four chunks are in flight. Larger chunks delay
+    /// other messages longer; smaller chunks need more messages.
     pub snapshot_part_bytes: usize,
-    /// The interval between marks, at which the replicas compare their state hashes [default: 10 min; zero disables it]. Each mark costs one entry and a background hash of the state on every replica. No mark is proposed without new commands. Longer intervals detect divergence later; shorter ones cost more work.
+    /// The interval between marks, at which the replicas compare their state hashes
+    /// [default: 10 min; zero disables it]. Each mark costs one entry and a background hash of the
+    /// state on every replica. No mark is proposed without new commands. Longer intervals detect
+    /// divergence later; shorter ones cost more work.
     pub hash_interval: Duration,
-    /// The rate, in bytes per second, at which files are reread to detect corruption while other copies still exist [default: 5 MiB; 0 disables it]. Higher rates add disk load; lower rates detect corruption later.
+    /// The rate, in bytes per second, at which files are reread to detect corruption while other
+    /// copies still exist [default: 5 MiB; 0 disables it]. Higher rates add disk load; lower rates
+    /// detect corruption later.
     pub scrub_bytes_per_second: u64,
-    /// The interval between the end of one scrub pass and the start of the next [default: 1 day]. Longer intervals detect corruption later; shorter ones add disk load.
+    /// The interval between the end of one scrub pass and the start of the next [default: 1 day].
+    /// Longer intervals detect corruption later; shorter ones add disk load.
     pub scrub_interval: Duration,
-    /// Whether a leader may serve reads locally for a quarter of the minimum election timeout after a quorum has responded to it [default: false]. This relies on clocks: none may run twice as fast as another, or stop while the others keep running, as in a paused virtual machine. If other replicas have a shorter election timeout, the leader contacts a quorum more often; with builds that do not report their promises, it does so for every read. Without leases, every read is confirmed by a quorum and no clock is trusted.
+    /// Whether a leader may serve reads locally for a quarter of the minimum election timeout after
+    /// a quorum has responded to it [default: false]. This relies on clocks: none may run twice as
+    /// fast as another, or stop while the others keep running, as in a paused virtual machine. If
+    /// other replicas have a shorter election timeout, the leader contacts a quorum more often;
+    /// with builds that do not report their promises, it does so for every read. Without leases,
+    /// every read is confirmed by a quorum and no clock is trusted.
     pub read_leases: bool,
-    /// The average write latency at or above which the replica sleeps during disk writes [default: 1 ms; zero means always]. Below it, the replica first busy-polls for 0.2 ms, and a busy-polling node keeps polling during the write. With larger values a slow disk costs more CPU time; with smaller values a single write takes up to 0.1 ms longer.
+    /// The average write latency at or above which the replica sleeps during disk writes
+    /// [default: 1 ms; zero means always]. Below it, the replica first busy-polls for 0.2 ms, and a
+    /// busy-polling node keeps polling during the write. With larger values a slow disk costs more
+    /// CPU time; with smaller values a single write takes up to 0.1 ms longer.
     pub write_aside_from: Duration,
-    /// How often a leader measures follower lag [default: 2 s]. This only affects the status; followers catch up regardless.
+    /// How often a leader measures follower lag [default: 2 s]. This only affects the status;
+    /// followers catch up regardless.
     pub repair_interval: Duration,
 }
 
@@ -74,11 +105,16 @@ impl Default for Options {
 pub struct ReplicaSettings {
     /// The data directory, used by this replica only. It is created if missing.
     pub data_dir: PathBuf,
-    /// The initial members of the cluster, including this node. Only used while the directory is empty.
+    /// The initial members of the cluster, including this node. Only used while the directory is
+    /// empty.
     pub members: Vec<NodeId>,
-    /// Whether a replica with an empty directory joins an existing cluster. It waits until a connected node runs a replica, and participates once it has been [added](super::Replica::add_learner). `members` is then ignored.
+    /// Whether a replica with an empty directory joins an existing cluster. It waits until a
+    /// connected node runs a replica, and participates once it has been
+    /// [added](super::Replica::add_learner). `members` is then ignored.
     pub join: bool,
-    /// When writes are synced [default: [`SyncMode::Always`]]. In other modes, every response reports that copies may be in memory only, and after a host crash a replica does not vote until it has rejoined as a learner.
+    /// When writes are synced [default: [`SyncMode::Always`]]. In other modes, every response
+    /// reports that copies may be in memory only, and after a host crash a replica does not vote
+    /// until it has rejoined as a learner.
     pub sync: SyncMode,
     /// WAL sizes.
     pub wal: wal::Options,
@@ -107,7 +143,9 @@ impl ReplicaSettings {
 
 /// When a write counts as persisted. Term and vote are synced in every mode.
 ///
-/// The last two modes resemble Kafka's `flush.ms` and NATS's `sync_interval`. Unlike in those systems, every response reports the weaker durability, and a replica that may have lost writes does not vote with its remaining data.
+/// The last two modes resemble Kafka's `flush.ms` and NATS's `sync_interval`. Unlike in those
+/// systems, every response reports the weaker durability, and a replica that may have lost writes
+/// does not vote with its remaining data.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum SyncMode {
     /// When it is synced; many writes share one sync.

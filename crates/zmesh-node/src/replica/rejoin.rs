@@ -1,10 +1,17 @@
 //! Shell: Rejoins a replica under a new Raft id after it may have lost acknowledged writes.
 //!
-//! Its copies were counted in quorums, so it must not vote with what remains of them. It waits until the other members have a leader without it, quarantines its files, generates a new Raft id, and requests that the leader replace the old id with the new one, as a learner. Once the learner has caught up, it is promoted if the old id was a voter, and the old files are deleted.
+//! Its copies were counted in quorums, so it must not vote with what remains of them. It waits
+//! until the other members have a leader without it, quarantines its files, generates a new Raft
+//! id, and requests that the leader replace the old id with the new one, as a learner. Once the
+//! learner has caught up, it is promoted if the old id was a voter, and the old files are deleted.
 //!
-//! Nothing is changed while there is no leader. If all members crashed together, their directories are the only data left, and an operator must choose one to [recover](super::disk::recover()) from.
+//! Nothing is changed while there is no leader. If all members crashed together, their directories
+//! are the only data left, and an operator must choose one to [recover](super::disk::recover())
+//! from.
 //!
-//! Invariant: the file `rejoin` exists from before the old directory is modified until the new Raft id has replaced the old one, so a restart after a crash resumes the process. After a failed sync, a rename may be visible but not durable, so the next start repeats the renames.
+//! Invariant: the file `rejoin` exists from before the old directory is modified until the new Raft
+//! id has replaced the old one, so a restart after a crash resumes the process. After a failed
+//! sync, a rename may be visible but not durable, so the next start repeats the renames.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -49,7 +56,9 @@ const ANY_RAFT_ID: u64 = 0;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Rejoin {
     cluster: String,
-    /// This node's old Raft ids, one of which is still a member. There are several if the power failed again during the rejoin. After an operator's command, the list ends with the [wildcard](ANY_RAFT_ID).
+    /// This node's old Raft ids, one of which is still a member. There are several if the power
+    /// failed again during the rejoin. After an operator's command, the list ends with the
+    /// [wildcard](ANY_RAFT_ID).
     former: Vec<u64>,
     /// Whether the replica was a voter, according to local knowledge.
     voter: bool,
@@ -57,7 +66,9 @@ pub(super) struct Rejoin {
     is_quarantined: bool,
 }
 
-/// Whether a replica whose directory is quarantined can replace its old Raft id. This requires readable metadata and evidence of other members, or a rejoin already in progress. Otherwise the member must be removed and added again.
+/// Whether a replica whose directory is quarantined can replace its old Raft id. This requires
+/// readable metadata and evidence of other members, or a rejoin already in progress. Otherwise the
+/// member must be removed and added again.
 pub fn may_rejoin(disk: &Arc<dyn Disk>, dir: &Path) -> bool {
     let is_rejoining = Rejoin::read(disk.as_ref(), dir).is_ok_and(|rejoin| rejoin.is_some());
     let identity = Wal::identity(disk.as_ref(), dir);
@@ -66,13 +77,17 @@ pub fn may_rejoin(disk: &Arc<dyn Disk>, dir: &Path) -> bool {
             .is_ok_and(|found| found.is_some_and(|identity| has_others(disk, dir, &identity)))
 }
 
-/// Prepares the new directory `to` so that a replica started on it replaces the old one, whose directory `from` was quarantined. The new replica receives all data from the other members, and then votes if the old one did.
+/// Prepares the new directory `to` so that a replica started on it replaces the old one, whose
+/// directory `from` was quarantined. The new replica receives all data from the other members, and
+/// then votes if the old one did.
 ///
-/// `from` may be a backup from before the last rejoin. The membership then lists a Raft id unknown to `from`, and that id is replaced.
+/// `from` may be a backup from before the last rejoin. The membership then lists a Raft id unknown
+/// to `from`, and that id is replaced.
 ///
 /// # Errors
 ///
-/// Any disk error, or [`io::ErrorKind::NotFound`] if nothing in `from` identifies its owner. The call is safe to retry.
+/// Any disk error, or [`io::ErrorKind::NotFound`] if nothing in `from` identifies its owner. The
+/// call is safe to retry.
 pub fn prepare_rejoin(disk: &Arc<dyn Disk>, (from, to): (&Path, &Path)) -> io::Result<()> {
     let found = Wal::identity(disk.as_ref(), from).map_err(io::Error::other);
     let mut rejoin = match (Rejoin::read(disk.as_ref(), from).ok().flatten(), found) {
@@ -104,7 +119,8 @@ fn has_others(disk: &Arc<dyn Disk>, dir: &Path, identity: &Identity) -> bool {
     any_member(disk, dir, identity, |member| member.node != identity.node)
 }
 
-/// Whether any initial member, or any member in a snapshot, matches a predicate. The WAL is not read, because it may be corrupt.
+/// Whether any initial member, or any member in a snapshot, matches a predicate. The WAL is not
+/// read, because it may be corrupt.
 fn any_member(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -123,7 +139,9 @@ fn any_member(
 }
 
 impl Rejoin {
-    /// Returns the rejoin needed for a directory that may have lost writes, or `None` if no other member could have those writes or be misled by their loss. An unfinished earlier rejoin, `before`, is continued.
+    /// Returns the rejoin needed for a directory that may have lost writes, or `None` if no other
+    /// member could have those writes or be misled by their loss. An unfinished earlier rejoin,
+    /// `before`, is continued.
     pub(super) fn of(store: &Store, before: Option<Self>) -> Result<Option<Self>, LogError> {
         let members = last_members(store)?;
         let former = store.identity().raft_id;
@@ -163,8 +181,8 @@ impl Rejoin {
         self.cluster == cluster
     }
 
-    /// Waits until a leader of the cluster has a quorum without this replica; returns false if the node stops
-    /// first.
+    /// Waits until a leader of the cluster has a quorum without this replica; returns false if the
+    /// node stops first.
     pub(super) async fn wait_for_leader(&self, node: &Node, name: &str, shared: &Shared) -> bool {
         tracing::warn!(
             former = ?self.former,
@@ -188,7 +206,8 @@ impl Rejoin {
 
     /// Quarantines the directory's files, atomically with respect to crashes.
     ///
-    /// On a repeated rejoin, the files quarantined first are kept, because they hold more data than the later ones.
+    /// On a repeated rejoin, the files quarantined first are kept, because they hold more data than
+    /// the later ones.
     pub(super) fn quarantine(mut self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         self.write(disk, dir)?;
         let suffix = format!(".{}.{QUARANTINE_SUFFIX}", self.former.len());
@@ -203,9 +222,11 @@ impl Rejoin {
         Ok(self)
     }
 
-    /// Replaces the old Raft id with the new one, and waits for its promotion if the old one was a voter.
+    /// Replaces the old Raft id with the new one, and waits for its promotion if the old one was a
+    /// voter.
     ///
-    /// Returns only on failure, with the reason. `joins` is true if the replica was started in join mode, in which case it may be added as a new member if the old one was removed.
+    /// Returns only on failure, with the reason. `joins` is true if the replica was started in join
+    /// mode, in which case it may be added as a new member if the old one was removed.
     pub(super) async fn finish(
         mut self,
         (disk, dir): (Arc<dyn Disk>, PathBuf),
@@ -222,7 +243,8 @@ impl Rejoin {
         }
         loop {
             let replaced = self.replace(&node, name, &shared).await;
-            // A deposed leader may have an outdated membership; a leader since confirmed by a quorum does not.
+            // A deposed leader may have an outdated membership; a leader since confirmed by a
+            // quorum does not.
             if replaced == Err(ErrorCode::DirectoryUnknown)
                 && self.has_confirmed_leader(&node, name).await
                 && self.replace(&node, name, &shared).await == Err(ErrorCode::DirectoryUnknown)
@@ -392,7 +414,8 @@ fn former_member<'a>(roster: &'a Roster, node: &Node, name: &str) -> Option<&'a 
     members.find(|member| member.node == *node.id() && Some(&member.raft_id) != present)
 }
 
-/// Whether a quorum confirms that a node is the leader. An inquiry is only answered after such confirmation.
+/// Whether a quorum confirms that a node is the leader. An inquiry is only answered after such
+/// confirmation.
 async fn is_confirmed(node: &Node, name: &str, leader: &NodeId) -> bool {
     let subject = Operation::Inquire.subject(name);
     let question = node.system_request(leader, &subject, Bytes::from_static(&[0; 16]));
@@ -433,7 +456,8 @@ fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// The membership according to this directory: that of its snapshot, updated by all changes in its log.
+/// The membership according to this directory: that of its snapshot, updated by all changes in its
+/// log.
 fn last_members(store: &Store) -> Result<BTreeMap<u64, Member>, LogError> {
     let (mut at, first): (u64, Vec<Member>) = match store.snapshot() {
         Some(snapshot) => (snapshot.point.index, snapshot.membership.members().collect()),
@@ -480,7 +504,8 @@ mod tests {
         files.iter().map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
     }
 
-    /// After a power failure at any step, all old files exist under either their original or their quarantine names, and the next start can resume.
+    /// After a power failure at any step, all old files exist under either their original or their
+    /// quarantine names, and the next start can resume.
     #[test]
     fn quarantine_survives_a_power_cut_at_every_step() {
         let dir = Path::new("/data");
@@ -516,7 +541,8 @@ mod tests {
         }
     }
 
-    /// A second loss discards the newer files and keeps the older, more complete state. Both are gone after the rejoin.
+    /// A second loss discards the newer files and keeps the older, more complete state. Both are
+    /// gone after the rejoin.
     #[test]
     fn second_loss_keeps_the_first_quarantined_files() {
         let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
@@ -533,7 +559,8 @@ mod tests {
         assert_eq!(Rejoin::read(&disk, dir).unwrap(), None);
     }
 
-    /// The power fails again before the membership has the new Raft id. It still lists the first id, whose voter status applies.
+    /// The power fails again before the membership has the new Raft id. It still lists the first
+    /// id, whose voter status applies.
     #[test]
     fn second_loss_records_both_old_ids_and_voter_status() {
         let member =
@@ -557,7 +584,8 @@ mod tests {
         assert!(rejoin.is_of(&bootstrap.cluster_id().to_string()));
     }
 
-    /// A backup may predate the last rejoin, so the membership lists a Raft id that the backup does not contain.
+    /// A backup may predate the last rejoin, so the membership lists a Raft id that the backup does
+    /// not contain.
     #[test]
     fn older_backup_replaces_whichever_id_is_a_member() {
         let member =

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::id::NodeId;
 use crate::member::{FollowerState, Role};
 
-/// The members of a service, as seen by one replica. It is sent as JSON: fields may be added, but are never renamed, removed or redefined.
+/// The members of a service, as seen by one replica. It is sent as JSON: fields may be added, but
+/// are never renamed, removed or redefined.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Roster {
     /// The service.
@@ -35,7 +36,8 @@ pub struct RosterMember {
     pub raft_id: String,
     /// Whether it votes; otherwise it is a learner.
     pub voter: bool,
-    /// Its replication progress. Only present for followers, and only in a response from the leader.
+    /// Its replication progress. Only present for followers, and only in a response from the
+    /// leader.
     #[serde(flatten)]
     pub progress: Option<RosterProgress>,
 }

@@ -1,6 +1,9 @@
-//! Shell: Exposes a replica as a service of its node. Commands and queries arrive as requests, and messages from other replicas as ticks.
+//! Shell: Exposes a replica as a service of its node. Commands and queries arrive as requests, and
+//! messages from other replicas as ticks.
 //!
-//! A client may contact any replica. A follower forwards the operation to the leader, and waits while there is none. An operation is retried only if it definitely had no effect. A node with the leader's name may belong to another cluster; nothing is forwarded to it.
+//! A client may contact any replica. A follower forwards the operation to the leader, and waits
+//! while there is none. An operation is retried only if it definitely had no effect. A node with
+//! the leader's name may belong to another cluster; nothing is forwarded to it.
 //!
 //! | subject | |
 //! |---|---|
@@ -49,7 +52,8 @@ mod fast_path;
 
 /// Maximum number of concurrent operations. The core limits their resource use.
 const OPERATIONS_MAX: usize = 65_536;
-/// The fraction of the remaining time reserved for delivering the response (one tenth), and its upper bound.
+/// The fraction of the remaining time reserved for delivering the response (one tenth), and its
+/// upper bound.
 const RETURN_SHARE: u32 = 10;
 const RETURN_MAX: Duration = Duration::from_millis(100);
 /// The timeout for a node that claims leadership to have it confirmed by a quorum.
@@ -57,7 +61,8 @@ const CONFIRMATION_MAX: Duration = Duration::from_millis(200);
 /// The delay before a retry when the leader has not changed.
 const RETRY_WAIT: Duration = Duration::from_millis(20);
 
-/// Registers the handlers. They hold only weak references to the replica, and stop serving once it is gone.
+/// Registers the handlers. They hold only weak references to the replica, and stop serving once it
+/// is gone.
 ///
 /// # Errors
 ///
@@ -367,7 +372,8 @@ impl Forwarder {
         }
     }
 
-    /// Finds a peer that announces itself as the leader and that a quorum confirms. A paused or isolated peer may still have the label, but cannot answer an inquiry.
+    /// Finds a peer that announces itself as the leader and that a quorum confirms. A paused or
+    /// isolated peer may still have the label, but cannot answer an inquiry.
     async fn find_labeled_leader(&self) -> Option<NodeId> {
         let (role, announced) = (role_label(self.name), self.shared.announced(self.name)?);
         let mut leader = None;
@@ -458,7 +464,8 @@ fn is_gone(error: &ReplicaError) -> bool {
     matches!(error, ReplicaError::Stopped | ReplicaError::Superseded { .. })
 }
 
-/// Whether an operation may be retried, which requires that it had no effect. Queries never have one.
+/// Whether an operation may be retried, which requires that it had no effect. Queries never have
+/// one.
 fn should_retry(operation: Operation, refusal: &HandlerError) -> bool {
     let is_safe = operation != Operation::Command || refusal.code.effect() == Effect::None;
     is_safe
@@ -521,7 +528,8 @@ mod tests {
         assert!(!should_retry(Operation::Command, &full));
     }
 
-    /// A forwarded command whose response was lost may have been proposed. The forwarding replica must neither resend it nor report that it had no effect.
+    /// A forwarded command whose response was lost may have been proposed. The forwarding replica
+    /// must neither resend it nor report that it had no effect.
     #[test]
     fn lost_answer_of_the_leader_leaves_a_command_unknown() {
         let peer: NodeId = "leader".parse().unwrap();

@@ -1,10 +1,16 @@
 //! Client sessions, which make writes safe to retry.
 //!
-//! A client that lost a response cannot know whether its command was applied, and resubmitting could apply it twice. [`Sessions`] is a state machine that wraps another one. It applies a command with a given session and sequence number once, caches the response, and returns it for every resubmission. The cache is part of the replicated state, so it survives leader changes, restarts and snapshots. Responses have no TTL: each is kept until the client acknowledges it or the session ends. After that, a resubmission is rejected rather than applied again.
+//! A client that lost a response cannot know whether its command was applied, and resubmitting
+//! could apply it twice. [`Sessions`] is a state machine that wraps another one. It applies a
+//! command with a given session and sequence number once, caches the response, and returns it for
+//! every resubmission. The cache is part of the replicated state, so it survives leader changes,
+//! restarts and snapshots. Responses have no TTL: each is kept until the client acknowledges it or
+//! the session ends. After that, a resubmission is rejected rather than applied again.
 //!
 //! A client that writes only once uses a [named command](names) instead of opening a session.
 //!
-//! Pure and deterministic. Invariants: each sequence number of a session is applied at most once; a session's id is the number of the command that opened it, and is never reused.
+//! Pure and deterministic. Invariants: each sequence number of a session is applied at most once; a
+//! session's id is the number of the command that opened it, and is never reused.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -29,14 +35,19 @@ use super::submission::{
 /// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
 const LEAP: u64 = 1 << 40;
 
-/// Limits on session state. They are part of the replicated state machine, so they must be equal on all replicas.
+/// Limits on session state. They are part of the replicated state machine, so they must be equal on
+/// all replicas.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct SessionLimits {
-    /// Maximum number of sessions [default: 4,096]. Opening another evicts the one idle the longest. In addition, the responses to 16 named commands are cached per allowed session.
+    /// Maximum number of sessions [default: 4,096]. Opening another evicts the one idle the
+    /// longest. In addition, the responses to 16 named commands are cached per allowed session.
     pub sessions: usize,
-    /// Maximum number of cached responses per session [default: 1,024]. At the limit, its commands are rejected.
+    /// Maximum number of cached responses per session [default: 1,024]. At the limit, its commands
+    /// are rejected.
     pub results: usize,
-    /// Maximum size of the cached responses per session, in bytes [default: 256 KiB]. At the limit, its commands are rejected until the client acknowledges some responses, so it is exceeded by at most one response. Responses to named commands share 64 times this budget.
+    /// Maximum size of the cached responses per session, in bytes [default: 256 KiB]. At the limit,
+    /// its commands are rejected until the client acknowledges some responses, so it is exceeded by
+    /// at most one response. Responses to named commands share 64 times this budget.
     pub result_bytes: usize,
 }
 
@@ -46,11 +57,17 @@ impl Default for SessionLimits {
     }
 }
 
-/// A state machine wrapper that makes commands safe to retry. See the [`session`](super::session) module.
+/// A state machine wrapper that makes commands safe to retry. See the [`session`](super::session)
+/// module.
 ///
-/// Its commands are [`Submission`]s and its responses are [`Outcome`]s; queries go directly to the inner state machine. The inner state machine [skips](Machine::skip) commands that the session deduplicated or rejected.
+/// Its commands are [`Submission`]s and its responses are [`Outcome`]s; queries go directly to the
+/// inner state machine. The inner state machine [skips](Machine::skip) commands that the session
+/// deduplicated or rejected.
 ///
-/// A session ends when its client closes it, when it is evicted for a new one, or when its idle timeout expires. A timer checks once per timeout period whether a command has arrived since the last check. A session therefore expires after one to two idle periods, or later if the leader changes.
+/// A session ends when its client closes it, when it is evicted for a new one, or when its idle
+/// timeout expires. A timer checks once per timeout period whether a command has arrived since the
+/// last check. A session therefore expires after one to two idle periods, or later if the leader
+/// changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Sessions<M> {
     inner: M,
@@ -119,7 +136,8 @@ impl<M: Machine> Sessions<M> {
         self.sessions.is_empty()
     }
 
-    /// Looks up the outcome of a command in the applied state, which does not cover commands in progress.
+    /// Looks up the outcome of a command in the applied state, which does not cover commands in
+    /// progress.
     pub fn inquire_into(&self, id: CommandId) -> Inquiry {
         if id.is_name() {
             return match self.names.find(id) {
@@ -165,7 +183,8 @@ impl<M: Machine> Sessions<M> {
             Submission::Numbered { id, lowest, command } => {
                 let result = match id.is_name() && effects.level() >= NAMES_LEVEL {
                     true => self.named(index, (id, lowest), &command, effects),
-                    // Below `NAMES_LEVEL`, a name is treated as an unknown session, as in earlier builds.
+                    // Below `NAMES_LEVEL`, a name is treated as an unknown session, as in earlier
+                    // builds.
                     false => self.numbered(index, id, lowest, &command, effects),
                 };
                 if result.as_ref().map(|(applied, _)| *applied) != Ok(index) {
@@ -267,7 +286,8 @@ impl<M: Machine> Sessions<M> {
         }
     }
 
-    /// Handles a session's idle timer: ends the session if it has had no command since the timer was set.
+    /// Handles a session's idle timer: ends the session if it has had no command since the timer
+    /// was set.
     fn expire(&mut self, id: u64, seen: u64, effects: &mut Effects) {
         match self.sessions.get(&id) {
             Some(session) if session.active != seen => effects.set_alarm(session.alarm(id)),

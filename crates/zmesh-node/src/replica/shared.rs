@@ -1,4 +1,5 @@
-//! Shell: State shared by a replica's handles, service and [driver](super::driver): the driver's inbox, the current leader and the replica's phase.
+//! Shell: State shared by a replica's handles, service and [driver](super::driver): the driver's
+//! inbox, the current leader and the replica's phase.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,14 +26,17 @@ use crate::replica::submission::CommandId;
 use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
 
-/// Maximum number of operations in the inbox. The core has separate limits for those it has accepted.
+/// Maximum number of operations in the inbox. The core has separate limits for those it has
+/// accepted.
 const INBOX_MAX: usize = 65_536;
-/// Maximum number of frames in the inbox. Excess frames are dropped, which Raft treats like a slow network.
+/// Maximum number of frames in the inbox. Excess frames are dropped, which Raft treats like a slow
+/// network.
 const FRAMES_MAX: usize = 4_096;
 /// Maximum total size of the frames in the inbox, in bytes.
 const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Maximum total size of the client operations that a replica holds while waiting for a leader or its response. Further operations are rejected.
+/// Maximum total size of the client operations that a replica holds while waiting for a leader or
+/// its response. Further operations are rejected.
 pub(super) const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The current leader, as seen by this replica.
@@ -55,7 +59,9 @@ pub enum Progress {
         /// Members that have not been seen.
         missing: Vec<NodeId>,
     },
-    /// The replica may have lost acknowledged writes, and does not participate until the others have a leader. It then rejoins as a learner. If all members crashed together, an operator must [recover](super::recover()) one of the directories.
+    /// The replica may have lost acknowledged writes, and does not participate until the others
+    /// have a leader. It then rejoins as a learner. If all members crashed together, an operator
+    /// must [recover](super::recover()) one of the directories.
     Doubtful,
     /// The replica is participating in the cluster.
     Running(Box<Status>),
@@ -112,7 +118,8 @@ pub(super) struct Shared {
     pub(super) applied: AtomicU64,
     /// The Raft id, once the driver runs.
     pub(super) raft_id: OnceLock<u64>,
-    /// This replica has sent no vote in a later term than this. Zero while no driver owns the directory.
+    /// This replica has sent no vote in a later term than this. Zero while no driver owns the
+    /// directory.
     pub(super) term: AtomicU64,
     /// The initial members, once the cluster has formed.
     pub(super) bootstrap: OnceLock<Bytes>,
@@ -225,7 +232,8 @@ impl Shared {
         self.leadership_changed.notify_waiters();
     }
 
-    /// Completes at the next leader change. Waiting operations resume in arrival order, which a `watch` does not guarantee.
+    /// Completes at the next leader change. Waiting operations resume in arrival order, which a
+    /// `watch` does not guarantee.
     pub(super) fn leadership_changed(&self) -> Notified<'_> {
         self.leadership_changed.notified()
     }
@@ -291,7 +299,8 @@ impl Shared {
     fn not_formed(&self) -> ReplicaError {
         match &*self.progress.lock() {
             Phase::Forming(missing) => ReplicaError::NotFormed { missing: missing.clone() },
-            // The replica is waiting for the others to elect a leader, or has just started or stopped.
+            // The replica is waiting for the others to elect a leader, or has just started or
+            // stopped.
             Phase::Doubtful | Phase::Running | Phase::Stopped(_) => ReplicaError::NoQuorum,
         }
     }
@@ -420,7 +429,8 @@ impl Shared {
 mod tests {
     use super::*;
 
-    /// Operations wait while there is no leader, so their total size is limited. A single operation always fits.
+    /// Operations wait while there is no leader, so their total size is limited. A single operation
+    /// always fits.
     #[tokio::test]
     async fn held_operations_are_limited_in_bytes_and_released_when_answered() {
         let shared = Arc::new(Shared::new(Clock::start(), Vec::new()));

@@ -72,7 +72,8 @@ pub struct Status {
 pub struct Acknowledging {
     /// On a leader: which voters are in sync.
     pub in_sync: InSync,
-    /// On a leader: how long the cluster has been continuously under-replicated; `None` if it is not.
+    /// On a leader: how long the cluster has been continuously under-replicated; `None` if it is
+    /// not.
     pub under_replicated_ms: Option<u64>,
     /// How often a voter left the in-sync set while this replica was the leader.
     pub shrinks: u64,
@@ -97,7 +98,8 @@ pub struct Snapshots {
     pub writing: bool,
     /// Snapshots that were written.
     pub taken: u64,
-    /// Snapshots received and installed because this replica needed entries that the leader had compacted.
+    /// Snapshots received and installed because this replica needed entries that the leader had
+    /// compacted.
     pub installed: u64,
     /// Snapshots that could not be written.
     pub failed: u64,
@@ -132,7 +134,8 @@ pub struct Scrub {
     pub damaged: u64,
     /// Files that could not be read.
     pub failed: u64,
-    /// The first corruption found. A replica with corrupt files transfers and avoids leadership, but otherwise participates, because its in-memory state is correct.
+    /// The first corruption found. A replica with corrupt files transfers and avoids leadership,
+    /// but otherwise participates, because its in-memory state is correct.
     pub damage: Option<String>,
 }
 
@@ -143,7 +146,8 @@ pub struct Transfer {
     pub raft_id: u64,
     /// The last log index in the snapshot.
     pub index: u64,
-    /// The bytes received so far. On the sender, this is a lower bound derived from the receiver's requests.
+    /// The bytes received so far. On the sender, this is a lower bound derived from the receiver's
+    /// requests.
     pub bytes: u64,
     /// The size of the snapshot.
     pub bytes_total: u64,
@@ -160,7 +164,8 @@ pub struct Waiting {
     pub reads: usize,
 }
 
-/// The catch-up progress of lagging followers, sampled at every repair interval since this replica became the leader.
+/// The catch-up progress of lagging followers, sampled at every repair interval since this replica
+/// became the leader.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Repair {
     /// The number of checks.

@@ -19,7 +19,8 @@
 //!             5 | index u64                                            names evicted up to index
 //! ```
 //!
-//! The highest bit of a name's first number distinguishes it from a session id. Earlier builds therefore treat a named command as belonging to an expired session, and all builds behave alike.
+//! The highest bit of a name's first number distinguishes it from a session id. Earlier builds
+//! therefore treat a named command as belonging to an expired session, and all builds behave alike.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -31,7 +32,8 @@ use crate::error::ErrorCode;
 
 /// The minimum idle timeout of a session, regardless of what its client requests.
 pub const IDLE_MIN: Duration = Duration::from_secs(1);
-/// The maximum idle timeout of a session. See [`Sessions`](super::Sessions) for how idle time is measured.
+/// The maximum idle timeout of a session. See [`Sessions`](super::Sessions) for how idle time is
+/// measured.
 pub const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The highest number allowed in [`Submission::Above`]. It leaves an equally large range above it.
@@ -63,7 +65,8 @@ const EXPIRED: u8 = 3;
 const FORGOTTEN: u8 = 4;
 const FORGOTTEN_UP_TO: u8 = 5;
 
-/// The id of a command, which is the same for every submission of it: a session and sequence number or, for a client without a session, a random name.
+/// The id of a command, which is the same for every submission of it: a session and sequence number
+/// or, for a client without a session, a random name.
 #[derive(
     Clone,
     Copy,
@@ -98,7 +101,9 @@ impl CommandId {
     }
 }
 
-/// Identifies a write by data that any retrying caller also has, such as an order number. The write is applied once, regardless of which program submits it or how often. See [`Client::once`](super::Client::once).
+/// Identifies a write by data that any retrying caller also has, such as an order number. The write
+/// is applied once, regardless of which program submits it or how often. See
+/// [`Client::once`](super::Client::once).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct IdempotencyKey {
     name: u128,
@@ -106,9 +111,12 @@ pub struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// Creates a key from a hash of the write's identity (`name`) and a hash of its content. Only 62 bits of `content` are used. They distinguish a retry from a different write that reuses the name by mistake, which is rejected.
+    /// Creates a key from a hash of the write's identity (`name`) and a hash of its content. Only
+    /// 62 bits of `content` are used. They distinguish a retry from a different write that reuses
+    /// the name by mistake, which is rejected.
     ///
-    /// Use a uniformly distributed hash, such as half of a SHA-256: writes with the same `name` are treated as the same write.
+    /// Use a uniformly distributed hash, such as half of a SHA-256: writes with the same `name` are
+    /// treated as the same write.
     pub const fn new(name: u128, content: u64) -> Self {
         Self { name, content }
     }
@@ -122,7 +130,8 @@ impl IdempotencyKey {
         CommandId::named(self.name)
     }
 
-    /// The value sent in place of the client's start index, since a keyed write may be retried at any time.
+    /// The value sent in place of the client's start index, since a keyed write may be retried at
+    /// any time.
     pub(super) const fn began(self) -> u64 {
         CONTENT | self.content & (CONTENT - 1)
     }
@@ -131,10 +140,13 @@ impl IdempotencyKey {
 /// The payload of a proposal: a command with its session, or an operation on a session.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Submission {
-    /// Raises all future assigned numbers above a given one: session ids and the [numbers](crate::replica::Effects::number) of the inner state machine. When this cluster takes over another's data, that cluster's clients then cannot mistake new numbers for their own. Requires feature level 2.
+    /// Raises all future assigned numbers above a given one: session ids and the
+    /// [numbers](crate::replica::Effects::number) of the inner state machine. When this cluster
+    /// takes over another's data, that cluster's clients then cannot mistake new numbers for their
+    /// own. Requires feature level 2.
     Above {
-        /// At most [`NUMBER_MAX`](crate::replica::submission::NUMBER_MAX). If numbers are higher already,
-        /// nothing changes.
+        /// At most [`NUMBER_MAX`](crate::replica::submission::NUMBER_MAX). If numbers are higher
+        /// already, nothing changes.
         number: u64,
     },
     /// Ends a session. Ending an unknown session is not an error.
@@ -146,16 +158,22 @@ pub enum Submission {
     Expire {
         /// The session.
         session: u64,
-        /// The [number](crate::replica::Effects::number) of its last command when the timer was set.
+        /// The [number](crate::replica::Effects::number) of its last command when the timer was
+        /// set.
         seen: u64,
     },
-    /// A no-op that marks the log position at which the replicas compare their states. The leader proposes it periodically, and any client may too.
+    /// A no-op that marks the log position at which the replicas compare their states. The leader
+    /// proposes it periodically, and any client may too.
     Mark,
-    /// A command in a session, applied at most once no matter how often it is submitted. From feature level 3, a named command needs no session.
+    /// A command in a session, applied at most once no matter how often it is submitted. From
+    /// feature level 3, a named command needs no session.
     Numbered {
         /// The session and sequence number (starting at 1), or a name.
         id: CommandId,
-        /// The lowest sequence number whose outcome the client still needs; results below it are dropped. For a named command, this is a log index that was applied before the first submission. If names of later commands have been evicted, the command is rejected, because it may have been among them.
+        /// The lowest sequence number whose outcome the client still needs; results below it are
+        /// dropped. For a named command, this is a log index that was applied before the first
+        /// submission. If names of later commands have been evicted, the command is rejected,
+        /// because it may have been among them.
         lowest: u64,
         /// The command for the machine.
         command: Bytes,
@@ -167,7 +185,9 @@ pub enum Submission {
     },
     /// Opens a session, whose id is the [number](crate::replica::Effects::number) of this command.
     Open {
-        /// The idle timeout, in whole milliseconds, from [`IDLE_MIN`](crate::replica::submission::IDLE_MIN) to [`IDLE_MAX`](crate::replica::submission::IDLE_MAX).
+        /// The idle timeout, in whole milliseconds, from
+        /// [`IDLE_MIN`](crate::replica::submission::IDLE_MIN) to
+        /// [`IDLE_MAX`](crate::replica::submission::IDLE_MAX).
         idle: Duration,
     },
 }
@@ -177,7 +197,8 @@ pub enum Submission {
 pub enum Outcome {
     /// It was applied: by this submission, or by an earlier one of the same command.
     Done {
-        /// The log index at which it was first applied or, for a newly opened session, the session id.
+        /// The log index at which it was first applied or, for a newly opened session, the session
+        /// id.
         index: u64,
         /// The machine's response at that time.
         response: Bytes,
@@ -196,18 +217,21 @@ pub enum Inquiry {
         /// The machine's response.
         response: Bytes,
     },
-    /// The session has ended. Whether the command was applied is unknown, but it can no longer be applied.
+    /// The session has ended. Whether the command was applied is unknown, but it can no longer be
+    /// applied.
     Expired,
-    /// The client has acknowledged the outcome, or later named commands have evicted it. The command may have been applied, but can no longer be.
+    /// The client has acknowledged the outcome, or later named commands have evicted it. The
+    /// command may have been applied, but can no longer be.
     Forgotten,
     /// The leader has the command, and it is not decided yet.
     InProgress,
-    /// The command was not applied, and the leader does not have it. A message still in transit may deliver it later.
+    /// The command was not applied, and the leader does not have it. A message still in transit may
+    /// deliver it later.
     NotSeen,
 }
 
-/// Why a submission was refused. The submission changed nothing, but an earlier one of the same command may
-/// have.
+/// Why a submission was refused. The submission changed nothing, but an earlier one of the same
+/// command may have.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
@@ -403,7 +427,8 @@ impl Inquiry {
         input.is_empty().then_some(inquiry)
     }
 
-    /// Encodes the response for an unknown name, with the index up to which names have been evicted.
+    /// Encodes the response for an unknown name, with the index up to which names have been
+    /// evicted.
     pub(crate) fn encode_unknown_name(forgotten: u64) -> Bytes {
         let mut out = BytesMut::with_capacity(9);
         out.put_u8(FORGOTTEN_UP_TO);
@@ -411,7 +436,8 @@ impl Inquiry {
         out.freeze()
     }
 
-    /// Decodes the response about a command. For a named command, `began` is its client's [start index](Submission::Numbered).
+    /// Decodes the response about a command. For a named command, `began` is its client's [start
+    /// index](Submission::Numbered).
     pub(crate) fn decode_about(command: CommandId, bytes: &Bytes, began: u64) -> Option<Self> {
         match bytes.split_first() {
             Some((&FORGOTTEN_UP_TO, index)) if command.is_name() => {
@@ -468,7 +494,8 @@ mod tests {
         }
     }
 
-    /// Earlier builds decode a name as a session id and sequence number, so it must be valid as such.
+    /// Earlier builds decode a name as a session id and sequence number, so it must be valid as
+    /// such.
     #[test]
     fn name_decodes_as_an_unknown_session() {
         for number in [0, 1, u128::MAX] {

@@ -1,6 +1,9 @@
-//! Detects that another cluster has superseded this one. This happens when an operator force-recovers from one member's data while the other members are down, and those members later return.
+//! Detects that another cluster has superseded this one. This happens when an operator
+//! force-recovers from one member's data while the other members are down, and those members later
+//! return.
 //!
-//! The new cluster announces this in a label. A replica that kept serving the old cluster would diverge from the new one, so it stops.
+//! The new cluster announces this in a label. A replica that kept serving the old cluster would
+//! diverge from the new one, so it stops.
 
 use uuid::Uuid;
 
@@ -52,7 +55,8 @@ mod tests {
     use zmesh::replica::StopCause;
     use zmesh::testing::TestCluster;
 
-    /// An operator force-recovers the cluster, and then the old members return, possibly with a quorum. Clients must not be served by both clusters.
+    /// An operator force-recovers the cluster, and then the old members return, possibly with a
+    /// quorum. Clients must not be served by both clusters.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn replica_of_a_superseded_cluster_stops_and_names_both() {
         let cluster = TestCluster::start(1).await.unwrap();

@@ -1,6 +1,9 @@
 //! Shell: Throttles snapshot writing so that the replica's foreground work has priority.
 //!
-//! Writing a million keys occupies a CPU and the disk for a second, which on a small machine would stall all other writes. The writer therefore sleeps after each chunk for twice as long as the chunk took. A snapshot takes three times as long, and leaves the CPU and disk free for two thirds of that time.
+//! Writing a million keys occupies a CPU and the disk for a second, which on a small machine would
+//! stall all other writes. The writer therefore sleeps after each chunk for twice as long as the
+//! chunk took. A snapshot takes three times as long, and leaves the CPU and disk free for two
+//! thirds of that time.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};

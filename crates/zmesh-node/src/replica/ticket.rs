@@ -5,7 +5,8 @@ use tokio::sync::oneshot;
 use super::core::Reply;
 use super::error::ReplicaError;
 
-/// Delivers exactly one reply. If dropped unanswered, it reports that the replica stopped during the operation.
+/// Delivers exactly one reply. If dropped unanswered, it reports that the replica stopped during
+/// the operation.
 pub(super) struct Ticket(Option<Receiver>);
 
 enum Receiver {

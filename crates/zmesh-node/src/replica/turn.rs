@@ -1,6 +1,7 @@
 //! Sequences the local work that a turn of the core produces, in the only safe order.
 //!
-//! [`settle`] does all of it in one call, for drivers that write on their own thread. The [driver](super::driver) runs it step by step and offloads disk work to another thread.
+//! [`settle`] does all of it in one call, for drivers that write on their own thread. The
+//! [driver](super::driver) runs it step by step and offloads disk work to another thread.
 
 use bytes::Bytes;
 
@@ -14,9 +15,11 @@ use super::machine::Machine;
 use crate::consensus::Persist;
 use crate::wal::{Point, WalError};
 
-/// Performs the work left by a turn of the core, in the only safe order: sends, writes, and the work that the writes trigger, until none is left. Returns the completed operations in order.
+/// Performs the work left by a turn of the core, in the only safe order: sends, writes, and the
+/// work that the writes trigger, until none is left. Returns the completed operations in order.
 ///
-/// If the disk is full, the core starts rejecting proposals, and a later call writes the remainder. Any other failure stops the core.
+/// If the disk is full, the core starts rejecting proposals, and a later call writes the remainder.
+/// Any other failure stops the core.
 pub fn settle<M: Machine, T>(
     core: &mut Core<M, T>,
     store: &mut Store,
@@ -115,9 +118,11 @@ impl Task {
 }
 
 impl Work {
-    /// Performs the next step, or returns it as a task if it uses the disk. The core's frames and replies should be sent before each call and at the end.
+    /// Performs the next step, or returns it as a task if it uses the disk. The core's frames and
+    /// replies should be sent before each call and at the end.
     ///
-    /// A leader applies before it writes, because clients wait for that while its followers write. A follower writes first, because the leader waits for that.
+    /// A leader applies before it writes, because clients wait for that while its followers write.
+    /// A follower writes first, because the leader waits for that.
     pub(super) fn next<M: Machine, T>(
         &mut self,
         core: &mut Core<M, T>,
@@ -219,7 +224,8 @@ impl Work {
     }
 }
 
-/// Performs all pending snapshot file work and installs a snapshot that is ready. Returns whether there was any work. A custom driver calls this once all writes are persisted.
+/// Performs all pending snapshot file work and installs a snapshot that is ready. Returns whether
+/// there was any work. A custom driver calls this once all writes are persisted.
 pub fn do_file_work<M: Machine, T>(core: &mut Core<M, T>, store: &mut Store) -> bool {
     let mut any = false;
     while let Some(work) = core.take_file_work() {

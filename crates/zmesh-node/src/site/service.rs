@@ -1,6 +1,8 @@
-//! Shell: Inter-site routing on a node: feeds links and route advertisements into the state machines, and performs their actions.
+//! Shell: Inter-site routing on a node: feeds links and route advertisements into the state
+//! machines, and performs their actions.
 //!
-//! One task manages the uplink and the neighbours. For each neighbour with routes to other sites, another task long-polls for changes to those routes.
+//! One task manages the uplink and the neighbours. For each neighbour with routes to other sites,
+//! another task long-polls for changes to those routes.
 //!
 //! Lock order: the state before the node.
 
@@ -41,7 +43,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent polls served.
 const POLLS_MAX: usize = 8_192;
-/// A step scans all links. With many links, it waits this long per link and batches the changes; otherwise the time for nodes to join would grow with the square of their number.
+/// A step scans all links. With many links, it waits this long per link and batches the changes;
+/// otherwise the time for nodes to join would grow with the square of their number.
 const PAUSE_PER_LINK: Duration = Duration::from_micros(50);
 const MANY_LINKS: u32 = 100;
 
@@ -439,7 +442,8 @@ impl State {
         self.table.linked(neighbours);
     }
 
-    /// Returns the neighbours with routes to other sites that are not polled yet, and marks them polled.
+    /// Returns the neighbours with routes to other sites that are not polled yet, and marks them
+    /// polled.
     fn take_unpolled(&mut self) -> Vec<(NodeId, Incarnation)> {
         let to_poll = self.linked.iter().filter(|link| match self.side(link) {
             Some(Side::Outside) => true,
@@ -477,7 +481,8 @@ impl View for NodeView<'_> {
     }
 }
 
-/// Maps a handler error to a refusal: the hub does not support the join request, or does not permit it.
+/// Maps a handler error to a refusal: the hub does not support the join request, or does not permit
+/// it.
 fn refusal(error: &RequestError) -> Option<Joined> {
     let RequestError::Handler { code, message, .. } = error else { return None };
     let text = match *code == ErrorCode::NoHandler {

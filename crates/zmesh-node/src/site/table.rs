@@ -1,6 +1,7 @@
 //! The inter-site routing table.
 //!
-//! Each neighbour may offer nodes that it can reach, with the path of relays to each. This table stores all offers, chooses one route to each node, and computes what this node offers in turn:
+//! Each neighbour may offer nodes that it can reach, with the path of relays to each. This table
+//! stores all offers, chooses one route to each node, and computes what this node offers in turn:
 //!
 //! ```text
 //! neighbours in this site ─────┐              ┌──> to other sites: all nodes
@@ -8,7 +9,9 @@
 //! neighbours in other sites ───┘   per node   └──> to this site: only remote nodes
 //! ```
 //!
-//! Nodes of one site are all linked to each other, so they need no routes to each other. Every change has a revision; a poll returns the changes since the revision that the requester saw last.
+//! Nodes of one site are all linked to each other, so they need no routes to each other. Every
+//! change has a revision; a poll returns the changes since the revision that the requester saw
+//! last.
 //!
 //! Pure.
 //!
@@ -23,7 +26,8 @@ use crate::protocol::system::Labels;
 
 /// Maximum number of nodes that one neighbour may offer.
 pub(crate) const OFFERS_MAX: usize = 10_000;
-/// Maximum number of tombstones of removed nodes. A requester that missed a dropped one gets a full list.
+/// Maximum number of tombstones of removed nodes. A requester that missed a dropped one gets a full
+/// list.
 const TOMBSTONES_MAX: usize = 1_000;
 /// Maximum number of nodes in one response, and its approximate maximum size.
 const PAGE_NODES_MAX: usize = 1_000;
@@ -183,7 +187,8 @@ impl Table {
         (offering.neighbour.incarnation == incarnation).then_some(offering.seen)
     }
 
-    /// Applies a neighbour's response to a poll from `seen`. Returns how many nodes were dropped because it offers too many.
+    /// Applies a neighbour's response to a poll from `seen`. Returns how many nodes were dropped
+    /// because it offers too many.
     pub(crate) fn offered(
         &mut self,
         neighbour: &NodeId,
@@ -255,7 +260,8 @@ impl Table {
             && !offer.path.contains(via)
     }
 
-    /// Recomputes the route to a node. A name stays with its current incarnation as long as that is reachable, and the shortest route to it is chosen.
+    /// Recomputes the route to a node. A name stays with its current incarnation as long as that is
+    /// reachable, and the shortest route to it is chosen.
     fn choose(&mut self, node: &NodeId) {
         if *node == self.own {
             return;

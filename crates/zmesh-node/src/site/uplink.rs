@@ -1,4 +1,5 @@
-//! Uplink selection: which hub a node joins, when it fails over, and when it stands by for another node of its site.
+//! Uplink selection: which hub a node joins, when it fails over, and when it stands by for another
+//! node of its site.
 //!
 //! ```text
 //! Dialing ──linked──> Joining ──accepted──> Joined ──lost──> Dialing the next
@@ -7,7 +8,9 @@
 //!    └──the other route is lost────────────── StandingBy <── refused: a route already exists
 //! ```
 //!
-//! The sites and their uplinks must form a tree. A hub refuses a node that it already reaches by another route. If two concurrent uplinks create a cycle, both ends detect it shortly afterwards, and the first to do so disconnects.
+//! The sites and their uplinks must form a tree. A hub refuses a node that it already reaches by
+//! another route. If two concurrent uplinks create a cycle, both ends detect it shortly afterwards,
+//! and the first to do so disconnects.
 //!
 //! Pure: time enters as `now`, and the node's links and routes as a [`View`].
 
@@ -85,7 +88,8 @@ pub(super) struct Uplinks {
     configured: Vec<Address>,
     /// Alternative hubs advertised by the last hub.
     advertised: Vec<Address>,
-    /// This node's address. When it reaches itself in the list, it becomes the hub of the nodes after it.
+    /// This node's address. When it reaches itself in the list, it becomes the hub of the nodes
+    /// after it.
     own: Option<Address>,
     /// The current index in `configured` followed by `advertised`.
     at: usize,
@@ -268,7 +272,8 @@ impl Uplinks {
         let former = self.address().clone();
         self.at = (self.at + 1) % self.hubs().count();
         if self.own.as_ref() == Some(self.address()) {
-            // All hubs before this node are lost. Nodes after it in the list join it, while it keeps trying the earlier hubs.
+            // All hubs before this node are lost. Nodes after it in the list join it, while it
+            // keeps trying the earlier hubs.
             self.at = 0;
         }
         if *self.address() == former {

@@ -1,4 +1,5 @@
-//! The wire format of inter-site routing. `docs/internals/sites.md` specifies it for other languages.
+//! The wire format of inter-site routing. `docs/internals/sites.md` specifies it for other
+//! languages.
 //!
 //! Pure.
 
@@ -180,7 +181,8 @@ mod tests {
         Page { is_full: true, revision: 3, last: 4, nodes }
     }
 
-    /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with them.
+    /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with
+    /// them.
     #[test]
     fn bytes_are_those_of_the_document() {
         let document = include_str!("../../../../docs/internals/sites.md");

@@ -10,7 +10,8 @@ use crate::keys;
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
 
-/// Registers a `_mesh.status` handler on `node`. It keeps neither the node nor the replicas running.
+/// Registers a `_mesh.status` handler on `node`. It keeps neither the node nor the replicas
+/// running.
 ///
 /// # Errors
 ///

@@ -1,6 +1,8 @@
 //! Access control: bearer tokens, and protection from cross-site requests and DNS rebinding.
 //!
-//! Any web page can make a browser send requests to this machine. `Origin` and `Sec-Fetch-Site` reveal a cross-site request, and `Host` reveals DNS rebinding. `Host` is only checked when no token is required: a page without the token is rejected whatever its host name.
+//! Any web page can make a browser send requests to this machine. `Origin` and `Sec-Fetch-Site`
+//! reveal a cross-site request, and `Host` reveals DNS rebinding. `Host` is only checked when no
+//! token is required: a page without the token is rejected whatever its host name.
 //!
 //! Pure.
 

@@ -17,7 +17,8 @@ use crate::kv::{
     Error, EventQuery, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
 };
 
-/// The delay between a response and the next query, which batches changes. The first change after an idle period is delivered immediately.
+/// The delay between a response and the next query, which batches changes. The first change after
+/// an idle period is delivered immediately.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The delay after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -64,7 +65,8 @@ impl Feed {
         loop {
             let Err(error) = self.follow(&range, seen).await;
             tracing::debug!(%error, "HTTP: store watch failed; retrying");
-            // After a compaction or a cluster change, restart; each watcher then checks its own position.
+            // After a compaction or a cluster change, restart; each watcher then checks its own
+            // position.
             seen = self.watchers.lock().seen.filter(|_| error.is_retryable());
             sleep(RETRY_DELAY).await;
         }

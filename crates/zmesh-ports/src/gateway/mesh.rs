@@ -1,6 +1,7 @@
 //! Shell: The state that handlers share: the node, its replicas, and store and log handles.
 //!
-//! Every client request goes through these public handles, under the node's name. A client can therefore do what any program on the node could, and no more.
+//! Every client request goes through these public handles, under the node's name. A client can
+//! therefore do what any program on the node could, and no more.
 
 use std::path::PathBuf;
 use std::sync::Arc;

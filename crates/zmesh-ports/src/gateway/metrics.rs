@@ -1,6 +1,7 @@
 //! Prometheus metrics: the node's status, named by Prometheus conventions.
 //!
-//! Cardinality is bounded. There are no per-peer series, because peers can be numerous and short-lived, and at most a thousand each for topics, consumer groups and cursors.
+//! Cardinality is bounded. There are no per-peer series, because peers can be numerous and
+//! short-lived, and at most a thousand each for topics, consumer groups and cursors.
 
 mod consumers;
 mod mirrors;

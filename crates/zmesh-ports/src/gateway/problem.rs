@@ -1,6 +1,7 @@
 //! HTTP errors: zmesh's error codes and effects, mapped to HTTP statuses.
 //!
-//! Every error is one JSON object with `code`, `message`, `effect` (`none`: not applied, `unknown`: possibly applied) and `next`, the suggested next step.
+//! Every error is one JSON object with `code`, `message`, `effect` (`none`: not applied, `unknown`:
+//! possibly applied) and `next`, the suggested next step.
 //!
 //! Pure.
 

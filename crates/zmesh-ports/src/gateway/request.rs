@@ -111,7 +111,8 @@ impl Request {
         self.headers.get(name)?.to_str().ok().map(str::trim)
     }
 
-    /// Returns the headers meant for the message's recipients: `Zmesh-Header-Tenant` becomes `Tenant`.
+    /// Returns the headers meant for the message's recipients: `Zmesh-Header-Tenant` becomes
+    /// `Tenant`.
     pub(super) fn message_headers(&self) -> Result<Headers, Problem> {
         let mut own = Headers::new();
         for (name, value) in &self.headers {
@@ -161,7 +162,8 @@ pub(super) fn trace_headers(given: &HeaderMap) -> Headers {
 fn add_trace(headers: &mut Headers, given: &HeaderMap) {
     for name in TRACE_HEADERS {
         for value in given.get_all(name) {
-            // Ignore an invalid trace header: the client may be unaware of it, and nothing depends on it.
+            // Ignore an invalid trace header: the client may be unaware of it, and nothing depends
+            // on it.
             let _ignored = add(headers, name, value);
         }
     }

@@ -105,12 +105,14 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// Returns whether this is a health probe, which is served without a token and even under overload.
+    /// Returns whether this is a health probe, which is served without a token and even under
+    /// overload.
     pub(super) const fn is_probe(self) -> bool {
         matches!(self, Self::Livez | Self::Readyz)
     }
 
-    /// Returns whether the route requires a token. The console's files do not: the console prompts for one.
+    /// Returns whether the route requires a token. The console's files do not: the console prompts
+    /// for one.
     pub(super) const fn needs_token(self) -> bool {
         !matches!(self, Self::Console | Self::ConsoleScript | Self::ConsoleStyle)
             && !self.is_probe()

@@ -1,6 +1,9 @@
 //! Shell: Serves HTTP connections and requests within resource limits.
 //!
-//! A client can use one of [`CONNECTIONS_MAX`] connections, a request body of [`BODY_BYTES_MAX`] out of a shared [`BODIES_BYTES_MAX`], and a response out of a shared [`RESPONSES_BYTES_MAX`], each subject to the timeouts below. A few spare connections beyond the limit serve only health probes, so that a saturated gateway is not mistaken for a dead node.
+//! A client can use one of [`CONNECTIONS_MAX`] connections, a request body of [`BODY_BYTES_MAX`]
+//! out of a shared [`BODIES_BYTES_MAX`], and a response out of a shared [`RESPONSES_BYTES_MAX`],
+//! each subject to the timeouts below. A few spare connections beyond the limit serve only health
+//! probes, so that a saturated gateway is not mistaken for a dead node.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

@@ -32,7 +32,8 @@ impl Certificate {
         Ok(Self { files, clock, cached })
     }
 
-    /// Returns an acceptor for the current certificate, or for the last valid one if reloading fails.
+    /// Returns an acceptor for the current certificate, or for the last valid one if reloading
+    /// fails.
     pub(super) fn acceptor(&self) -> TlsAcceptor {
         let mut cached = self.cached.lock();
         let now = self.clock.now();

@@ -1,8 +1,11 @@
 //! The gateway's watchers: the keys that each one watches, and its pending changes.
 //!
-//! All watchers share one [feed](super::feed), so the cost of a write to the replica does not depend on their number. A watcher that starts before the feed's position, or falls behind it, queries the store to catch up.
+//! All watchers share one [feed](super::feed), so the cost of a write to the replica does not
+//! depend on their number. A watcher that starts before the feed's position, or falls behind it,
+//! queries the store to catch up.
 //!
-//! Pure. Invariant: a backlog holds every change to its keys after `from`, up to the last revision fed.
+//! Pure. Invariant: a backlog holds every change to its keys after `from`, up to the last revision
+//! fed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -49,7 +52,8 @@ pub(super) struct Watchers {
     /// Watcher ids by the length of their key or prefix, then by its bytes.
     index: BTreeMap<usize, HashMap<Bytes, Vec<u64>>>,
     last_id: u64,
-    /// The common prefix of all watchers, including removed ones. `None` while there are no watchers.
+    /// The common prefix of all watchers, including removed ones. `None` while there are no
+    /// watchers.
     pub(super) prefix: Option<Bytes>,
     /// The last revision fed. `None` until the feed has started.
     pub(super) seen: Option<Revision>,
@@ -120,7 +124,8 @@ impl Watchers {
         }
     }
 
-    /// Distributes `events`, which must be all new changes under [`prefix`](Self::prefix) up to `seen`.
+    /// Distributes `events`, which must be all new changes under [`prefix`](Self::prefix) up to
+    /// `seen`.
     pub(super) fn feed(&mut self, events: &[Event], seen: Revision) {
         self.seen = Some(seen);
         for event in events {

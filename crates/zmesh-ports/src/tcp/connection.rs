@@ -1,6 +1,9 @@
 //! Shell: Serves the connections of one protocol within resource limits.
 //!
-//! A client can use one of [`CONNECTIONS_MAX`] connections with a few KiB of buffers, and a larger request or response out of a shared budget, each subject to the timeouts below. A connection's next request is read only after the previous response is written, so a client that does not read blocks only itself.
+//! A client can use one of [`CONNECTIONS_MAX`] connections with a few KiB of buffers, and a larger
+//! request or response out of a shared budget, each subject to the timeouts below. A connection's
+//! next request is read only after the previous response is written, so a client that does not read
+//! blocks only itself.
 
 #[cfg(feature = "http")]
 use std::collections::BTreeMap;
@@ -27,7 +30,8 @@ use crate::time::histogram::Durations;
 
 /// The maximum number of concurrent connections. Further ones get an error and are closed.
 pub(super) const CONNECTIONS_MAX: usize = 10_000;
-/// The size up to which a request or response is exempt from the budgets, and up to which a connection reuses its buffers.
+/// The size up to which a request or response is exempt from the budgets, and up to which a
+/// connection reuses its buffers.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
 /// The memory budget for all larger in-flight requests.
 pub(super) const REQUESTS_BYTES_MAX: usize = 64 << 20;
@@ -56,7 +60,8 @@ pub(super) trait Protocol: Send + Sync + 'static {
     /// Returns a request's name in metrics, and whether it is a write.
     fn describe(request: &<Self::Decoder as Decode>::Request) -> (&'static str, bool);
 
-    /// Executes a request, writes the response, and returns the outcome label for metrics. An error is written by [`refuse`](Self::refuse) instead.
+    /// Executes a request, writes the response, and returns the outcome label for metrics. An error
+    /// is written by [`refuse`](Self::refuse) instead.
     fn answer(
         &self,
         request: <Self::Decoder as Decode>::Request,
@@ -85,7 +90,8 @@ impl Traffic {
         Self(Arc::new(Counters { protocol, open, refused, requests: Kinds::default() }))
     }
 
-    /// Counts a connection as open until the guard is dropped, or as rejected if it is over the limit.
+    /// Counts a connection as open until the guard is dropped, or as rejected if it is over the
+    /// limit.
     pub(super) fn admit(&self, quota: Quota) -> Option<Open<'_>> {
         let counter = if quota == Quota::Regular { &self.0.open } else { &self.0.refused };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -165,7 +171,8 @@ impl<P: Protocol> Connections<P> {
         }
     }
 
-    /// Handles requests sequentially. Returns an error if it must be sent to the client before closing.
+    /// Handles requests sequentially. Returns an error if it must be sent to the client before
+    /// closing.
     async fn serve_requests(
         &self,
         stream: &mut Stream,
@@ -191,7 +198,8 @@ impl<P: Protocol> Connections<P> {
         }
     }
 
-    /// Handles a request. A large response is charged to the budget until it is sent, or dropped if the budget is exhausted.
+    /// Handles a request. A large response is charged to the budget until it is sent, or dropped if
+    /// the budget is exhausted.
     async fn answer(
         &self,
         request: <P::Decoder as Decode>::Request,

@@ -1,6 +1,8 @@
 //! Shell: Appends and reads over the Zue protocol.
 //!
-//! Zue has a single log, and only its leader accepts clients. Here the log is a topic, and any node accepts them: an append to a follower is forwarded, because Zue's own client does not follow redirects. Clients that do can be redirected to the leader instead ([`Options::redirect`]).
+//! Zue has a single log, and only its leader accepts clients. Here the log is a topic, and any node
+//! accepts them: an append to a follower is forwarded, because Zue's own client does not follow
+//! redirects. Clients that do can be redirected to the leader instead ([`Options::redirect`]).
 
 use std::net::SocketAddr;
 
@@ -27,7 +29,8 @@ const LABEL: &str = "_tcp_log";
 pub struct Options {
     /// The topic. The first append creates it.
     pub topic: String,
-    /// Whether to redirect clients to the leader, if it also serves the topic, instead of serving them here.
+    /// Whether to redirect clients to the leader, if it also serves the topic, instead of serving
+    /// them here.
     pub redirect: bool,
 }
 
@@ -66,7 +69,8 @@ impl Service {
     }
 
     async fn read(&self, offset: u64) -> Result<Record, Problem> {
-        // Use a fresh handle, so that the offset refers to the current topic even if it was recreated.
+        // Use a fresh handle, so that the offset refers to the current topic even if it was
+        // recreated.
         let topic = self.log.topic(self.topic.name());
         let page = topic.read(offset, ReadLimits { records: 1, ..ReadLimits::default() }).await?;
         if offset >= page.end {

@@ -1,6 +1,8 @@
 //! Shell: The Redis port. docs/reference/redis.md describes what it supports.
 //!
-//! A [`session`] reads commands from its [`socket`]. Key commands go to the [`store`] in batches and run on every replica; commands for [`topics`] and [`channels`] go to the log and the mesh; the rest are handled locally.
+//! A [`session`] reads commands from its [`socket`]. Key commands go to the [`store`] in batches
+//! and run on every replica; commands for [`topics`] and [`channels`] go to the log and the mesh;
+//! the rest are handled locally.
 
 mod channels;
 mod clients;

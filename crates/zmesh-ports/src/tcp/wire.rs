@@ -1,6 +1,7 @@
 //! Protocol-independent framing of requests in a byte stream.
 //!
-//! Pure. TCP has no message boundaries: one read may end in the middle of a request, or contain several.
+//! Pure. TCP has no message boundaries: one read may end in the middle of a request, or contain
+//! several.
 
 use bytes::BytesMut;
 
@@ -9,7 +10,8 @@ pub trait Decode: Default {
     /// The protocol's request type.
     type Request;
 
-    /// Removes the next request from the front of `input` if it is complete. Otherwise leaves `input` unchanged.
+    /// Removes the next request from the front of `input` if it is complete. Otherwise leaves
+    /// `input` unchanged.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! Reassembles a large envelope from its [parts](crate::protocol::part).
 //!
-//! A link has at most one incomplete envelope. Its parts arrive in order, though other frames may be interleaved.
+//! A link has at most one incomplete envelope. Its parts arrive in order, though other frames may
+//! be interleaved.
 //!
 //! Pure: time enters as `now`.
 
@@ -54,7 +55,8 @@ impl Assembly {
         }
         let Some(buffer) = &mut self.buffer else { return Added::More };
         if buffer.capacity() - buffer.len() < part.bytes.len() {
-            // Grow with the bytes received, not with the announced size, and never beyond that size.
+            // Grow with the bytes received, not with the announced size, and never beyond that
+            // size.
             buffer
                 .reserve_exact((part.total - buffer.len()).min(buffer.len().max(part.bytes.len())));
         }
@@ -65,7 +67,8 @@ impl Assembly {
         }
     }
 
-    /// Whether the sender is due a heartbeat, at most one per `after`. If so, restarts the interval.
+    /// Whether the sender is due a heartbeat, at most one per `after`. If so, restarts the
+    /// interval.
     pub(crate) fn is_due(&mut self, now: Time, after: Duration) -> bool {
         let is_due = now.saturating_since(self.heartbeat_at) >= after;
         if is_due {

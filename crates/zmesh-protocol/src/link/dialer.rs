@@ -1,13 +1,18 @@
 //! The dialing side of a link: performs the handshake, sends heartbeats and detects link failure.
 //!
-//! A connected socket does not identify the other side, so a link is up only from the listener's [`System::Welcome`] until the first goodbye, heartbeat timeout, lost connection or refusal. A lost link recovers automatically: the transport reconnects, and every reconnect starts a new handshake.
+//! A connected socket does not identify the other side, so a link is up only from the listener's
+//! [`System::Welcome`] until the first goodbye, heartbeat timeout, lost connection or refusal. A
+//! lost link recovers automatically: the transport reconnects, and every reconnect starts a new
+//! handshake.
 //!
 //! ```text
 //! Down --Ready--> Handshake --Welcome--> Joined       Closed, GiveUp, Stop --> Ended
 //!   ^---NotReady-----'  ^--Goodbye, ghost, refusal--'
 //! ```
 //!
-//! Pure: time enters as `now`, effects leave through [`Dialer::poll_output`]. Invariants: `Joined` and `Left` outputs alternate, starting with `Joined`, and [`Dialer::listener`] is `Some` exactly between them. There is no output after `Ended`.
+//! Pure: time enters as `now`, effects leave through [`Dialer::poll_output`]. Invariants: `Joined`
+//! and `Left` outputs alternate, starting with `Joined`, and [`Dialer::listener`] is `Some` exactly
+//! between them. There is no output after `Ended`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -60,7 +65,8 @@ impl Dialer {
 
     /// Handles one input; its effects are read with [`Self::poll_output`].
     ///
-    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received messages first, or a local pause is mistaken for silence of the peer.
+    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received
+    /// messages first, or a local pause is mistaken for silence of the peer.
     pub fn handle(&mut self, now: Time, input: Input) {
         match (&self.phase, input) {
             (Phase::Ended, _) => {}
@@ -133,7 +139,8 @@ impl Dialer {
         match message {
             System::Goodbye => {
                 self.leave(LeaveReason::Goodbye);
-                // The connection normally closes next. If it stays open, the listener may resume later.
+                // The connection normally closes next. If it stays open, the listener may resume
+                // later.
                 self.schedule_handshake(now, REFUSED_WAIT);
             }
             System::HelloAgain => self.hello_again(now),
@@ -221,7 +228,9 @@ impl Dialer {
         }
     }
 
-    /// Repeats the handshake because one side lost track of the other. The link stays joined, since the listener is the same until its welcome shows otherwise. This does not count as activity: a listener that never welcomes us must not stay joined.
+    /// Repeats the handshake because one side lost track of the other. The link stays joined, since
+    /// the listener is the same until its welcome shows otherwise. This does not count as activity:
+    /// a listener that never welcomes us must not stay joined.
     fn hello_again(&mut self, now: Time) {
         let recently = |at: Time| now.saturating_since(at) < self.heartbeat.ping_interval / 2;
         if self.listener().is_some()
@@ -259,7 +268,8 @@ impl Dialer {
         self.event(DialerEvent::ServerLabels { node });
     }
 
-    /// Sends a joined listener the changes to our identity since it was last announced. Only a `Hello` contains the address; repeating it is harmless.
+    /// Sends a joined listener the changes to our identity since it was last announced. Only a
+    /// `Hello` contains the address; repeating it is harmless.
     fn announce_changes(&mut self, now: Time) {
         let Phase::Joined(_) = self.phase else { return };
         let Some((_, announced)) = &mut self.last_hello else { return };
@@ -323,7 +333,8 @@ impl Dialer {
         }
     }
 
-    /// Returns a time one interval from now, rounded down to a slot. The pings of all links share a few slots, so a node with many links does not wake up for each.
+    /// Returns a time one interval from now, rounded down to a slot. The pings of all links share a
+    /// few slots, so a node with many links does not wake up for each.
     fn next_ping(&self, now: Time) -> Time {
         let slot = self.heartbeat.ping_interval / PING_SLOTS;
         let at = (now + self.heartbeat.ping_interval).since_start();
@@ -400,7 +411,8 @@ pub enum Output {
     Left(LeaveReason),
     /// The listener sent its list of known peers.
     Peers(KnownPeers),
-    /// Send this on the link. Drop it if the transport does not accept it: important messages are repeated.
+    /// Send this on the link. Drop it if the transport does not accept it: important messages are
+    /// repeated.
     Send(System),
 }
 
@@ -448,7 +460,8 @@ enum Phase {
     Down,
     /// Ended permanently.
     Ended,
-    /// Connected but not yet welcomed. Holds the times of the next `Hello` and of the handshake timeout.
+    /// Connected but not yet welcomed. Holds the times of the next `Hello` and of the handshake
+    /// timeout.
     Handshake { hello_at: Time, timeout_at: Time },
     /// The link is up.
     Joined(Joined),

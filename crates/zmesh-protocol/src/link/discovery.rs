@@ -1,10 +1,16 @@
 //! Peer discovery: which addresses a node dials, and which peers it gossips about.
 //!
-//! One address is enough to find the whole mesh: peers gossip the nodes they are linked to, and every node dials every address that it learns. Addresses from the application (seeds) are dialed forever. Others are dropped when they have been unreachable for [`FORGET_AFTER`] and no peer has mentioned them for as long.
+//! One address is enough to find the whole mesh: peers gossip the nodes they are linked to, and
+//! every node dials every address that it learns. Addresses from the application (seeds) are dialed
+//! forever. Others are dropped when they have been unreachable for [`FORGET_AFTER`] and no peer has
+//! mentioned them for as long.
 //!
-//! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip after the ghost timeout, and stale entries cannot circulate forever.
+//! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip
+//! after the ghost timeout, and stale entries cannot circulate forever.
 //!
-//! Pure: time enters as `now`, effects leave through [`Discovery::poll_output`]. Invariants: an address is dialed at most once between its `Dial` and its `HangUp`; we dial neither our own address nor our own id; gossip adds at most [`TARGETS_MAX`] addresses.
+//! Pure: time enters as `now`, effects leave through [`Discovery::poll_output`]. Invariants: an
+//! address is dialed at most once between its `Dial` and its `HangUp`; we dial neither our own
+//! address nor our own id; gossip adds at most [`TARGETS_MAX`] addresses.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,7 +28,8 @@ pub const TARGETS_MAX: usize = 1_024;
 pub const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// The time between two gossip messages when nothing has changed.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
-/// With many peers, a periodic gossip round reaches only one in this many, since the traffic grows with the square of their number. Each peer still gets gossip within [`FORGET_AFTER`].
+/// With many peers, a periodic gossip round reaches only one in this many, since the traffic grows
+/// with the square of their number. Each peer still gets gossip within [`FORGET_AFTER`].
 const PARTS_MAX: usize = 4;
 /// Minimum number of peers in one gossip round.
 const PART_PEERS: usize = 16;
@@ -52,7 +59,8 @@ pub struct Discovery {
     /// Peers we are linked to, in either direction or both.
     linked: BTreeMap<NodeId, Linked>,
     gossip_at: Option<Time>,
-    /// Whether anything changed since the last gossip to all peers. If not, `turn` selects the recipients.
+    /// Whether anything changed since the last gossip to all peers. If not, `turn` selects the
+    /// recipients.
     has_changes: bool,
     turn: usize,
     /// Nothing is due before this time. Cached per input, since the driver polls it every turn.
@@ -348,7 +356,8 @@ impl Discovery {
         if reason == Some(RefuseReason::Itself) {
             target.state = State::Ourselves;
         } else if target.state.is_dialed() {
-            // A listener that closes before the handshake may be about to learn our key, or we its key.
+            // A listener that closes before the handshake may be about to learn our key, or we its
+            // key.
             let wait = if reason.is_some() { REDIAL_WAIT } else { RETURN_WAIT };
             target.state = State::Waiting { dial_at: now + wait };
         }

@@ -1,7 +1,8 @@
-//! Handshake types shared by both sides of a link: our identity, a peer's identity, and why a peer left.
+//! Handshake types shared by both sides of a link: our identity, a peer's identity, and why a peer
+//! left.
 //!
-//! Pure: no state and no clock. The two state machines are [`super::dialer`] (the side that dials) and
-//! [`super::listener`] (the side that is dialed).
+//! Pure: no state and no clock. The two state machines are [`super::dialer`] (the side that dials)
+//! and [`super::listener`] (the side that is dialed).
 
 use std::fmt;
 
@@ -50,7 +51,8 @@ impl Identity {
             cluster: self.cluster.clone(),
             node: self.node.clone(),
             incarnation: self.incarnation,
-            // On another host the zone would name a different network, and the released build cannot parse it.
+            // On another host the zone would name a different network, and the released build
+            // cannot parse it.
             address: self.address.clone().filter(|address| !address.has_zone()),
             labels: self.labels.clone(),
             revision: self.revision,
@@ -66,7 +68,8 @@ impl Identity {
     ///
     /// # Errors
     ///
-    /// The first reason for refusal that applies. The version is checked first, since the other fields may have a different meaning in another version.
+    /// The first reason for refusal that applies. The version is checked first, since the other
+    /// fields may have a different meaning in another version.
     pub fn admits(&self, greeting: &Greeting) -> Result<(), RefuseReason> {
         if greeting.version != PROTOCOL_VERSION {
             return Err(RefuseReason::Version);

@@ -11,18 +11,23 @@ const PINGS_MISSED_MIN: u32 = 2;
 
 /// How often nodes send heartbeats, and how long a peer may be silent before it is considered dead.
 ///
-/// All nodes of a mesh should use the same settings: a listener judges a dialer's silence by its own
-/// intervals.
+/// All nodes of a mesh should use the same settings: a listener judges a dialer's silence by its
+/// own intervals.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Heartbeat {
     /// Time between two pings of a dialer [default: 2 s]. Larger: less traffic. Smaller: a
     /// restarted node takes over its id sooner.
     pub ping_interval: Duration,
-    /// Maximum time between two checks of a listener for silent dialers [default: 2 s]. A check also runs at the earliest time a dialer can expire, so this does not delay failure detection.
+    /// Maximum time between two checks of a listener for silent dialers [default: 2 s]. A check
+    /// also runs at the earliest time a dialer can expire, so this does not delay failure
+    /// detection.
     pub health_check_interval: Duration,
-    /// How long a peer may be silent [default: 10 s]: it leaves exactly this long after its last activity. Larger: dead peers are detected later. Smaller: busy or paused peers are declared dead.
+    /// How long a peer may be silent [default: 10 s]: it leaves exactly this long after its last
+    /// activity. Larger: dead peers are detected later. Smaller: busy or paused peers are declared
+    /// dead.
     pub ghost_timeout: Duration,
-    /// Time a listener has to answer a handshake before the dialer reports a timeout [default: 10 s].
+    /// Time a listener has to answer a handshake before the dialer reports a timeout
+    /// [default: 10 s].
     pub handshake_timeout: Duration,
 }
 
@@ -65,7 +70,8 @@ impl Heartbeat {
         }
     }
 
-    /// Silence after which another incarnation may take over an id: 1.5 ping intervals, since a ping that is merely late must not cost a live node its name.
+    /// Silence after which another incarnation may take over an id: 1.5 ping intervals, since a
+    /// ping that is merely late must not cost a live node its name.
     pub(crate) fn takeover_after(&self) -> Duration {
         self.ping_interval.saturating_add(self.ping_interval / 2)
     }

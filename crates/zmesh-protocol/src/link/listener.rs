@@ -1,6 +1,8 @@
 //! The listening side of links: tracks which peers are connected and detects silent ones.
 //!
-//! A listening socket never reports that a peer is gone, so presence is derived from messages only: a peer joins by handshake, stays by sending messages, and leaves by goodbye, by timeout, or when another incarnation replaces it.
+//! A listening socket never reports that a peer is gone, so presence is derived from messages only:
+//! a peer joins by handshake, stays by sending messages, and leaves by goodbye, by timeout, or when
+//! another incarnation replaces it.
 //!
 //! # Conflicting handshakes
 //!
@@ -15,9 +17,13 @@
 //! | another incarnation | active within 1.5 ping intervals | refused, `DuplicateId` |
 //! | another incarnation | silent for 1.5 ping intervals | `Left(Superseded)`, `Joined` |
 //!
-//! A bounded number of replaced incarnations is remembered and not admitted again: they would take the name back from their successor.
+//! A bounded number of replaced incarnations is remembered and not admitted again: they would take
+//! the name back from their successor.
 //!
-//! Pure: time enters as `now`, effects leave through [`Listener::poll_output`]. One timer serves all peers, and recording activity costs one lookup. Invariant: the `Joined` and `Left` outputs of one node alternate, starting with `Joined`; a peer is known by route and by id exactly between them.
+//! Pure: time enters as `now`, effects leave through [`Listener::poll_output`]. One timer serves
+//! all peers, and recording activity costs one lookup. Invariant: the `Joined` and `Left` outputs
+//! of one node alternate, starting with `Joined`; a peer is known by route and by id exactly
+//! between them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -41,7 +47,8 @@ const HELLO_AGAIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits of a listener.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Maximum number of joined peers [default: 4,096]. Larger: more memory, about a kilobyte plus the labels per peer. Smaller: peers are refused.
+    /// Maximum number of joined peers [default: 4,096]. Larger: more memory, about a kilobyte plus
+    /// the labels per peer. Smaller: peers are refused.
     pub peers_max: usize,
     /// Nodes that the application refuses [default: none].
     pub denied: BTreeSet<NodeId>,
@@ -59,10 +66,12 @@ pub struct Listener {
     identity: Arc<Identity>,
     heartbeat: Heartbeat,
     options: Options,
-    /// Looked up on every message. Unauthenticated peers choose the routing ids, and a tree is faster than a DoS-resistant hash.
+    /// Looked up on every message. Unauthenticated peers choose the routing ids, and a tree is
+    /// faster than a DoS-resistant hash.
     peers: BTreeMap<RoutingId, Peer>,
     routes: BTreeMap<NodeId, RoutingId>,
-    /// One entry per peer, at or before its true expiry. An entry is moved when it is reached, not on every message.
+    /// One entry per peer, at or before its true expiry. An entry is moved when it is reached, not
+    /// on every message.
     expiries: BTreeSet<(Time, RoutingId)>,
     checked: Time,
     /// Whether the last check was deferred because this process had been paused.
@@ -98,7 +107,8 @@ impl Listener {
 
     /// Handles one input; its effects are read with [`Self::poll_output`].
     ///
-    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received messages first, or a local pause is mistaken for silence of the peers.
+    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received
+    /// messages first, or a local pause is mistaken for silence of the peers.
     pub fn handle(&mut self, now: Time, input: Input) {
         match input {
             Input::Alive { route } => self.record_activity(now, route),
@@ -133,7 +143,8 @@ impl Listener {
         self.outputs.pop_front()
     }
 
-    /// When [`Input::Timeout`] is due: at the earliest expiry, but at most one health check interval after the last check. `None` while no peer has joined.
+    /// When [`Input::Timeout`] is due: at the earliest expiry, but at most one health check
+    /// interval after the last check. `None` while no peer has joined.
     pub fn poll_timeout(&self) -> Option<Time> {
         let &(expiry, _) = self.expiries.first()?;
         let expiry = expiry.max(self.no_ghosts_before);
@@ -158,7 +169,8 @@ impl Listener {
         })
     }
 
-    /// Records the incarnation that holds a name, including one that we dialed. The previous holder cannot reclaim it.
+    /// Records the incarnation that holds a name, including one that we dialed. The previous holder
+    /// cannot reclaim it.
     pub fn began(&mut self, node: &NodeId, incarnation: Incarnation) {
         self.incarnations.record(node, incarnation);
     }
@@ -365,7 +377,8 @@ impl Listener {
         }
     }
 
-    /// Asks an unknown route for a handshake, rate-limited. If there are too many such routes, some get no response.
+    /// Asks an unknown route for a handshake, rate-limited. If there are too many such routes, some
+    /// get no response.
     fn request_handshake(&mut self, now: Time, route: RoutingId) {
         if self.stopping || self.unknown_routes.get(&route).is_some_and(|next| now < *next) {
             return;
@@ -423,7 +436,8 @@ impl Listener {
 /// An input to a [`Listener`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Input {
-    /// A valid non-system envelope arrived on this route. If its sender claims a different incarnation than [`Listener::peer_at`] returns, it does not count as activity of that peer.
+    /// A valid non-system envelope arrived on this route. If its sender claims a different
+    /// incarnation than [`Listener::peer_at`] returns, it does not count as activity of that peer.
     Alive {
         /// The route it arrived on.
         route: RoutingId,
@@ -461,7 +475,8 @@ pub enum Input {
     },
     /// The time returned by [`Listener::poll_timeout`] has been reached.
     Timeout,
-    /// The transport has no connection for this route. Optional: it only speeds up failure detection.
+    /// The transport has no connection for this route. Optional: it only speeds up failure
+    /// detection.
     Unreachable {
         /// The route.
         route: RoutingId,
@@ -503,7 +518,8 @@ pub enum Output {
         /// The list.
         known: KnownPeers,
     },
-    /// Send a message. Drop it if the transport does not accept it: important messages are repeated.
+    /// Send a message. Drop it if the transport does not accept it: important messages are
+    /// repeated.
     Send {
         /// The destination.
         route: RoutingId,

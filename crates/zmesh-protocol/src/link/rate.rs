@@ -1,7 +1,7 @@
 //! Limits how many messages a peer may send per second.
 //!
-//! Pure: time enters as `now`. The algorithm is the generic cell rate algorithm (ITU-T I.371): a token bucket
-//! whose state is one point in time.
+//! Pure: time enters as `now`. The algorithm is the generic cell rate algorithm (ITU-T I.371): a
+//! token bucket whose state is one point in time.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -20,7 +20,8 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Takes a token for one message, if one is available. The bucket starts with `per_second` tokens and refills at that rate.
+    /// Takes a token for one message, if one is available. The bucket starts with `per_second`
+    /// tokens and refills at that rate.
     #[doc(hidden)]
     pub fn take(&mut self, now: Time, per_second: NonZeroU32) -> bool {
         let full_at = self.full_at.max(now) + BURST / per_second.get();

@@ -1,6 +1,9 @@
 //! Send queues, and an estimate of the delay of incoming messages.
 //!
-//! Every route has its own queue, limited in messages and in bytes, so a peer that does not read delays no other peer and costs a bounded amount of memory. A peer that opts in gets large messages in [parts](crate::protocol::part); such a message stays queued until its last part is sent.
+//! Every route has its own queue, limited in messages and in bytes, so a peer that does not read
+//! delays no other peer and costs a bounded amount of memory. A peer that opts in gets large
+//! messages in [parts](crate::protocol::part); such a message stays queued until its last part is
+//! sent.
 //!
 //! Pure.
 
@@ -170,13 +173,16 @@ impl SendQueue {
 
     /// Whether another message of `bytes` fits into the queue.
     pub(crate) fn has_capacity(&self, bytes: usize, limits: QueueLimits) -> bool {
-        // An empty queue accepts any message, or one larger than the byte limit could never be sent.
+        // An empty queue accepts any message, or one larger than the byte limit could never be
+        // sent.
         self.queue.is_empty()
             || (self.queue.len() < limits.messages_max
                 && self.queued_bytes + bytes <= limits.bytes_max)
     }
 
-    /// Whether another system message fits. System messages have a separate budget, so that a full queue does not block them. The budget is bounded, or a peer that pings and never reads would exhaust our memory.
+    /// Whether another system message fits. System messages have a separate budget, so that a full
+    /// queue does not block them. The budget is bounded, or a peer that pings and never reads would
+    /// exhaust our memory.
     #[doc(hidden)]
     pub fn has_system_capacity(&self) -> bool {
         self.queued_system < SYSTEM_MESSAGES_MAX
@@ -260,7 +266,8 @@ impl SendQueue {
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct SendQueues {
-    // Looked up several times per message. Unauthenticated peers choose the routing ids, and a tree is faster than a DoS-resistant hash.
+    // Looked up several times per message. Unauthenticated peers choose the routing ids, and a tree
+    // is faster than a DoS-resistant hash.
     queues: BTreeMap<Route, SendQueue>,
     ready: VecDeque<Route>,
     /// Total bytes in all queues.
@@ -285,7 +292,8 @@ impl SendQueues {
         link.queue
     }
 
-    /// Adds a part received on a route. A message is refused if it is larger than `bytes_max`, or if all partial messages together would exceed the total limit.
+    /// Adds a part received on a route. A message is refused if it is larger than `bytes_max`, or
+    /// if all partial messages together would exceed the total limit.
     #[doc(hidden)]
     pub fn add_part(
         &mut self,
@@ -351,8 +359,8 @@ impl SendQueues {
         }
     }
 
-    /// The next frame to send; routes take turns. The result has to be reported with [`sent`](Self::sent),
-    /// [`blocked`](Self::blocked) or [`unsent`](Self::unsent).
+    /// The next frame to send; routes take turns. The result has to be reported with
+    /// [`sent`](Self::sent), [`blocked`](Self::blocked) or [`unsent`](Self::unsent).
     #[doc(hidden)]
     pub fn next_frame(&mut self) -> Option<Outbound> {
         while let Some(route) = self.ready.pop_front() {
@@ -468,7 +476,10 @@ impl SendQueues {
 
 /// Estimates how long envelopes of one link were in transit, without a common clock.
 ///
-/// The smallest difference between the two clocks counts as an instant delivery. Anything above it is time spent in queues, in the network, or while one side was paused. Two windows track slow clock drift between the machines: up to two minutes of drift count as lateness, which is 24 ms at 200 ppm.
+/// The smallest difference between the two clocks counts as an instant delivery. Anything above it
+/// is time spent in queues, in the network, or while one side was paused. Two windows track slow
+/// clock drift between the machines: up to two minutes of drift count as lateness, which is 24 ms
+/// at 200 ppm.
 #[derive(Debug, Default)]
 struct Lateness {
     window_end: Option<Time>,
@@ -564,7 +575,8 @@ mod tests {
         assert_eq!(queues.queued_bytes, 0);
     }
 
-    /// A peer that pings and never reads must not fill our memory with pongs. Other queued messages do not count against this limit.
+    /// A peer that pings and never reads must not fill our memory with pongs. Other queued messages
+    /// do not count against this limit.
     #[test]
     fn system_messages_have_a_separate_limit() {
         let mut queues = SendQueues::default();
@@ -649,7 +661,8 @@ mod tests {
         );
     }
 
-    /// A peer that opts in gets a large message in parts, in order, even after backpressure. A partially sent message counts as unsent.
+    /// A peer that opts in gets a large message in parts, in order, even after backpressure. A
+    /// partially sent message counts as unsent.
     #[test]
     fn large_message_is_sent_in_parts() {
         let mut queues = SendQueues::default();

@@ -18,7 +18,8 @@ pub enum Trust {
     },
     /// The node trusts the keys on its allow-list.
     Listed(Arc<AllowList>),
-    /// The node trusts the addresses that it was given and those learned from them. It has keys but no allow-list, and accepts no connections.
+    /// The node trusts the addresses that it was given and those learned from them. It has keys but
+    /// no allow-list, and accepts no connections.
     Told,
 }
 
@@ -44,7 +45,8 @@ impl Trust {
         }
     }
 
-    /// Checks whether the node may dial this address as its hub. A node of another site need not have the peer role.
+    /// Checks whether the node may dial this address as its hub. A node of another site need not
+    /// have the peer role.
     ///
     /// # Errors
     ///

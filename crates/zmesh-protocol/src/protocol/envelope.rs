@@ -1,6 +1,10 @@
-//! The envelope: a fixed header, a subject and a payload. A [frame](super::frame) contains one or more.
+//! The envelope: a fixed header, a subject and a payload. A [frame](super::frame) contains one or
+//! more.
 //!
-//! Every message between two nodes is one envelope. The header is parsed by hand because it is the first untrusted input: every field is checked before use, and invalid input causes an [`EnvelopeError`], never a panic or an allocation. `docs/internals/wire.md` documents the same layout for other implementations.
+//! Every message between two nodes is one envelope. The header is parsed by hand because it is the
+//! first untrusted input: every field is checked before use, and invalid input causes an
+//! [`EnvelopeError`], never a panic or an allocation. `docs/internals/wire.md` documents the same
+//! layout for other implementations.
 //!
 //! ```text
 //!  0 magic "ZM"   2 version   3 kind   4 flags   5 subject bytes   6 code
@@ -13,8 +17,8 @@
 //!
 //! Headers are supported only by peers that [advertise the feature](super::system::features).
 //!
-//! Pure: bytes in, bytes out.
-//! Invariant: [`Envelope::decode_with_headers`] inverts [`Outgoing::encode_with`] for valid input, and no two frames decode to the same envelope.
+//! Pure: bytes in, bytes out. Invariant: [`Envelope::decode_with_headers`] inverts
+//! [`Outgoing::encode_with`] for valid input, and no two frames decode to the same envelope.
 
 use std::time::Duration;
 
@@ -150,7 +154,8 @@ pub struct Envelope {
     pub format: Format,
     /// For [`Kind::Error`]: the number of an [`ErrorCode`](crate::error::ErrorCode). Otherwise 0.
     pub code: u16,
-    /// The sequence number per link and direction, starting at 0 and wrapping. A gap means a lost envelope.
+    /// The sequence number per link and direction, starting at 0 and wrapping. A gap means a lost
+    /// envelope.
     pub sequence: u32,
     /// The id of the request that this is or replies to; otherwise [`RequestId::NONE`].
     pub request: RequestId,
@@ -158,9 +163,11 @@ pub struct Envelope {
     pub from: Incarnation,
     /// The receiver's incarnation; [`Incarnation::UNKNOWN`] before the handshake.
     pub to: Incarnation,
-    /// For [`Kind::Request`] and [`Kind::Tick`]: the time remaining when sent, rounded up to whole milliseconds on the wire; `None` for no limit.
+    /// For [`Kind::Request`] and [`Kind::Tick`]: the time remaining when sent, rounded up to whole
+    /// milliseconds on the wire; `None` for no limit.
     pub time_left: Option<Duration>,
-    /// The sender's clock at send time, in milliseconds, wrapping. Two nodes' clocks are unrelated, but changes in their difference show how long the message was delayed.
+    /// The sender's clock at send time, in milliseconds, wrapping. Two nodes' clocks are unrelated,
+    /// but changes in their difference show how long the message was delayed.
     pub sent_ms: u32,
     /// The subject of a request or tick; otherwise empty.
     pub subject: Subject,
@@ -195,7 +202,8 @@ impl Envelope {
         }
     }
 
-    /// The declared size of the envelope at the start of `bytes`; `None` if the header is incomplete.
+    /// The declared size of the envelope at the start of `bytes`; `None` if the header is
+    /// incomplete.
     pub fn length(bytes: &[u8]) -> Option<usize> {
         usize::try_from(Header::parse(bytes).ok()?.length()).ok()
     }
@@ -216,16 +224,21 @@ impl Envelope {
         Self::decode_owned(frame.clone(), limits)
     }
 
-    /// Decodes a received frame without copying: subject and payload are slices that keep the frame alive. Without a subject, the payload takes over the frame, which avoids the allocation needed to share it.
+    /// Decodes a received frame without copying: subject and payload are slices that keep the frame
+    /// alive. Without a subject, the payload takes over the frame, which avoids the allocation
+    /// needed to share it.
     ///
     /// # Errors
     ///
-    /// [`EnvelopeError`] names the violated rule. The frame must be dropped: after a checksum or length error no field can be trusted, not even the sender. A frame with headers is rejected as having unknown flags.
+    /// [`EnvelopeError`] names the violated rule. The frame must be dropped: after a checksum or
+    /// length error no field can be trusted, not even the sender. A frame with headers is rejected
+    /// as having unknown flags.
     pub fn decode_owned(frame: Bytes, limits: &Limits) -> Result<Self, EnvelopeError> {
         Self::decode_with_flags(frame, limits, FLAG_RAW).map(|(envelope, _none)| envelope)
     }
 
-    /// Like [`decode_owned`](Self::decode_owned), but accepts headers. The payload limit applies to the headers and payload together.
+    /// Like [`decode_owned`](Self::decode_owned), but accepts headers. The payload limit applies to
+    /// the headers and payload together.
     ///
     /// # Errors
     ///
@@ -286,7 +299,8 @@ impl Envelope {
     }
 }
 
-/// A borrowed envelope for sending, so that the payload is copied only once, into the frame. The fields are those of [`Envelope`].
+/// A borrowed envelope for sending, so that the payload is copied only once, into the frame. The
+/// fields are those of [`Envelope`].
 #[derive(Clone, Copy, Debug)]
 pub struct Outgoing<'a> {
     /// The message type.
@@ -325,7 +339,8 @@ impl Outgoing<'_> {
         self.encode_with(&Headers::new())
     }
 
-    /// Like [`encode`](Self::encode), but with headers, for a peer that [supports](super::system::features) them.
+    /// Like [`encode`](Self::encode), but with headers, for a peer that
+    /// [supports](super::system::features) them.
     ///
     /// # Panics
     ///
@@ -386,7 +401,8 @@ impl Outgoing<'_> {
 /// Limits on received envelopes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Limits {
-    /// Maximum payload size [default: 8 MiB]. Larger: one message costs more memory. Both ends of a link need the same limit.
+    /// Maximum payload size [default: 8 MiB]. Larger: one message costs more memory. Both ends of a
+    /// link need the same limit.
     pub payload_bytes_max: usize,
 }
 
@@ -491,7 +507,8 @@ struct Header {
 }
 
 impl Header {
-    /// Parses the header. Magic and version are checked first, because nothing else is known about another protocol or version, not even its header length.
+    /// Parses the header. Magic and version are checked first, because nothing else is known about
+    /// another protocol or version, not even its header length.
     fn parse(frame: &[u8]) -> Result<Self, EnvelopeError> {
         if !frame.starts_with(&MAGIC) {
             return Err(EnvelopeError::NotAnEnvelope);
@@ -553,7 +570,8 @@ impl Header {
         HEADER_BYTES as u64 + u64::from(self.subject_bytes) + u64::from(self.payload_bytes)
     }
 
-    /// Checks that exactly the fields of this kind are set, so that every envelope has one encoding.
+    /// Checks that exactly the fields of this kind are set, so that every envelope has one
+    /// encoding.
     fn check_fields(&self, kind: Kind, format: Format) -> Result<(), EnvelopeError> {
         let field = |field| Err(EnvelopeError::Field { kind, field });
         if kind.is_system() && format == Format::Raw {
@@ -602,7 +620,8 @@ fn checksum(frame: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&header), &frame[HEADER_BYTES..])
 }
 
-/// Rounds up, so that a request never gets less time than its sender allows. The minimum is 1, because 0 means no limit.
+/// Rounds up, so that a request never gets less time than its sender allows. The minimum is 1,
+/// because 0 means no limit.
 fn whole_milliseconds(time_left: Duration) -> u32 {
     let milliseconds = time_left.as_nanos().div_ceil(1_000_000).max(1);
     u32::try_from(milliseconds).unwrap_or(u32::MAX)

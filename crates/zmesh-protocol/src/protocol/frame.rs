@@ -1,6 +1,8 @@
 //! Frames: one ZeroMQ message each, containing one envelope or a batch of small ones.
 //!
-//! In libzmq, a separate message costs more than all of zmesh's work on a small envelope, so small envelopes that are queued for the same peer share a frame. No envelope is delayed to form a batch. Envelopes contain their length, so a shared frame is simply their concatenation.
+//! In libzmq, a separate message costs more than all of zmesh's work on a small envelope, so small
+//! envelopes that are queued for the same peer share a frame. No envelope is delayed to form a
+//! batch. Envelopes contain their length, so a shared frame is simply their concatenation.
 //!
 //! Pure.
 //! Invariant: the envelopes of a frame are read in the order in which they were written.
@@ -9,7 +11,8 @@ use bytes::Bytes;
 
 use super::envelope::Envelope;
 
-/// Maximum size of a frame with several envelopes. It is small because a payload is a slice of its frame and keeps all of it in memory.
+/// Maximum size of a frame with several envelopes. It is small because a payload is a slice of its
+/// frame and keeps all of it in memory.
 pub const SHARED_BYTES_MAX: usize = 8 * 1024;
 
 /// Whether an envelope of `bytes` may follow `present` bytes in one frame.
@@ -25,7 +28,8 @@ pub struct Envelopes {
 }
 
 impl Envelopes {
-    /// Iterates over the envelopes of `frame`. A frame that is empty, or too large to be shared, is treated as one envelope.
+    /// Iterates over the envelopes of `frame`. A frame that is empty, or too large to be shared, is
+    /// treated as one envelope.
     pub fn new(frame: Bytes) -> Self {
         Self { shared: frame.len() <= SHARED_BYTES_MAX, rest: Some(frame) }
     }
@@ -100,7 +104,8 @@ mod tests {
         assert_eq!(Envelopes::new(Bytes::new()).collect::<Vec<_>>(), [Bytes::new()]);
     }
 
-    /// An unauthenticated peer must not be able to force a hundred thousand envelopes into one step.
+    /// An unauthenticated peer must not be able to force a hundred thousand envelopes into one
+    /// step.
     #[test]
     fn frame_that_is_too_large_to_be_shared_is_one_envelope() {
         let count = SHARED_BYTES_MAX / envelope(0).len() + 1;

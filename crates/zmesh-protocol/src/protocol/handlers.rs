@@ -1,10 +1,15 @@
 //! Routes subjects to handlers.
 //!
-//! Handlers are registered by [`Pattern`]: an exact subject, a NATS-style wildcard pattern, or a regular expression. A request goes to the most specific handler; a tick goes to every matching handler, in registration order. Most subjects are exact and take one lookup, without hashing or allocation; patterns are tried sequentially.
+//! Handlers are registered by [`Pattern`]: an exact subject, a NATS-style wildcard pattern, or a
+//! regular expression. A request goes to the most specific handler; a tick goes to every matching
+//! handler, in registration order. Most subjects are exact and take one lookup, without hashing or
+//! allocation; patterns are tried sequentially.
 //!
-//! System subjects (starting with `_`) match only patterns whose first word is literal, so that a handler for `>` does not receive them by accident.
+//! System subjects (starting with `_`) match only patterns whose first word is literal, so that a
+//! handler for `>` does not receive them by accident.
 //!
-//! Pure. Invariant: `patterns` is sorted in matching order: by specificity for requests, by registration for ticks.
+//! Pure. Invariant: `patterns` is sorted in matching order: by specificity for requests, by
+//! registration for ticks.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -99,7 +104,9 @@ impl Pattern {
         }
     }
 
-    /// Orders by specificity, most specific first: exact subjects, then wildcard patterns, then regular expressions. Wildcard patterns compare word by word from the left: a literal, then `*`, then `>`. Two different wildcard patterns that match the same subject never tie.
+    /// Orders by specificity, most specific first: exact subjects, then wildcard patterns, then
+    /// regular expressions. Wildcard patterns compare word by word from the left: a literal, then
+    /// `*`, then `>`. Two different wildcard patterns that match the same subject never tie.
     fn compare_specificity(&self, other: &Self) -> Ordering {
         match (&self.matcher, &other.matcher) {
             (Matcher::Words(a), Matcher::Words(b)) => {
@@ -208,7 +215,9 @@ impl<H> Handlers<H> {
         self.requests.remove(id).or_else(|| self.ticks.remove(id))
     }
 
-    /// The request handler for `subject`. An exact match wins, then the most specific wildcard pattern (the first difference from the left decides: a literal, then `*`, then `>`), then the earliest registered regular expression.
+    /// The request handler for `subject`. An exact match wins, then the most specific wildcard
+    /// pattern (the first difference from the left decides: a literal, then `*`, then `>`), then
+    /// the earliest registered regular expression.
     pub fn request_handler(&self, subject: &str) -> Option<(HandlerId, &H)> {
         let exact = self.requests.exact(subject).first();
         let entry = exact.or_else(|| self.requests.matching(subject).next())?;

@@ -1,6 +1,7 @@
 //! Headers: string metadata sent with the payload, such as `traceparent` or a tenant name.
 //!
-//! Names follow HTTP: they are ASCII and case-insensitive. Each name has one value, and headers are sorted by name, so equal sets have equal encodings.
+//! Names follow HTTP: they are ASCII and case-insensitive. Each name has one value, and headers are
+//! sorted by name, so equal sets have equal encodings.
 //!
 //! ```text
 //! headers   (name bytes u8 | name | value bytes u16 | value)...
@@ -22,7 +23,8 @@ pub const HEADER_NAME_BYTES_MAX: usize = 255;
 
 /// Named string values sent with the payload of a message. Cheap to clone.
 ///
-/// Names follow HTTP and are normalized to lower case. Each name has one value; setting it again replaces it. Values may be any string without control characters other than tabs.
+/// Names follow HTTP and are normalized to lower case. Each name has one value; setting it again
+/// replaces it. Values may be any string without control characters other than tabs.
 ///
 /// # Examples
 ///

@@ -10,7 +10,8 @@ use serde_json::{Map, Number, Value, json};
 use super::envelope::Format;
 use super::payload;
 
-/// Converts a payload to JSON. MessagePack is converted structurally. Raw bytes become a string, or an object with a `base64` field if they are not UTF-8.
+/// Converts a payload to JSON. MessagePack is converted structurally. Raw bytes become a string, or
+/// an object with a `base64` field if they are not UTF-8.
 pub fn to_json(format: Format, bytes: &[u8]) -> Value {
     match format {
         Format::MessagePack => match payload::decode::<Json>(bytes) {
@@ -67,7 +68,8 @@ impl Coding {
     }
 }
 
-/// Any MessagePack value as JSON. Binary values are converted like raw payloads, and non-string map keys become their JSON text.
+/// Any MessagePack value as JSON. Binary values are converted like raw payloads, and non-string map
+/// keys become their JSON text.
 struct Json(Value);
 
 impl<'de> Deserialize<'de> for Json {
@@ -159,7 +161,8 @@ mod tests {
         }
     }
 
-    /// Every payload is printable, but the conversion is lossless only where JSON can express the value.
+    /// Every payload is printable, but the conversion is lossless only where JSON can express the
+    /// value.
     #[test]
     fn message_pack_becomes_json() {
         let value = json!({ "a": [1, -2, 0.5, null, true, "x"] });

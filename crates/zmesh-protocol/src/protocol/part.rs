@@ -1,6 +1,9 @@
 //! Parts: one large envelope fragmented across several frames.
 //!
-//! On a slow connection, a large envelope can take longer than a peer's idle timeout. Some transports expose, and count as activity, only whole frames. A node with such a transport advertises a label and then receives large envelopes in parts, each of which counts as activity. `docs/internals/wire.md` documents the layout.
+//! On a slow connection, a large envelope can take longer than a peer's idle timeout. Some
+//! transports expose, and count as activity, only whole frames. A node with such a transport
+//! advertises a label and then receives large envelopes in parts, each of which counts as activity.
+//! `docs/internals/wire.md` documents the layout.
 //!
 //! ```text
 //!  0 magic "ZP"   2 version   3 zero
@@ -15,7 +18,8 @@ use bytes::Bytes;
 /// The label with which a node requests parts.
 #[doc(hidden)]
 pub const PARTS_LABEL: &str = "_parts";
-/// Maximum envelope bytes per part, and the largest envelope sent unfragmented to a node that requests parts. At 26 kbit/s such a frame takes 10 s, the default ghost timeout.
+/// Maximum envelope bytes per part, and the largest envelope sent unfragmented to a node that
+/// requests parts. At 26 kbit/s such a frame takes 10 s, the default ghost timeout.
 pub(crate) const PART_BYTES_MAX: usize = 32 * 1024;
 
 const HEADER_BYTES: usize = 12;

@@ -1,6 +1,11 @@
 //! Payloads: any serde type as one MessagePack value, checked before serde sees it.
 //!
-//! A deserializer trusts its input too much for network data: a value nested ten thousand deep overflows the stack in a recursive type, and 16 MiB of `nil` expand to hundreds of MiB of values. [`check`] scans the bytes first, without recursion or allocation, and accepts only one well-formed value of bounded depth and element count. Fields and enum variants are encoded by name, so sender and receiver may order them differently or have more or fewer fields. Structs encoded as arrays in field order are decoded as well.
+//! A deserializer trusts its input too much for network data: a value nested ten thousand deep
+//! overflows the stack in a recursive type, and 16 MiB of `nil` expand to hundreds of MiB of
+//! values. [`check`] scans the bytes first, without recursion or allocation, and accepts only one
+//! well-formed value of bounded depth and element count. Fields and enum variants are encoded by
+//! name, so sender and receiver may order them differently or have more or fewer fields. Structs
+//! encoded as arrays in field order are decoded as well.
 //!
 //! Pure. Invariant: [`check`] accepts everything that [`encode`] returns.
 
@@ -19,12 +24,18 @@ pub const ELEMENTS_MAX: u64 = 1 << 20;
 
 /// Encodes a value as MessagePack, structs as maps.
 ///
-/// A value that would not round-trip is an error here, whenever that can be detected from the value alone. Some cases depend on the receiver's type and fail at decoding instead: in tagged and untagged enums, serde cannot read 128-bit numbers, and expects the text form of types that have a compact form, such as `IpAddr`.
+/// A value that would not round-trip is an error here, whenever that can be detected from the value
+/// alone. Some cases depend on the receiver's type and fail at decoding instead: in tagged and
+/// untagged enums, serde cannot read 128-bit numbers, and expects the text form of types that have
+/// a compact form, such as `IpAddr`.
 ///
 /// # Errors
 ///
-/// - [`PayloadError::Encode`]: serialization failed; or the value contains a `Some(None)` or `Some(())`, which would arrive as `None`, or a 128-bit number in a flattened field.
-/// - [`PayloadError::Depth`], [`PayloadError::Elements`]: a receiver would reject the value. The bytes of a long `Vec<u8>` do not count as elements, except in tagged, untagged and flattened types; those of a type that serializes as bytes never do.
+/// - [`PayloadError::Encode`]: serialization failed; or the value contains a `Some(None)` or
+///   `Some(())`, which would arrive as `None`, or a 128-bit number in a flattened field.
+/// - [`PayloadError::Depth`], [`PayloadError::Elements`]: a receiver would reject the value. The
+///   bytes of a long `Vec<u8>` do not count as elements, except in tagged, untagged and flattened
+///   types; those of a type that serializes as bytes never do.
 ///
 /// # Examples
 ///
@@ -59,7 +70,8 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, PayloadError
     rmp_serde::from_slice(bytes).map_err(|error| PayloadError::Decode(error.to_string()))
 }
 
-/// Checks that `bytes` are exactly one well-formed MessagePack value within [`DEPTH_MAX`] and [`ELEMENTS_MAX`], in linear time and without allocating.
+/// Checks that `bytes` are exactly one well-formed MessagePack value within [`DEPTH_MAX`] and
+/// [`ELEMENTS_MAX`], in linear time and without allocating.
 ///
 /// Strings are not validated as UTF-8; the decoded type does that.
 ///
@@ -135,7 +147,8 @@ impl serde::ser::Error for PayloadError {
     }
 }
 
-/// A scan over one value. `open[..depth]` holds the number of elements that each open container still expects; between two values, each is at least 1.
+/// A scan over one value. `open[..depth]` holds the number of elements that each open container
+/// still expects; between two values, each is at least 1.
 struct Scan<'a> {
     rest: &'a [u8],
     elements: u64,
@@ -175,7 +188,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Opens a container of `elements` values. Every element takes at least one byte, so a count that exceeds the remaining input is rejected immediately.
+    /// Opens a container of `elements` values. Every element takes at least one byte, so a count
+    /// that exceeds the remaining input is rejected immediately.
     fn open(&mut self, elements: u64) -> Result<(), PayloadError> {
         if elements > self.rest.len() as u64 {
             return Err(PayloadError::Length);
@@ -192,7 +206,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Subtracts the value just read, and every container that it completes. Returns whether a container is still open.
+    /// Subtracts the value just read, and every container that it completes. Returns whether a
+    /// container is still open.
     fn close(&mut self) -> bool {
         while self.depth > 0 {
             let wanted = &mut self.open[self.depth - 1];

@@ -1,10 +1,16 @@
 //! In-flight requests: which replies are expected, on which route and by which deadline.
 //!
-//! A request id consists of a slot and a generation, so matching a reply takes one index and one comparison, and a late or duplicate reply finds a newer generation. A ticket is the caller's per-request data: a channel in the node, a number in a test.
+//! A request id consists of a slot and a generation, so matching a reply takes one index and one
+//! comparison, and a late or duplicate reply finds a newer generation. A ticket is the caller's
+//! per-request data: a channel in the node, a number in a test.
 //!
-//! Deadlines are kept in a heap. Completed requests are removed from it lazily: immediately when they reach the top, and in bulk when they outnumber the live ones two to one. The requests of a lost link are found by scanning the slots, because lost links are rare and requests are frequent.
+//! Deadlines are kept in a heap. Completed requests are removed from it lazily: immediately when
+//! they reach the top, and in bulk when they outnumber the live ones two to one. The requests of a
+//! lost link are found by scanning the slots, because lost links are rare and requests are
+//! frequent.
 //!
-//! Pure: time is passed in as `now`, and output order depends only on the calls. Invariants: the top of the heap, if any, is an in-flight request; every ticket is returned exactly once.
+//! Pure: time is passed in as `now`, and output order depends only on the calls. Invariants: the
+//! top of the heap, if any, is an in-flight request; every ticket is returned exactly once.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,7 +21,8 @@ use crate::id::RequestId;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// Completed requests that may always remain in the heap, so that a small heap is not swept constantly.
+/// Completed requests that may always remain in the heap, so that a small heap is not swept
+/// constantly.
 const STALE_MIN: usize = 64;
 
 /// The table of in-flight requests. The [module documentation](self) describes its design.
@@ -31,9 +38,11 @@ pub struct Requests<T> {
 }
 
 impl<T> Requests<T> {
-    /// Creates a table for up to `limit` in-flight requests. Memory grows with use, not with the limit.
+    /// Creates a table for up to `limit` in-flight requests. Memory grows with use, not with the
+    /// limit.
     ///
-    /// Generations start at `first_generation`, which may be any number. An id repeats only after 2^32 requests through one slot, which takes hours at the highest rates.
+    /// Generations start at `first_generation`, which may be any number. An id repeats only after
+    /// 2^32 requests through one slot, which takes hours at the highest rates.
     pub fn new(limit: usize, first_generation: u32) -> Self {
         Self {
             slots: Vec::new(),
@@ -74,7 +83,9 @@ impl<T> Requests<T> {
 
     /// Removes a request whose reply arrived on `route`, and returns its ticket.
     ///
-    /// Returns `None` if the request is not in flight, or if it was sent on another route, because one peer may not reply for another. A misrouted request stays in flight. Both cases are counted.
+    /// Returns `None` if the request is not in flight, or if it was sent on another route, because
+    /// one peer may not reply for another. A misrouted request stays in flight. Both cases are
+    /// counted.
     pub fn complete(&mut self, id: RequestId, route: Route) -> Option<T> {
         match self.pending(id) {
             None => {
@@ -94,7 +105,8 @@ impl<T> Requests<T> {
         self.remove(id)
     }
 
-    /// Removes the next expired request, earliest deadline first; `None` if there is none. A deadline equal to `now` has expired.
+    /// Removes the next expired request, earliest deadline first; `None` if there is none. A
+    /// deadline equal to `now` has expired.
     pub fn poll_expired(&mut self, now: Time) -> Option<(RequestId, T)> {
         let &Reverse((deadline, id)) = self.deadlines.peek()?;
         if deadline > now {

@@ -1,8 +1,11 @@
 //! System messages: the handshake, heartbeats, labels and peer gossip.
 //!
-//! Each is a small struct encoded as a MessagePack array, to which later builds may append elements. Lists and strings have limits, which bound the memory that a peer's message can occupy.
+//! Each is a small struct encoded as a MessagePack array, to which later builds may append
+//! elements. Lists and strings have limits, which bound the memory that a peer's message can
+//! occupy.
 //!
-//! Pure. Invariant: every message returned by [`System::decode`] is within the limits of this module.
+//! Pure. Invariant: every message returned by [`System::decode`] is within the limits of this
+//! module.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,13 +38,15 @@ pub const SYSTEM_PAYLOAD_BYTES_MAX: usize = 512 * 1024;
 /// Names that start with `_` are reserved for the system.
 pub type Labels = BTreeMap<String, String>;
 
-/// Feature bits for what this build supports beyond the first release; sent as the last element of a handshake message.
+/// Feature bits for what this build supports beyond the first release; sent as the last element of
+/// a handshake message.
 const FEATURES: u64 = HEADERS_FEATURE;
 /// Envelopes with [headers](super::headers).
 #[doc(hidden)]
 pub const HEADERS_FEATURE: u64 = 1;
 
-/// The feature bits in the payload of a handshake message. Bits not defined in this module are meaningless to this build. Earlier builds send no bits, and skip them when they receive them.
+/// The feature bits in the payload of a handshake message. Bits not defined in this module are
+/// meaningless to this build. Earlier builds send no bits, and skip them when they receive them.
 pub fn features(greeting: &[u8]) -> u64 {
     type Skipped = IgnoredAny;
     type Features = (Skipped, Skipped, Skipped, Skipped, Skipped, Skipped, Skipped, u64);
@@ -89,7 +94,8 @@ impl System {
 
     /// Encodes the message: the kind of its envelope and the payload.
     ///
-    /// The sender must respect the limits, because a receiver drops messages that exceed them. Use [`System::check`] to verify a message.
+    /// The sender must respect the limits, because a receiver drops messages that exceed them. Use
+    /// [`System::check`] to verify a message.
     pub fn encode(&self) -> (Kind, Vec<u8>) {
         let payload = match self {
             Self::Goodbye | Self::HelloAgain => Vec::new(),
@@ -266,10 +272,13 @@ pub struct KnownPeer {
 pub struct Ping {
     /// Counts the pings of one link, from 1.
     pub number: u64,
-    /// How many times the sender's labels have changed [default: 0]. A receiver with a lower revision has missed an update, and repeats the handshake.
+    /// How many times the sender's labels have changed [default: 0]. A receiver with a lower
+    /// revision has missed an update, and repeats the handshake.
     #[serde(default)]
     pub revision: u64,
-    /// The number of ticks the sender has sent to the receiver so far [default: 0], summed over all links between these two incarnations that were dialed by the same side. It is filled in at send time; ticks that have not arrived before this message are lost.
+    /// The number of ticks the sender has sent to the receiver so far [default: 0], summed over all
+    /// links between these two incarnations that were dialed by the same side. It is filled in at
+    /// send time; ticks that have not arrived before this message are lost.
     #[serde(default)]
     pub ticks: u64,
 }
@@ -335,7 +344,8 @@ fn check_labels(labels: &Labels) -> Result<(), SystemError> {
     }
 }
 
-/// Decodes the leading array elements that this build knows and skips the rest. Later builds append elements, and both share a mesh during a rolling upgrade.
+/// Decodes the leading array elements that this build knows and skips the rest. Later builds append
+/// elements, and both share a mesh during a rolling upgrade.
 fn decode_known<T: DeserializeOwned>(payload: &[u8]) -> Result<T, PayloadError> {
     payload::decode(payload).map(|Known(message)| message)
 }

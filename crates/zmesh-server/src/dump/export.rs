@@ -1,6 +1,7 @@
 //! Shell: Exports everything that a cluster stores to a dump.
 //!
-//! All keys are read at one revision, however long the export takes. Each topic is written from its oldest record to the end offset that it has when its export starts.
+//! All keys are read at one revision, however long the export takes. Each topic is written from its
+//! oldest record to the end offset that it has when its export starts.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::node::Node;
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
 
-/// A progress callback for exports and imports. It receives the current step, the amount done and the total.
+/// A progress callback for exports and imports. It receives the current step, the amount done and
+/// the total.
 pub type Progress<'a> = &'a mut (dyn FnMut(&str, u64, u64) + Send);
 
 /// Exports a cluster's data to a dump.
@@ -87,7 +89,9 @@ impl Export {
     ///
     /// # Errors
     ///
-    /// Returns an [`ExportError`], with [`Failure::Compacted`](kv::Failure::Compacted) if the revision was compacted before or during the export. The partial output has no last line, so it is not a valid dump.
+    /// Returns an [`ExportError`], with [`Failure::Compacted`](kv::Failure::Compacted) if the
+    /// revision was compacted before or during the export. The partial output has no last line, so
+    /// it is not a valid dump.
     ///
     /// # Cancel safety
     ///

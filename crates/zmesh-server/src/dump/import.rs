@@ -1,8 +1,11 @@
 //! Shell: Restores a dump into a cluster.
 //!
-//! An interrupted restore can simply be rerun. Keys are set again. A topic's existing records are compared with the dump and the rest are appended, each at the offset given by its position in the dump.
+//! An interrupted restore can simply be rerun. Keys are set again. A topic's existing records are
+//! compared with the dump and the rest are appended, each at the offset given by its position in
+//! the dump.
 //!
-//! Invariant: until a topic has all of the dump's records, it accepts any record and drops none. Only then does it get its own options, which might reject some of the records.
+//! Invariant: until a topic has all of the dump's records, it accepts any record and drops none.
+//! Only then does it get its own options, which might reject some of the records.
 
 use std::collections::VecDeque;
 use std::io::BufRead;
@@ -25,9 +28,11 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const BATCH_RECORDS_MAX: usize = 1_000;
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
-/// An upper bound on how far the source cluster's revisions and ids may have advanced after the dump.
+/// An upper bound on how far the source cluster's revisions and ids may have advanced after the
+/// dump.
 const NUMBERS_AFTER_DUMP: u64 = 1 << 40;
-/// The number of retries, and below their interval, while the members of a new cluster agree on their feature level.
+/// The number of retries, and below their interval, while the members of a new cluster agree on
+/// their feature level.
 const ASKS_MAX: u32 = 50;
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -105,7 +110,8 @@ impl ImportError {
 }
 
 impl Import {
-    /// Creates an import into the cluster reached through `node`. The cluster must be empty unless [`merge`](Self::merge) is called.
+    /// Creates an import into the cluster reached through `node`. The cluster must be empty unless
+    /// [`merge`](Self::merge) is called.
     pub fn new(node: &Node) -> Self {
         let (kv, log) = (Kv::new(node), Log::new(node));
         Self {
@@ -117,7 +123,8 @@ impl Import {
         }
     }
 
-    /// Allows importing into a non-empty cluster. The dump's keys overwrite existing ones. A topic's existing records must match the dump, and the rest are appended.
+    /// Allows importing into a non-empty cluster. The dump's keys overwrite existing ones. A
+    /// topic's existing records must match the dump, and the rest are appended.
     pub fn merge(self) -> Self {
         Self { is_merge: true, ..self }
     }
@@ -131,7 +138,8 @@ impl Import {
     ///
     /// # Errors
     ///
-    /// Returns an [`ImportError`]. What [was written](Self::written) remains, and another run resumes from there.
+    /// Returns an [`ImportError`]. What [was written](Self::written) remains, and another run
+    /// resumes from there.
     ///
     /// # Cancel safety
     ///
@@ -153,7 +161,8 @@ impl Import {
         written
     }
 
-    /// Makes the cluster assign only numbers that the source cluster never reached, so that a revision, session or fencing token from there cannot be confused with a new one.
+    /// Makes the cluster assign only numbers that the source cluster never reached, so that a
+    /// revision, session or fencing token from there cannot be confused with a new one.
     async fn number_above(&self, number: u64) -> Result<(), ImportError> {
         let mut clients = vec![self.kv.client().clone()];
         let peers = self.node.peers();
@@ -304,10 +313,12 @@ struct Restored {
     /// The options from the dump, and below the topic's current options.
     options: TopicOptions,
     present: TopicOptions,
-    /// The next record's position in the dump, which is also its offset, and below the topic's end offset before the import.
+    /// The next record's position in the dump, which is also its offset, and below the topic's end
+    /// offset before the import.
     place: u64,
     end: u64,
-    /// The existing records read ahead from `place`, and below the offset up to which they were read.
+    /// The existing records read ahead from `place`, and below the offset up to which they were
+    /// read.
     found: VecDeque<(Stored, Headers)>,
     found_to: u64,
     /// The records waiting to be appended.
@@ -315,7 +326,8 @@ struct Restored {
 }
 
 impl Restored {
-    /// Compares a record with the existing one, or adds it to the batch. Returns how many more records are known to be in the topic.
+    /// Compares a record with the existing one, or adds it to the batch. Returns how many more
+    /// records are known to be in the topic.
     async fn add(&mut self, record: WithHeaders) -> Result<u64, ImportError> {
         if self.place < self.end {
             self.compare(&record).await?;
@@ -328,7 +340,8 @@ impl Restored {
         Ok(appended)
     }
 
-    /// Fails if the topic has a different record at this offset. A missing record is not a mismatch: retention or compaction removed it.
+    /// Fails if the topic has a different record at this offset. A missing record is not a
+    /// mismatch: retention or compaction removed it.
     async fn compare(&mut self, record: &WithHeaders) -> Result<(), ImportError> {
         while self.found_to <= self.place {
             let limits = ReadLimits::default();
@@ -364,13 +377,15 @@ impl Restored {
         if self.present != any_record() {
             self.present = self.topic.configure(any_record()).await?.options;
         }
-        // The expected offset ensures that a retry after a lost response does not append them twice.
+        // The expected offset ensures that a retry after a lost response does not append them
+        // twice.
         let count = self.topic.append_at(self.place, &records).await?.count;
         self.place += count;
         Ok(count)
     }
 
-    /// Writes the remaining records, and sets the topic's options, unless another client has appended more.
+    /// Writes the remaining records, and sets the topic's options, unless another client has
+    /// appended more.
     async fn finish(mut self) -> Result<u64, ImportError> {
         let appended = self.flush().await?;
         if self.place >= self.end && self.present != self.options {

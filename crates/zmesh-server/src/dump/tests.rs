@@ -97,7 +97,8 @@ fn every_cut_and_every_changed_byte_is_noticed() {
     assert!(matches!(read(&without), Err(DumpError::Damaged { .. })), "a line is missing");
 }
 
-/// Editors, mail and other systems change line endings and add byte order marks, but leave the content intact.
+/// Editors, mail and other systems change line endings and add byte order marks, but leave the
+/// content intact.
 #[test]
 fn dump_is_whole_whatever_its_lines_end_with() {
     let text = String::from_utf8(written(&items())).unwrap();
@@ -126,7 +127,8 @@ fn packed_dump_is_not_called_damaged() {
     }
 }
 
-/// Control characters take six bytes each in JSON. Such a value is written as base64 if its line would exceed the limit of the first readers. Both forms can be read.
+/// Control characters take six bytes each in JSON. Such a value is written as base64 if its line
+/// would exceed the limit of the first readers. Both forms can be read.
 #[test]
 fn line_has_room_for_any_value() {
     const FIRST_LINE_BYTES_MAX: usize = 16 << 20;
@@ -162,7 +164,8 @@ fn what_no_cluster_takes_is_refused_by_line() {
     }
 }
 
-/// A newer dump may contain data that this version would lose. An overlong line is not read into memory.
+/// A newer dump may contain data that this version would lose. An overlong line is not read into
+/// memory.
 #[test]
 fn newer_and_endless_dumps_are_refused() {
     let newer = br#"{"zmesh":{"version":2,"cluster":"zmesh","revision":7}}"#;

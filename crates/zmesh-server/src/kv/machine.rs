@@ -1,8 +1,11 @@
 //! The state machine of the key-value store.
 //!
-//! [`store`] holds the keys and their history, and [`leases`] the leases that keys are attached to. [`pages`] answers paginated queries, [`transaction`] evaluates transactions, and [`redis`] implements the Redis commands.
+//! [`store`] holds the keys and their history, and [`leases`] the leases that keys are attached to.
+//! [`pages`] answers paginated queries, [`transaction`] evaluates transactions, and [`redis`]
+//! implements the Redis commands.
 //!
-//! Pure and deterministic: equal commands produce equal states, and equal states produce equal snapshots.
+//! Pure and deterministic: equal commands produce equal states, and equal states produce equal
+//! snapshots.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -44,7 +47,8 @@ pub struct KvMachine {
     revision_offset: RevisionOffset,
     /// Whether any [mirror marks](mirrors) exist. Derived from the keys.
     has_mirrors: bool,
-    /// The number of [internal keys](keyspace::is_inner) that back Redis keys. Derived from the keys.
+    /// The number of [internal keys](keyspace::is_inner) that back Redis keys. Derived from the
+    /// keys.
     inner_keys: usize,
 }
 
@@ -61,7 +65,8 @@ impl KvMachine {
         Self::default()
     }
 
-    /// An empty store with these initial limits, which a command can change later. All replicas must start with the same limits.
+    /// An empty store with these initial limits, which a command can change later. All replicas
+    /// must start with the same limits.
     pub fn with_limits(limits: Limits) -> Self {
         Self { store: Store::at(0, 0, limits), ..Self::default() }
     }
@@ -190,7 +195,8 @@ impl KvMachine {
         }
     }
 
-    /// Commits changes. Overwriting or deleting a key also removes any expiry set by a Redis client.
+    /// Commits changes. Overwriting or deleting a key also removes any expiry set by a Redis
+    /// client.
     fn write(
         &mut self,
         revision: u64,

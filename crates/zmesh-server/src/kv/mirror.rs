@@ -13,7 +13,8 @@ pub(crate) fn is_note(key: &[u8]) -> bool {
     key.starts_with(b"_mirror/") || key.starts_with(REVISIONS)
 }
 
-/// Whether a key is a lock or mirror metadata. Such keys are local to a cluster and are not mirrored.
+/// Whether a key is a lock or mirror metadata. Such keys are local to a cluster and are not
+/// mirrored.
 pub(crate) fn is_of_system(key: &[u8]) -> bool {
     key.starts_with(b"_lock/") || is_note(key)
 }

@@ -9,7 +9,9 @@
 //! }
 //! ```
 //!
-//! Every part is optional. A condition may also test `created`, `version`, `lease` or `not_value`. Binary values are base64 with `"encoding": "base64"` in the same object; binary keys use `key_encoding`.
+//! Every part is optional. A condition may also test `created`, `version`, `lease` or `not_value`.
+//! Binary values are base64 with `"encoding": "base64"` in the same object; binary keys use
+//! `key_encoding`.
 //!
 //! Pure.
 
@@ -28,7 +30,8 @@ const TESTS: [&str; 7] =
 /// The operations. Each is named by the field that holds its key.
 const OPERATIONS: [&str; 5] = ["add", "clear", "clear_prefix", "get", "set"];
 
-/// The text is not a valid transaction. The message starts with the location of the error, such as `then[2].value`.
+/// The text is not a valid transaction. The message starts with the location of the error, such as
+/// `then[2].value`.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidScript(String);

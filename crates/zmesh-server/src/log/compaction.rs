@@ -1,13 +1,20 @@
 //! Key compaction: drops records that are superseded by a later record with the same key.
 //!
-//! A round sweeps a topic from its oldest record. It rewrites the surviving records of each index point at the end of the Raft log. The leader selects the survivors ([`Latest`](crate::log::index::key_offsets::Latest)). A replica accepts a step only if it names the correct points (by index and checksum) and does nothing but drop records.
+//! A round sweeps a topic from its oldest record. It rewrites the surviving records of each index
+//! point at the end of the Raft log. The leader selects the survivors
+//! ([`Latest`](crate::log::index::key_offsets::Latest)). A replica accepts a step only if it names
+//! the correct points (by index and checksum) and does nothing but drop records.
 //!
 //! ```text
 //! compact   topic | id u64 | round u64 | until u64 | sources u32 | source... | batch...
 //! source    index u64 | checksum u32
 //! ```
 //!
-//! A command with `round` 0 starts a round and has no sources. Later steps use the index of that entry as their `round`. A round ends when it reaches `until`. It is aborted if one of its points is relocated in the meantime, because it is then unknown whether that part is compacted. Numbers are little endian; batches are encoded as in responses. Pure; decoding never panics and copies nothing.
+//! A command with `round` 0 starts a round and has no sources. Later steps use the index of that
+//! entry as their `round`. A round ends when it reaches `until`. It is aborted if one of its points
+//! is relocated in the meantime, because it is then unknown whether that part is compacted. Numbers
+//! are little endian; batches are encoded as in responses. Pure; decoding never panics and copies
+//! nothing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -89,7 +96,8 @@ impl Compact {
         Some(Self { topic, id, round, until, sources, batches: input })
     }
 
-    /// Builds the points in entry `index` that replace the sources. Returns `None` if the records are out of order, missing, larger than before, or outside the sources.
+    /// Builds the points in entry `index` that replace the sources. Returns `None` if the records
+    /// are out of order, missing, larger than before, or outside the sources.
     pub(crate) fn points(&self, index: u64, sources: &[Source], level: u32) -> Option<Vec<Point>> {
         let batches = Batch::take_all(&mut self.batches.clone()).ok()?;
         let (mut points, mut sources) = (Vec::<Point>::new(), sources.iter().peekable());
@@ -132,7 +140,8 @@ impl Source {
     }
 }
 
-/// A command whose records have explicit offsets: their original ones, or those from another cluster.
+/// A command whose records have explicit offsets: their original ones, or those from another
+/// cluster.
 #[derive(Clone, Debug)]
 pub(super) enum Moved {
     /// The body of a relocation.

@@ -1,8 +1,13 @@
 //! The state machine of one Raft group of topics.
 //!
-//! Pure and deterministic: equal commands produce equal states, and equal states produce equal snapshots. The state machine holds no records, only an index ([`Topic`]) into the Raft log, which has the only copy. Record age is measured by a replicated clock: a count of seconds advanced by commands. The leader's timer proposes those commands, so the clock is unaffected by system time changes and pauses while there is no leader.
+//! Pure and deterministic: equal commands produce equal states, and equal states produce equal
+//! snapshots. The state machine holds no records, only an index ([`Topic`]) into the Raft log,
+//! which has the only copy. Record age is measured by a replicated clock: a count of seconds
+//! advanced by commands. The leader's timer proposes those commands, so the clock is unaffected by
+//! system time changes and pauses while there is no leader.
 //!
-//! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`) agree with the topics.
+//! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`) agree
+//! with the topics.
 
 use std::collections::BTreeMap;
 use std::io::Read as Input;
@@ -539,7 +544,8 @@ impl LogMachine {
             Some(topic) if read.id == 0 || read.id == topic.id => read.from >= topic.next,
             // A lagging replica may not have applied the topic's recreation yet.
             Some(topic) => topic.id < read.id,
-            // A reader that knows the topic id fails here, then checks with the leader whether the topic was deleted or this replica is lagging.
+            // A reader that knows the topic id fails here, then checks with the leader whether the
+            // topic was deleted or this replica is lagging.
             None => read.id == 0,
         }
     }

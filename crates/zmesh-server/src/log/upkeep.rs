@@ -1,6 +1,8 @@
 //! Shell: Starts a log replica and runs its maintenance while it is the leader.
 //!
-//! The state machine decides when records must be relocated and when a topic is due for compaction. This module polls it periodically and proposes the commands. Failures are retried on the next pass.
+//! The state machine decides when records must be relocated and when a topic is due for compaction.
+//! This module polls it periodically and proposes the commands. Failures are retried on the next
+//! pass.
 
 pub(super) mod cleaner;
 
@@ -32,9 +34,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Settings for the leader's log maintenance.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Upkeep {
-    /// The interval between checks [default: 5 s]. Checks are cheap; a longer interval frees disk space later.
+    /// The interval between checks [default: 5 s]. Checks are cheap; a longer interval frees disk
+    /// space later.
     pub every: Duration,
-    /// How far the Raft log may exceed twice the retained bytes [default: 64 MiB; at least 1 MiB]. Higher values use more disk space but rewrite less.
+    /// How far the Raft log may exceed twice the retained bytes [default: 64 MiB; at least 1 MiB].
+    /// Higher values use more disk space but rewrite less.
     pub slack_bytes: u64,
 }
 
@@ -88,7 +92,9 @@ pub fn try_start_on(
     Ok(replica)
 }
 
-/// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is dropped. Retained records that precede many dropped ones are relocated; see [`Command::Carry`]. [`start`] already calls this.
+/// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is
+/// dropped. Retained records that precede many dropped ones are relocated; see [`Command::Carry`].
+/// [`start`] already calls this.
 ///
 /// # Panics
 ///
@@ -130,7 +136,8 @@ async fn compact(replica: &WeakReplica) -> Result<(), ReplicaError> {
                 let (before, left) = cleaner.bytes;
                 tracing::debug!(topic, before, left, "topic compacted");
             }
-            // The topic was trimmed or deleted, or leadership changed. Otherwise the next pass continues.
+            // The topic was trimmed or deleted, or leadership changed. Otherwise the next pass
+            // continues.
             Err(error) => tracing::info!(topic, %error, "topic compaction aborted"),
         }
     }
@@ -161,7 +168,8 @@ async fn clean(
     }
 }
 
-/// Upgrades the handle for one step only, so that dropping the replica does not wait for a whole round.
+/// Upgrades the handle for one step only, so that dropping the replica does not wait for a whole
+/// round.
 fn upgrade(replica: &WeakReplica) -> Result<Replica, ReplicaError> {
     replica.upgrade().ok_or(ReplicaError::Stopped)
 }

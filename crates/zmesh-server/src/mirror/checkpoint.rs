@@ -24,7 +24,8 @@ const TOPICS: &str = "_mirror/topics/";
 /// The stored progress of a mirror.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Checkpoint {
-    /// The source position up to which data was copied, as text. `None` until the initial copy is complete.
+    /// The source position up to which data was copied, as text. `None` until the initial copy is
+    /// complete.
     pub(super) position: Option<String>,
     /// The source's last revision or next offset.
     pub(super) end: u64,

@@ -1,6 +1,7 @@
 //! Shell: Mirrors keys: an initial full copy, then every change.
 //!
-//! If the mirror was down for so long that the source has compacted the next changes, comparing all keys again and those that differ are copied.
+//! If the mirror was down for so long that the source has compacted the next changes, comparing all
+//! keys again and those that differ are copied.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -109,7 +110,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Makes the target's keys equal to the source's, and returns the source revision that was copied.
+    /// Makes the target's keys equal to the source's, and returns the source revision that was
+    /// copied.
     async fn copy_all(&mut self) -> Result<Revision, MirrorError> {
         let source = self.source.pinned().await?;
         self.cluster = source.client().cluster();

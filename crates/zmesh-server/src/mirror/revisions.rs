@@ -1,4 +1,5 @@
-//! Shell: The source revisions of mirrored keys. Each is stored in a separate key that is written in the same transaction as the copy.
+//! Shell: The source revisions of mirrored keys. Each is stored in a separate key that is written
+//! in the same transaction as the copy.
 
 use bytes::Bytes;
 
@@ -12,7 +13,8 @@ pub(super) fn key_of(key: &[u8]) -> Option<Bytes> {
 
 /// Reads a key from a mirror's target, with the value's revision in the source if it is a copy.
 ///
-/// A program can thus read from a nearby cluster and write to the source [if the key is unchanged](crate::kv::Set::if_revision).
+/// A program can thus read from a nearby cluster and write to the source [if the key is
+/// unchanged](crate::kv::Set::if_revision).
 ///
 /// # Errors
 ///

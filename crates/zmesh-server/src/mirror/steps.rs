@@ -1,6 +1,7 @@
 //! Batches the source's changes into transactions on the target.
 //!
-//! The changes of one revision stay together if they fit in one transaction. While the mirror lags, several revisions are merged, and only the last value of each key is written.
+//! The changes of one revision stay together if they fit in one transaction. While the mirror lags,
+//! several revisions are merged, and only the last value of each key is written.
 //!
 //! Pure.
 
@@ -12,7 +13,8 @@ use uuid::Uuid;
 use super::revisions::key_of;
 use crate::kv::{Entry, Event, OPERATIONS_MAX, Operation, Revision};
 
-/// The maximum number of keys per step. The transaction also holds their revisions, the checkpoint and a condition.
+/// The maximum number of keys per step. The transaction also holds their revisions, the checkpoint
+/// and a condition.
 const KEYS_MAX: usize = (OPERATIONS_MAX - 8) / 2;
 /// The maximum size of a step, unless a single value is larger.
 const BYTES_MAX: usize = 512 << 10;
@@ -31,7 +33,8 @@ impl Step {
         self.changes.is_empty()
     }
 
-    /// Returns whether this many more keys and bytes fit. Callers let an empty step accept any single change.
+    /// Returns whether this many more keys and bytes fit. Callers let an empty step accept any
+    /// single change.
     fn fits(&self, keys: usize, bytes: usize) -> bool {
         self.changes.len() + keys <= KEYS_MAX && self.bytes + bytes <= BYTES_MAX
     }
@@ -65,7 +68,8 @@ impl Step {
     }
 }
 
-/// Splits `events` into steps. The events must follow the revision `from` and contain only whole revisions.
+/// Splits `events` into steps. The events must follow the revision `from` and contain only whole
+/// revisions.
 pub(super) fn steps(from: u64, events: &[Event]) -> Vec<Step> {
     let mut step = Step { up_to: from, ..Step::default() };
     let mut steps = Vec::new();
@@ -107,7 +111,8 @@ mod tests {
     }
 
     proptest! {
-        /// After every step the target has a state that the source once had, unless a revision was too large for one step.
+        /// After every step the target has a state that the source once had, unless a revision was
+        /// too large for one step.
         #[test]
         fn steps_lead_from_revision_to_revision(
             changes in prop::collection::vec((0..3_u64, any::<u8>(), prop::option::of(0..40_000_usize)), 1..400),

@@ -17,7 +17,8 @@ pub(super) async fn may_mirror(topic: &Topic) -> Result<bool, Error> {
     Ok(topic.client().await?.agreed_level() >= LEVEL)
 }
 
-/// Appends records, preserving offsets and timestamps, to the topic identified by `view`, provided that its next offset is still `next`. Returns the new next offset.
+/// Appends records, preserving offsets and timestamps, to the topic identified by `view`, provided
+/// that its next offset is still `next`. Returns the new next offset.
 pub(super) async fn copy(
     topic: &Topic,
     view: &TopicView,

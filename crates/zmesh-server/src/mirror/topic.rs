@@ -1,6 +1,7 @@
 //! Shell: Mirrors the records of a topic, preserving their offsets.
 //!
-//! The target's end offset is the mirror's position. The checkpoint only identifies the source topic.
+//! The target's end offset is the mirror's position. The checkpoint only identifies the source
+//! topic.
 
 use std::convert::Infallible;
 
@@ -145,7 +146,8 @@ impl Records<'_> {
                         what = %self.mirror.what, copied = self.next, first,
                         "the source dropped records before they were copied; resuming at its first offset"
                     );
-                    // Trim, so that the mirror's readers notice the gap as they would at the source.
+                    // Trim, so that the mirror's readers notice the gap as they would at the
+                    // source.
                     self.target.trim(self.next).await?;
                     self.origin = self.origin.at(first);
                     tail = self.tail();

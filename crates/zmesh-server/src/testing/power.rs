@@ -13,7 +13,8 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Uses in-memory disks instead of the temporary directory, so that a test can [cut the power](TestCluster::cut_power).
+    /// Uses in-memory disks instead of the temporary directory, so that a test can [cut the
+    /// power](TestCluster::cut_power).
     pub fn memory_disks(mut self) -> Self {
         self.config.memory_disks = true;
         self
@@ -21,7 +22,8 @@ impl TestClusterBuilder {
 }
 
 impl TestCluster {
-    /// Kills a node and simulates a power cut: unsynced writes are lost, and synced ones survive a restart.
+    /// Kills a node and simulates a power cut: unsynced writes are lost, and synced ones survive a
+    /// restart.
     ///
     /// # Panics
     ///
@@ -33,7 +35,8 @@ impl TestCluster {
         disk.crash(&mut fastrand::Rng::with_seed(0), Keep::Nothing);
     }
 
-    /// Returns a node's disk, if the cluster uses [`memory_disks`](TestClusterBuilder::memory_disks).
+    /// Returns a node's disk, if the cluster uses
+    /// [`memory_disks`](TestClusterBuilder::memory_disks).
     pub fn disk(&self, number: usize) -> Option<&MemoryDisk> {
         self.members[number].disk.as_ref()
     }

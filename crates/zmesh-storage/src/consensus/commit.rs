@@ -1,6 +1,7 @@
 //! Broadcasts the commit index to followers when no append is about to carry it.
 //!
-//! Under load the next append carries it, and nothing extra is sent. On an idle cluster, a client that reads from or watches a follower would otherwise wait for the next tick.
+//! Under load the next append carries it, and nothing extra is sent. On an idle cluster, a client
+//! that reads from or watches a follower would otherwise wait for the next tick.
 //!
 //! Pure.
 
@@ -9,7 +10,8 @@ use std::time::Duration;
 use super::{Consensus, Log, Role};
 use crate::time::Time;
 
-/// How long to wait for an append that would carry the commit index anyway. A client that writes sequentially is faster than this; readers would notice a much longer delay.
+/// How long to wait for an append that would carry the commit index anyway. A client that writes
+/// sequentially is faster than this; readers would notice a much longer delay.
 const BROADCAST_DELAY: Duration = Duration::from_millis(1);
 
 /// The last commit index broadcast without an append, and when the next broadcast is due.

@@ -9,7 +9,8 @@ use super::{Consensus, Log, Offer, Snapshot, validate};
 use crate::wal;
 
 impl<L: Log> Consensus<L> {
-    /// Sets the local snapshot that is offered to followers that lack compacted entries. The log must continue from it.
+    /// Sets the local snapshot that is offered to followers that lack compacted entries. The log
+    /// must continue from it.
     pub fn set_snapshot(&mut self, snapshot: Option<Snapshot>) {
         self.node.mut_store().set_snapshot(snapshot);
     }
@@ -19,7 +20,8 @@ impl<L: Log> Consensus<L> {
         self.node.store().take_snapshot_wanted()
     }
 
-    /// Followers that were offered a snapshot. Nothing more is sent to each until the owner reports the outcome with [`Self::report_snapshot`], which it must do.
+    /// Followers that were offered a snapshot. Nothing more is sent to each until the owner reports
+    /// the outcome with [`Self::report_snapshot`], which it must do.
     pub fn take_offered(&mut self) -> Vec<(u64, Snapshot)> {
         std::mem::take(&mut self.offered)
     }
@@ -31,7 +33,8 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// The latest snapshot that a leader offered to this replica. Its body must be on disk before it is [installed](Self::install).
+    /// The latest snapshot that a leader offered to this replica. Its body must be on disk before
+    /// it is [installed](Self::install).
     pub fn take_offer(&mut self) -> Option<Offer> {
         self.offer.take()
     }
@@ -43,7 +46,9 @@ impl<L: Log> Consensus<L> {
 
     /// Installs a snapshot whose body is on disk, if it is still needed; returns whether it was.
     ///
-    /// This is a single call because the `raft` crate must not be used in between: starting a campaign before the snapshot is applied would be fatal. `write` must durably reset the log to start after the snapshot, and store the hard state.
+    /// This is a single call because the `raft` crate must not be used in between: starting a
+    /// campaign before the snapshot is applied would be fatal. `write` must durably reset the log
+    /// to start after the snapshot, and store the hard state.
     ///
     /// # Errors
     ///
@@ -87,7 +92,10 @@ impl<L: Log> Consensus<L> {
         Ok(true)
     }
 
-    /// Adds this replica to the snapshot's configuration as a learner, because the `raft` crate rejects a snapshot that omits the receiver. Raft ids are never reused, so a replica missing from the snapshot joined later. As a learner it affects no quorum, and it applies its real addition when it reaches that entry.
+    /// Adds this replica to the snapshot's configuration as a learner, because the `raft` crate
+    /// rejects a snapshot that omits the receiver. Raft ids are never reused, so a replica missing
+    /// from the snapshot joined later. As a learner it affects no quorum, and it applies its real
+    /// addition when it reaches that entry.
     pub(super) fn add_self_as_learner(&self, message: &mut Message) {
         let Some(snapshot) = Snapshot::from_raft(message.get_snapshot()) else { return };
         if !snapshot.membership.contains(self.raft_id) {
@@ -96,7 +104,8 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Holds a snapshot offer until its body arrives. Returns false, leaving the response to the `raft` crate, if the snapshot contains nothing new.
+    /// Holds a snapshot offer until its body arrives. Returns false, leaving the response to the
+    /// `raft` crate, if the snapshot contains nothing new.
     pub(super) fn keep_offer(&mut self, message: &Message) -> bool {
         let Some(snapshot) = Snapshot::from_raft(message.get_snapshot()) else { return false };
         let wal::Point { index, term } = snapshot.point;

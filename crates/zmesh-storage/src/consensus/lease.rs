@@ -1,8 +1,15 @@
-//! Read leases: the time during which no other replica can become leader, and the promises that guarantee it.
+//! Read leases: the time during which no other replica can become leader, and the promises that
+//! guarantee it.
 //!
-//! A replica that responds to a leader promises not to vote for another candidate for half an election timeout, and includes that duration in the response. Once a quorum has responded to a read round, no other leader can be elected until the shortest promise has elapsed, counted from the start of the round. The leader relies on half of that, which is safe as long as no clock runs twice as fast as another. See leases (Gray and Cheriton, 1989) and section 6.4.1 of the Raft dissertation.
+//! A replica that responds to a leader promises not to vote for another candidate for half an
+//! election timeout, and includes that duration in the response. Once a quorum has responded to a
+//! read round, no other leader can be elected until the shortest promise has elapsed, counted from
+//! the start of the round. The leader relies on half of that, which is safe as long as no clock
+//! runs twice as fast as another. See leases (Gray and Cheriton, 1989) and section 6.4.1 of the
+//! Raft dissertation.
 //!
-//! A replica always keeps its promise, because it cannot know whether the leader relies on it. A round grants no lease if any member responded without a promise.
+//! A replica always keeps its promise, because it cannot know whether the leader relies on it. A
+//! round grants no lease if any member responded without a promise.
 //!
 //! Pure: each replica's clock is passed in as `now`.
 
@@ -12,7 +19,8 @@ use std::time::Duration;
 use super::options::Options;
 use crate::time::Time;
 
-/// The promise not to vote that a replica made by responding to a leader, possibly before a restart.
+/// The promise not to vote that a replica made by responding to a leader, possibly before a
+/// restart.
 #[derive(Debug)]
 pub(super) struct Promise {
     length: Duration,
@@ -36,7 +44,9 @@ impl Promise {
         self.advertised
     }
 
-    /// Also honors a promise that may have been made before the restart. If `former` is unknown, the next start cannot recover the current promise either, so other replicas must not rely on it.
+    /// Also honors a promise that may have been made before the restart. If `former` is unknown,
+    /// the next start cannot recover the current promise either, so other replicas must not rely on
+    /// it.
     pub(super) fn recall(&mut self, former: Option<Duration>) {
         self.former = former.unwrap_or_default();
         self.advertised = if former.is_some() { self.length } else { Duration::ZERO };
@@ -47,7 +57,8 @@ impl Promise {
         self.is_new = true;
     }
 
-    /// Starts a new promise at the first clock reading after it was made, because the process may have been paused until then.
+    /// Starts a new promise at the first clock reading after it was made, because the process may
+    /// have been paused until then.
     pub(super) fn tick(&mut self, now: Time) {
         if std::mem::take(&mut self.is_new) {
             let former = std::mem::take(&mut self.former);
@@ -88,7 +99,8 @@ pub(super) struct Lease {
     pending: VecDeque<PendingRound>,
     granted: LeaseEpoch,
     until: Time,
-    /// The term in which this replica last attempted a leadership transfer. The transferee's election bypasses all promises.
+    /// The term in which this replica last attempted a leadership transfer. The transferee's
+    /// election bypasses all promises.
     transfer_term: Option<u64>,
 }
 
@@ -154,7 +166,8 @@ mod tests {
 
     const EPOCH: LeaseEpoch = LeaseEpoch { term: 3, membership_changes: 1 };
 
-    /// A pause between receiving a heartbeat and reading the clock does not shorten the promise. A replica that has just started may have made a promise before the restart.
+    /// A pause between receiving a heartbeat and reading the clock does not shorten the promise. A
+    /// replica that has just started may have made a promise before the restart.
     #[test]
     fn promise_starts_when_the_clock_is_read() {
         let mut promise = Promise::new(&Options::default());
@@ -196,7 +209,8 @@ mod tests {
         assert!(lease.holds(EPOCH, at(184)), "a stale confirmation has no effect");
     }
 
-    /// Members with a different election timeout promise a different duration. A member that reports no duration may have promised nothing.
+    /// Members with a different election timeout promise a different duration. A member that
+    /// reports no duration may have promised nothing.
     #[test]
     fn lease_is_half_of_the_shortest_promise() {
         let mut lease = Lease::new(&Options::default());

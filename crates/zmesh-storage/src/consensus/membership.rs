@@ -1,8 +1,12 @@
 //! Cluster membership: the initial members and subsequent changes.
 //!
-//! Raft identifies members only by number. Their names are stored with each change in zmesh's own format, in entries of kind [`EntryKind::Membership`](crate::wal::EntryKind): the first entry of every log is the [`Bootstrap`], and every later one is a [`Change`]. The protobuf that the `raft` crate needs is built from these and never parsed from a peer's bytes.
+//! Raft identifies members only by number. Their names are stored with each change in zmesh's own
+//! format, in entries of kind [`EntryKind::Membership`](crate::wal::EntryKind): the first entry of
+//! every log is the [`Bootstrap`], and every later one is a [`Change`]. The protobuf that the
+//! `raft` crate needs is built from these and never parsed from a peer's bytes.
 //!
-//! A raft id is chosen at random for each data directory and never reused: a replica that lost its disk has lost its votes, so it must rejoin with a new id.
+//! A raft id is chosen at random for each data directory and never reused: a replica that lost its
+//! disk has lost its votes, so it must rejoin with a new id.
 //!
 //! Pure.
 
@@ -113,7 +117,8 @@ impl Bootstrap {
         &self.members
     }
 
-    /// Records that this cluster replaces `cluster`, whose bootstrap is `former`, and every cluster that `former` replaced.
+    /// Records that this cluster replaces `cluster`, whose bootstrap is `former`, and every cluster
+    /// that `former` replaced.
     #[doc(hidden)]
     pub fn instead_of(mut self, cluster: Uuid, former: &Self) -> Self {
         let all = std::iter::once(cluster).chain(former.former.iter().copied());
@@ -121,14 +126,16 @@ impl Bootstrap {
         self
     }
 
-    /// The clusters that this one replaced, most recent first. Their replicas have an older history.
+    /// The clusters that this one replaced, most recent first. Their replicas have an older
+    /// history.
     pub fn former(&self) -> &[Uuid] {
         &self.former
     }
 
     /// The cluster id, derived from the bootstrap: equal members give an equal id.
     pub fn cluster_id(&self) -> Uuid {
-        // FNV-1a over the canonical encoding: every initial member, in every version, computes the same id.
+        // FNV-1a over the canonical encoding: every initial member, in every version, computes the
+        // same id.
         const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
         let hash = self
@@ -138,7 +145,8 @@ impl Bootstrap {
         Uuid::from_u128(hash)
     }
 
-    /// Encodes the first log entry: the members as [changes](Change), then 16 bytes for each former cluster.
+    /// Encodes the first log entry: the members as [changes](Change), then 16 bytes for each former
+    /// cluster.
     pub fn encode(&self) -> Bytes {
         let changes: Vec<Change> = self.members.iter().cloned().map(Change::Add).collect();
         let former = self.former.iter().flat_map(|cluster| *cluster.as_bytes());
@@ -199,7 +207,8 @@ impl Membership {
         self.level = self.level.max(level);
     }
 
-    /// The members, sorted by raft id. During joint consensus, a voter of either configuration counts as a voter.
+    /// The members, sorted by raft id. During joint consensus, a voter of either configuration
+    /// counts as a voter.
     pub fn members(&self) -> impl Iterator<Item = Member> + '_ {
         self.names.iter().map(|(&raft_id, node)| {
             let voter = self.is_voter(raft_id);
@@ -257,7 +266,8 @@ impl Membership {
         out.freeze()
     }
 
-    /// Decodes a membership. Returns `None` for bytes that [`Self::encode`] does not produce, and for configurations that no change can produce, on which the `raft` crate would panic.
+    /// Decodes a membership. Returns `None` for bytes that [`Self::encode`] does not produce, and
+    /// for configurations that no change can produce, on which the `raft` crate would panic.
     pub fn decode(data: &Bytes) -> Option<Self> {
         let mut input = data.clone();
         let (count, flags) = (input.try_get_u8().ok()?, input.try_get_u8().ok()?);
@@ -314,7 +324,8 @@ impl Membership {
         &self.conf
     }
 
-    /// Adopts the configuration that Raft derived from `changes`, and drops members that are not in it. Raft may track a replica that is not a member yet: see `add_self_as_learner`.
+    /// Adopts the configuration that Raft derived from `changes`, and drops members that are not in
+    /// it. Raft may track a replica that is not a member yet: see `add_self_as_learner`.
     pub(super) fn apply(&mut self, changes: &[Change], mut conf: ConfState) {
         for change in changes {
             if let Change::Add(member) = change {
@@ -353,7 +364,8 @@ pub(super) fn conf_change(changes: &[Change]) -> ConfChangeV2 {
     conf_change
 }
 
-/// Encodes [`conf_change`] as protobuf, which only the `raft` crate reads, when the change is proposed.
+/// Encodes [`conf_change`] as protobuf, which only the `raft` crate reads, when the change is
+/// proposed.
 pub(super) fn encode_conf_change(changes: &[Change]) -> Bytes {
     let bytes = conf_change(changes).write_to_bytes();
     bytes.expect("writing protobuf to memory cannot fail").into()
@@ -385,7 +397,8 @@ pub(super) fn encode_changes(changes: &[Change]) -> Bytes {
     out.freeze()
 }
 
-/// Encodes the entry that sets the agreed feature level. It does not change the members, and is a no-op for builds without feature levels.
+/// Encodes the entry that sets the agreed feature level. It does not change the members, and is a
+/// no-op for builds without feature levels.
 ///
 /// ```text
 /// level  0 u8 | level u32
@@ -398,7 +411,8 @@ pub fn encode_level(level: u32) -> Bytes {
     out.freeze()
 }
 
-/// Decodes the output of [`encode_level`]; `None` for any other bytes, or for a level that this build does not support.
+/// Decodes the output of [`encode_level`]; `None` for any other bytes, or for a level that this
+/// build does not support.
 #[doc(hidden)]
 pub fn decode_level(data: &Bytes) -> Option<u32> {
     match data.split_first_chunk::<5>() {
@@ -411,7 +425,8 @@ pub fn decode_level(data: &Bytes) -> Option<u32> {
 /// The levels that members can agree on.
 const AGREED: RangeInclusive<u32> = LEVEL_MIN + 1..=LEVEL_MAX;
 
-/// Decodes changes; `None` if malformed. Empty input is an empty list: the entry with which Raft leaves joint consensus.
+/// Decodes changes; `None` if malformed. Empty input is an empty list: the entry with which Raft
+/// leaves joint consensus.
 #[doc(hidden)]
 pub fn decode_changes(data: &Bytes) -> Option<Vec<Change>> {
     if data.is_empty() {

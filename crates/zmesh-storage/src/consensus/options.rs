@@ -7,21 +7,28 @@ use std::time::Duration;
 /// Raft timeouts and limits of one replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Duration of one Raft tick [default: 50 ms]. Larger: elections start later and collide more often. Smaller: more wake-ups on an idle node.
+    /// Duration of one Raft tick [default: 50 ms]. Larger: elections start later and collide more
+    /// often. Smaller: more wake-ups on an idle node.
     pub tick_interval: Duration,
     /// Time between two heartbeats of a leader [default: 100 ms]. Larger: followers wait longer
     /// for a lost commit index. Smaller: more traffic on an idle cluster.
     pub heartbeat_interval: Duration,
-    /// The minimum time without hearing from a leader before a follower starts an election, and the time within which a leader must hear from a quorum to remain leader [default: 300 ms]. Larger: failover takes longer. Smaller: a short pause costs the leader its leadership.
+    /// The minimum time without hearing from a leader before a follower starts an election, and the
+    /// time within which a leader must hear from a quorum to remain leader [default: 300 ms].
+    /// Larger: failover takes longer. Smaller: a short pause costs the leader its leadership.
     pub election_timeout_min: Duration,
-    /// Exclusive upper bound of the randomized election timeout [default: 600 ms]. Larger: failover takes longer. Smaller: more split votes.
+    /// Exclusive upper bound of the randomized election timeout [default: 600 ms]. Larger: failover
+    /// takes longer. Smaller: more split votes.
     pub election_timeout_max: Duration,
-    /// Append messages in flight to one follower [default: 256]. Larger: more memory for a distant follower.
-    /// Smaller: less throughput over a slow connection.
+    /// Append messages in flight to one follower [default: 256]. Larger: more memory for a distant
+    /// follower. Smaller: less throughput over a slow connection.
     pub inflight_messages_max: usize,
-    /// Bytes of entries in one append message [default: 1 MiB]; a larger entry is sent in a separate message. Larger: catch-up delays other traffic. Smaller: catch-up takes more round trips.
+    /// Bytes of entries in one append message [default: 1 MiB]; a larger entry is sent in a
+    /// separate message. Larger: catch-up delays other traffic. Smaller: catch-up takes more round
+    /// trips.
     pub message_bytes_max: u64,
-    /// Bytes of uncommitted proposals [default: 64 MiB]; further proposals are rejected. Larger: more memory use while there is no quorum. Smaller: bursts are rejected.
+    /// Bytes of uncommitted proposals [default: 64 MiB]; further proposals are rejected. Larger:
+    /// more memory use while there is no quorum. Smaller: bursts are rejected.
     pub uncommitted_bytes_max: u64,
     /// Maximum read rounds in flight [default: 64]; later reads join the next round.
     pub read_rounds_max: usize,
@@ -43,9 +50,11 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Heartbeats that may be lost before a follower starts an election: one loss must never be enough.
+    /// Heartbeats that may be lost before a follower starts an election: one loss must never be
+    /// enough.
     const HEARTBEATS_MISSED_MIN: u32 = 2;
-    /// Minimum ticks between the shortest and longest election timeout, so that two followers rarely choose the same one.
+    /// Minimum ticks between the shortest and longest election timeout, so that two followers
+    /// rarely choose the same one.
     const ELECTION_STEPS_MIN: usize = 3;
 
     /// Checks the constraints between the options.

@@ -1,10 +1,15 @@
 //! Queues outgoing messages, and delays those that the quorum does not need.
 //!
-//! A write or read needs only a quorum, so a busy leader sends immediately only to the followers that formed the last quorum. The others receive one batch per [`INTERVAL`], which costs them one wake-up and one sync instead of many. If they respond first, they form the next quorum, so a follower that stalls or dies delays operations by one interval. Paxos calls this "thrifty" (Moraru et al., 2013).
+//! A write or read needs only a quorum, so a busy leader sends immediately only to the followers
+//! that formed the last quorum. The others receive one batch per [`INTERVAL`], which costs them one
+//! wake-up and one sync instead of many. If they respond first, they form the next quorum, so a
+//! follower that stalls or dies delays operations by one interval. Paxos calls this "thrifty"
+//! (Moraru et al., 2013).
 //!
 //! To Raft this is just network delay, so safety does not depend on it.
 //!
-//! Pure. Invariants: messages to one replica stay in order; none is delayed longer than the interval.
+//! Pure. Invariants: messages to one replica stay in order; none is delayed longer than the
+//! interval.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +21,8 @@ use super::wire::{self, Envelope};
 use super::{Consensus, Log, Role};
 use crate::time::Time;
 
-/// How often followers outside the quorum receive messages. A leader that sends less often than this delays nothing.
+/// How often followers outside the quorum receive messages. A leader that sends less often than
+/// this delays nothing.
 const INTERVAL: Duration = Duration::from_millis(2);
 /// A queue with this many command bytes justifies a separate sync and is sent immediately.
 const BYTES_MAX: usize = 128 * 1024;
@@ -27,7 +33,8 @@ pub(super) struct Outbox {
     is_thrifty: bool,
     /// By raft id.
     queues: BTreeMap<u64, Queue>,
-    /// When delayed messages are flushed. Shared by all queues, so that all followers receive the same read round.
+    /// When delayed messages are flushed. Shared by all queues, so that all followers receive the
+    /// same read round.
     due: Time,
     /// The last commit index and read round whose quorums were recorded.
     commit: u64,
@@ -99,7 +106,8 @@ impl<L: Log> Consensus<L> {
         self.outbox.due = self.now;
     }
 
-    /// Frames to send, each with the raft id of its receiver. There is one frame per receiver unless its messages exceed the frame size.
+    /// Frames to send, each with the raft id of its receiver. There is one frame per receiver
+    /// unless its messages exceed the frame size.
     pub fn take_frames(&mut self) -> Vec<(u64, Bytes)> {
         if self.failure().is_some() {
             self.outbox.queues.clear();
@@ -125,7 +133,8 @@ impl<L: Log> Consensus<L> {
         frames
     }
 
-    /// Records which replicas formed the quorum, if the last call into the `raft` crate completed one.
+    /// Records which replicas formed the quorum, if the last call into the `raft` crate completed
+    /// one.
     pub(super) fn note_quorum(&mut self) {
         if !self.outbox.is_thrifty || self.role() != Role::Leader {
             return;

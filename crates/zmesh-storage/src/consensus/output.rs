@@ -4,8 +4,8 @@
 
 use crate::wal;
 
-/// A write: everything in it must be on disk before [`Consensus::persisted`](super::Consensus::persisted) is
-/// called.
+/// A write: everything in it must be on disk before
+/// [`Consensus::persisted`](super::Consensus::persisted) is called.
 ///
 /// Order on disk: hard state first, then the entries, then one sync.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -42,7 +42,8 @@ impl Persist {
 pub struct Output {
     /// The write, if there is anything to write.
     pub persist: Option<Persist>,
-    /// Committed entries, in order, each returned once. If they include a membership change, they are durably committed only after `persist` completes; see [`Self::apply_after_persist`].
+    /// Committed entries, in order, each returned once. If they include a membership change, they
+    /// are durably committed only after `persist` completes; see [`Self::apply_after_persist`].
     pub committed: Vec<wal::Entry>,
     /// Whether the committed entries may be applied only after the write.
     pub apply_after_persist: bool,

@@ -1,6 +1,8 @@
 //! The leader's view of each follower's replication progress.
 //!
-//! A slow, paused or dead follower never delays the others: it is sent what fits into its in-flight window, then only a probe with each heartbeat until it responds. Raft implements this; this file only reports it.
+//! A slow, paused or dead follower never delays the others: it is sent what fits into its in-flight
+//! window, then only a probe with each heartbeat until it responds. Raft implements this; this file
+//! only reports it.
 //!
 //! Pure.
 
@@ -27,7 +29,8 @@ pub struct Follower {
 
 /// All followers, sorted by raft id.
 ///
-/// `active` returns whether a follower was heard from recently. The `raft` crate's own flag is unsuitable: every quorum check clears it until the follower responds again.
+/// `active` returns whether a follower was heard from recently. The `raft` crate's own flag is
+/// unsuitable: every quorum check clears it until the follower responds again.
 pub(super) fn followers(
     leader: u64,
     tracker: &ProgressTracker,

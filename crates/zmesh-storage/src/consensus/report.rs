@@ -1,6 +1,8 @@
-//! The status that a member piggybacks on every heartbeat response: the duration of its promise not to vote, and whether its disk has space.
+//! The status that a member piggybacks on every heartbeat response: the duration of its promise not
+//! to vote, and whether its disk has space.
 //!
-//! The report uses fields that heartbeat responses otherwise leave empty. Builds without reports ignore these fields and send zeros.
+//! The report uses fields that heartbeat responses otherwise leave empty. Builds without reports
+//! ignore these fields and send zeros.
 //!
 //! Pure.
 
@@ -22,7 +24,8 @@ const REPORTS: u64 = 1;
 const IS_FULL: u64 = 2;
 
 impl Report {
-    /// Writes the report into a heartbeat response. The promise is stored in `reject hint`, in milliseconds.
+    /// Writes the report into a heartbeat response. The promise is stored in `reject hint`, in
+    /// milliseconds.
     pub(super) fn put(self, answer: &mut Message) {
         answer.log_term = REPORTS | if self.has_room { 0 } else { IS_FULL };
         answer.reject_hint = u64::try_from(self.promise.as_millis()).unwrap_or(u64::MAX);
@@ -37,12 +40,14 @@ impl Report {
 }
 
 impl<L: Log> Consensus<L> {
-    /// Whether another member's disk has space for more entries, according to its last report; `None` if it has not reported.
+    /// Whether another member's disk has space for more entries, according to its last report;
+    /// `None` if it has not reported.
     pub fn has_room(&self, raft_id: u64) -> Option<bool> {
         self.reports.get(&raft_id).map(|report| report.has_room)
     }
 
-    /// Honors the promise that this replica may have made before its restart. Pass `None` if that is unknown and the current promise will not be stored either.
+    /// Honors the promise that this replica may have made before its restart. Pass `None` if that
+    /// is unknown and the current promise will not be stored either.
     pub fn recall_promise(&mut self, former: Option<Duration>) {
         self.promise.recall(former);
     }

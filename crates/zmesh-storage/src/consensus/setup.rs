@@ -20,7 +20,8 @@ pub struct Setup<L> {
     pub bootstrap: Bootstrap,
     /// Term, vote and commit index on disk.
     pub hard_state: wal::HardState,
-    /// The snapshot that the state machine starts from; `None` for the state at [`Bootstrap::INDEX`].
+    /// The snapshot that the state machine starts from; `None` for the state at
+    /// [`Bootstrap::INDEX`].
     pub snapshot: Option<Snapshot>,
     /// The entries on disk. They must continue from that state without a gap.
     pub log: L,
@@ -52,7 +53,8 @@ pub(super) fn raft_config(raft_id: u64, applied: u64, options: &Options) -> raft
     }
 }
 
-/// Maximum bytes of committed entries in one output. A starting replica replays its log in steps of this size.
+/// Maximum bytes of committed entries in one output. A starting replica replays its log in steps of
+/// this size.
 const COMMITTED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Why a replica cannot start.

@@ -1,6 +1,8 @@
-//! Snapshot metadata for Raft: the log position, the membership at that position, and the size and checksum of the body.
+//! Snapshot metadata for Raft: the log position, the membership at that position, and the size and
+//! checksum of the body.
 //!
-//! The body never passes through the Raft layer. The replica's owner fetches it, and passes the [`Offer`] back once the whole body is on disk and verified.
+//! The body never passes through the Raft layer. The replica's owner fetches it, and passes the
+//! [`Offer`] back once the whole body is on disk and verified.
 //!
 //! Pure.
 
@@ -42,7 +44,8 @@ impl Offer {
 }
 
 impl Snapshot {
-    /// Whether both describe the same file. Two snapshots at the same point may differ, because each replica writes its own.
+    /// Whether both describe the same file. Two snapshots at the same point may differ, because
+    /// each replica writes its own.
     pub fn is_same_file(&self, other: &Self) -> bool {
         let of = |it: &Self| (it.point, it.bytes, it.checksum);
         of(self) == of(other)

@@ -1,6 +1,9 @@
 //! Raft's storage: the log on disk, followed by the entries that are still being written.
 //!
-//! Raft must be able to read an entry as soon as it has submitted it for writing, so entries stay here until their write is confirmed; older ones are read from the [`Log`]. A failed read must not cause a panic in the `raft` crate: it is recorded in [`Window::failure`] and returns no entries, and the owner sends nothing after a failure.
+//! Raft must be able to read an entry as soon as it has submitted it for writing, so entries stay
+//! here until their write is confirmed; older ones are read from the [`Log`]. A failed read must
+//! not cause a panic in the `raft` crate: it is recorded in [`Window::failure`] and returns no
+//! entries, and the owner sends nothing after a failure.
 //!
 //! Pure, except that the [`Log`] may read a disk.
 
@@ -23,7 +26,8 @@ pub trait Log {
     /// [`LogError`]: the entries cannot be read; the replica must stop.
     fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<wal::Entry>, LogError>;
 
-    /// The term at `index`, which may be the entry just before the first index; `None` if out of range.
+    /// The term at `index`, which may be the entry just before the first index; `None` if out of
+    /// range.
     fn term(&self, index: u64) -> Option<u64>;
 
     /// The first index that can be read; one more than the last index if there are no entries.
@@ -200,7 +204,8 @@ impl<L: Log> Storage for Window<L> {
         if low < self.log.first_index() {
             return Err(StorageError::Compacted.into());
         }
-        // Only reads for a follower may be postponed. Without a budget they could read a full in-flight window in one go, however large the messages are.
+        // Only reads for a follower may be postponed. Without a budget they could read a full
+        // in-flight window in one go, however large the messages are.
         if context.can_async() && self.budget.get() == 0 {
             self.postponed.set(true);
             return Err(StorageError::LogTemporarilyUnavailable.into());
@@ -232,7 +237,8 @@ impl<L: Log> Storage for Window<L> {
         Ok(self.unconfirmed.back().map_or_else(|| self.log.last_index(), |last| last.index))
     }
 
-    /// The configured snapshot, if the log continues from it. The follower need not be a member in it: it joined later, and will find that entry in the log.
+    /// The configured snapshot, if the log continues from it. The follower need not be a member in
+    /// it: it joined later, and will find that entry in the log.
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<RaftSnapshot> {
         let useful = |snapshot: &&Snapshot| {
             let index = snapshot.point.index;
@@ -246,7 +252,9 @@ impl<L: Log> Storage for Window<L> {
     }
 }
 
-/// Converts an entry for the WAL and the wire. A membership entry is stored in zmesh's own format, which is in its `context`; its `data` is protobuf that exists only for the `raft` crate's proposal check.
+/// Converts an entry for the WAL and the wire. A membership entry is stored in zmesh's own format,
+/// which is in its `context`; its `data` is protobuf that exists only for the `raft` crate's
+/// proposal check.
 pub(super) fn entry_to_log(entry: &Entry) -> wal::Entry {
     let (kind, data) = match entry.get_entry_type() {
         EntryType::EntryNormal => (wal::EntryKind::Normal, &entry.data),
@@ -257,7 +265,8 @@ pub(super) fn entry_to_log(entry: &Entry) -> wal::Entry {
     wal::Entry { term: entry.term, index: entry.index, kind, data: data.clone() }
 }
 
-/// The inverse of [`entry_to_log`]. Raft inspects only the type of a stored entry, not its data, so the protobuf form is not restored.
+/// The inverse of [`entry_to_log`]. Raft inspects only the type of a stored entry, not its data, so
+/// the protobuf form is not restored.
 pub(super) fn entry_from_log(entry: wal::Entry) -> Entry {
     let wal::Entry { term, index, .. } = entry;
     let mut converted = Entry { term, index, ..Entry::default() };
@@ -362,7 +371,8 @@ pub(super) mod tests {
         assert_eq!(window.last_index().unwrap(), 3, "a stale confirmation is ignored");
     }
 
-    /// The `raft` crate panics on a failed read, so it gets an empty result and the error is recorded.
+    /// The `raft` crate panics on a failed read, so it gets an empty result and the error is
+    /// recorded.
     #[test]
     fn failed_read_is_remembered_and_does_not_panic() {
         let mut window = window(4);

@@ -204,7 +204,8 @@ impl Group {
     }
 }
 
-/// Raft groups whose leaders were elected at different times send heartbeats simultaneously, even after a pause, so that their messages to another node can be batched.
+/// Raft groups whose leaders were elected at different times send heartbeats simultaneously, even
+/// after a pause, so that their messages to another node can be batched.
 #[test]
 fn heartbeats_of_all_raft_groups_are_aligned() {
     let interval = Options::default().heartbeat_interval;
@@ -242,7 +243,8 @@ fn heartbeats_of_all_raft_groups_are_aligned() {
     }
 }
 
-/// The `raft` crate would keep a removed leader in office, where it drops proposals and panics when it looks up its own progress.
+/// The `raft` crate would keep a removed leader in office, where it drops proposals and panics when
+/// it looks up its own progress.
 #[test]
 fn removed_leader_steps_down_immediately() {
     let mut group = Group::new(3, 3);
@@ -295,7 +297,8 @@ fn transfer_waits_for_transferee_to_apply_membership_change() {
     assert_eq!(group.leader(), successor);
 }
 
-/// The `raft` crate clears its activity flags at every quorum check. A status query at that moment must not report all followers as inactive.
+/// The `raft` crate clears its activity flags at every quorum check. A status query at that moment
+/// must not report all followers as inactive.
 #[test]
 fn follower_is_active_until_silent_for_an_election_timeout() {
     let mut group = Group::new(3, 3);
@@ -406,7 +409,8 @@ fn proposals_are_committed_in_order_with_one_append() {
     }
 }
 
-/// Idle followers learn of a commit without waiting for the next tick. The commit index is broadcast only once; if that message is lost, the next tick resends it.
+/// Idle followers learn of a commit without waiting for the next tick. The commit index is
+/// broadcast only once; if that message is lost, the next tick resends it.
 #[test]
 fn commit_is_broadcast_to_idle_followers_once_and_promptly() {
     let mut group = Group::new(3, 3);
@@ -484,7 +488,8 @@ fn vote_is_sent_only_after_it_is_persisted() {
     assert_eq!(voter.consensus.take_frames().len(), 1);
 }
 
-/// A voter may learn of a term without voting in it. A later vote in that term must be persisted just like one that arrives with the term.
+/// A voter may learn of a term without voting in it. A later vote in that term must be persisted
+/// just like one that arrives with the term.
 #[test]
 fn vote_in_a_known_term_is_persisted_too() {
     let mut voter = free_voter();

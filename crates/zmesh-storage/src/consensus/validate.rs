@@ -1,6 +1,8 @@
 //! Rejects messages that must not reach the `raft` crate.
 //!
-//! The crate panics on some messages that no correct replica sends. A member may be faulty or malicious, so such messages are rejected here with a reason, and counted. Anything a correct replica can send is accepted, even if late, duplicated or reordered.
+//! The crate panics on some messages that no correct replica sends. A member may be faulty or
+//! malicious, so such messages are rejected here with a reason, and counted. Anything a correct
+//! replica can send is accepted, even if late, duplicated or reordered.
 //!
 //! Pure.
 
@@ -61,7 +63,8 @@ impl Refusals {
     }
 }
 
-/// How many terms a message may be ahead of this replica. Terms advance by at most a few elections per second; larger jumps could exhaust the range.
+/// How many terms a message may be ahead of this replica. Terms advance by at most a few elections
+/// per second; larger jumps could exhaust the range.
 const TERM_JUMP_MAX: u64 = 1 << 32;
 
 /// Checks a message that was decoded and whose sender is authenticated.
@@ -95,7 +98,8 @@ pub(super) fn check<T: Storage>(raft: &Raft<T>, message: &Message) -> Result<(),
             refuse(hint, "reject hint beyond the rejected index")
         }
         MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
-            // A replica requests votes only when its log is on disk, which the `raft` crate relies on.
+            // A replica requests votes only when its log is on disk, which the `raft` crate relies
+            // on.
             let candidate = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
             refuse(candidate && raft.raft_log.persisted < last, "unsolicited vote response")
         }
@@ -126,7 +130,8 @@ pub(super) fn check<T: Storage>(raft: &Raft<T>, message: &Message) -> Result<(),
     }
 }
 
-/// Checks that entries are contiguous, and that their terms neither decrease nor exceed the sender's.
+/// Checks that entries are contiguous, and that their terms neither decrease nor exceed the
+/// sender's.
 fn check_append(message: &Message) -> Result<(), Refusal> {
     // Every log begins with the bootstrap, so there always is an entry before.
     refuse(message.index == 0 || message.log_term == 0, "append without a previous entry")?;

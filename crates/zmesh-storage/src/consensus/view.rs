@@ -25,7 +25,8 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Whether this replica is the leader, has committed an entry in its term, and forms a majority of the voters together with `others`.
+    /// Whether this replica is the leader, has committed an entry in its term, and forms a majority
+    /// of the voters together with `others`.
     #[doc(hidden)]
     pub fn leads_with(&self, others: &[u64]) -> bool {
         let voters = &self.membership.conf_state().voters;
@@ -109,7 +110,8 @@ impl<L: Log> Consensus<L> {
         self.refusals
     }
 
-    /// The replication progress of each other member, sorted by raft id. Empty unless this replica is the leader.
+    /// The replication progress of each other member, sorted by raft id. Empty unless this replica
+    /// is the leader.
     pub fn followers(&self) -> Vec<Follower> {
         if self.role() != Role::Leader {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! The codec for Raft messages. It is hand-written so that no network input reaches a protobuf parser.
+//! The codec for Raft messages. It is hand-written so that no network input reaches a protobuf
+//! parser.
 //!
 //! One frame carries all pending messages from one replica to another. Numbers are little endian.
 //!
@@ -12,9 +13,13 @@
 //! entry    term u64 | data bytes u32 | kind u8 | 0 [3] | data
 //! ```
 //!
-//! Entry indexes are not sent: they follow from the message's index, so a gap cannot be expressed. A snapshot message carries only metadata, with its point in `index` and `log term`; the body is transferred separately. Messages that never leave a replica (proposals, read requests, transfers and Raft's local messages) have no wire number, so they cannot be expressed either.
+//! Entry indexes are not sent: they follow from the message's index, so a gap cannot be expressed.
+//! A snapshot message carries only metadata, with its point in `index` and `log term`; the body is
+//! transferred separately. Messages that never leave a replica (proposals, read requests, transfers
+//! and Raft's local messages) have no wire number, so they cannot be expressed either.
 //!
-//! Pure. Decoding never panics, allocates at most a small multiple of the frame size, and copies no entry data: it slices the frame.
+//! Pure. Decoding never panics, allocates at most a small multiple of the frame size, and copies no
+//! entry data: it slices the frame.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft::prelude::{Entry, EntryType, Message, MessageType};
@@ -31,7 +36,9 @@ const FRAME_HEADER_BYTES: usize = 1 + 1 + 2 + 16 + 8 + 8;
 const MESSAGE_HEADER_BYTES: usize = 1 + 1 + 2 + 4 + 6 * 8;
 /// Bytes of an entry without its data.
 const ENTRY_HEADER_BYTES: usize = 8 + 4 + 1 + 3;
-/// The wire kind of a feature level entry. In the log it is a membership entry. On the wire it has a separate kind, so that a build without feature levels rejects it instead of continuing past it.
+/// The wire kind of a feature level entry. In the log it is a membership entry. On the wire it has
+/// a separate kind, so that a build without feature levels rejects it instead of continuing past
+/// it.
 const ENTRY_LEVEL: u8 = 2;
 /// The version of this format.
 const VERSION: u8 = 1;
@@ -76,7 +83,8 @@ pub fn is_unsynced(frame: &Bytes) -> bool {
     frame.get(1).is_some_and(|flags| flags & FRAME_UNSYNCED != 0)
 }
 
-/// The unverified sender raft id of a frame; `None` if the frame is too short. This also works for snapshot transfer frames.
+/// The unverified sender raft id of a frame; `None` if the frame is too short. This also works for
+/// snapshot transfer frames.
 pub fn sender(frame: &Bytes) -> Option<u64> {
     let from = frame.get(SENDER_AT..)?.first_chunk::<8>()?;
     Some(u64::from_le_bytes(*from))
@@ -119,7 +127,8 @@ pub enum WireError {
         /// The version on the wire.
         version: u8,
     },
-    /// The frame is for another cluster or receiver, or its sender is not the link's authenticated peer.
+    /// The frame is for another cluster or receiver, or its sender is not the link's authenticated
+    /// peer.
     #[error("frame has the wrong cluster, sender or receiver")]
     WrongEnvelope,
 }

@@ -1,6 +1,8 @@
 //! Tracks in-flight disk writes and the messages that wait for them.
 //!
-//! A message that depends on a write is sent once that write and all earlier ones are on disk. Committed entries do not wait: an entry that a quorum of other replicas has persisted is safe, so a leader applies it even if its own disk is slow or full.
+//! A message that depends on a write is sent once that write and all earlier ones are on disk.
+//! Committed entries do not wait: an entry that a quorum of other replicas has persisted is safe,
+//! so a leader applies it even if its own disk is slow or full.
 //!
 //! Pure.
 
@@ -23,7 +25,8 @@ impl<L: Log> Consensus<L> {
         self.broadcast_commit(self.now);
     }
 
-    /// Reports that the term and vote of this write are on disk, although its entries did not fit. This releases vote and heartbeat responses, which depend on nothing else.
+    /// Reports that the term and vote of this write are on disk, although its entries did not fit.
+    /// This releases vote and heartbeat responses, which depend on nothing else.
     pub fn promised(&mut self, number: u64) {
         let mut free = Vec::new();
         for (_, messages) in self.held.iter_mut().take_while(|(held, _)| *held <= number) {
@@ -60,7 +63,9 @@ impl<L: Log> Consensus<L> {
         self.writing.front().is_none_or(|(number, _)| *number > self.durable_with)
     }
 
-    /// Lets a leader apply committed entries before its own write completes. The `raft` crate returns only committed entries that it considers persisted locally. The leader's contribution to the quorum uses a separate index, which this does not change.
+    /// Lets a leader apply committed entries before its own write completes. The `raft` crate
+    /// returns only committed entries that it considers persisted locally. The leader's
+    /// contribution to the quorum uses a separate index, which this does not change.
     pub(super) fn expose_committed(&mut self) {
         if self.role() == Role::Leader {
             let log = &mut self.node.raft.raft_log;
@@ -78,7 +83,8 @@ impl<L: Log> Consensus<L> {
     ) -> Option<Persist> {
         let raft = &self.node.raft;
         let durable = (raft.term, raft.vote);
-        // The commit index need not be synced, with one exception: if an applied membership change were lost, the old quorum could elect a leader again.
+        // The commit index need not be synced, with one exception: if an applied membership change
+        // were lost, the old quorum could elect a leader again.
         let must = durable != self.durable || changes;
         let hard_state = must.then(|| wal::HardState {
             term: raft.term,
@@ -95,7 +101,8 @@ impl<L: Log> Consensus<L> {
         Some(Persist { number, hard_state, entries: entries.iter().map(entry_to_log).collect() })
     }
 
-    /// Confirms completed writes to the `raft` crate, and releases the messages that were waiting for them.
+    /// Confirms completed writes to the `raft` crate, and releases the messages that were waiting
+    /// for them.
     pub(super) fn release(&mut self) {
         let through = self.writing.front().map_or(self.newest, |(number, _)| number - 1);
         self.node.on_persist_ready(through);

@@ -1,6 +1,9 @@
 //! A sorted map whose clones share nodes: a B+ tree with path copying.
 //!
-//! Pure. Invariants: all leaves have the same depth. A node has fewer than [`FULL`] entries and, unless it is the root, at least [`LEAST`]. A child's separator key is greater than all keys in the preceding children and no greater than any of its own; on the left edge of the tree it is meaningless.
+//! Pure. Invariants: all leaves have the same depth. A node has fewer than [`FULL`] entries and,
+//! unless it is the root, at least [`LEAST`]. A child's separator key is greater than all keys in
+//! the preceding children and no greater than any of its own; on the left edge of the tree it is
+//! meaningless.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -55,7 +58,8 @@ impl<K: Ord, V> Map<K, V> {
         }
     }
 
-    /// Looks up several keys. All lookups descend one level at a time, so that their cache misses overlap. `touch` reads part of a key to prefetch it.
+    /// Looks up several keys. All lookups descend one level at a time, so that their cache misses
+    /// overlap. `touch` reads part of a key to prefetch it.
     pub fn get_many<T>(&self, keys: &[K], touch: impl Fn(&K) -> T) -> Vec<Option<&V>> {
         let touch = |key: &K| drop(black_box(touch(key)));
         let (mut nodes, mut values) =
@@ -255,7 +259,8 @@ impl<K: Clone + Ord, V: Clone> Node<K, V> {
 
 /// The number of leading entries for which `is_low` is true.
 ///
-/// The standard library's binary search is branchless, so it waits for each key before fetching the next. Branches let the CPU fetch speculatively, which is faster when the map exceeds the caches.
+/// The standard library's binary search is branchless, so it waits for each key before fetching the
+/// next. Branches let the CPU fetch speculatively, which is faster when the map exceeds the caches.
 fn count_low<K, T>(entries: &[(K, T)], is_low: impl Fn(&K) -> bool) -> usize {
     const STEP: usize = 5;
     let skipped =

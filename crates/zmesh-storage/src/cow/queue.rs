@@ -1,13 +1,15 @@
 //! A queue whose clones share their items, in chunks.
 //!
-//! Pure. Invariant: all chunks but the last have [`CHUNK`] slots, and only the first `taken` slots are empty.
+//! Pure. Invariant: all chunks but the last have [`CHUNK`] slots, and only the first `taken` slots
+//! are empty.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use triomphe::Arc;
 
-/// Items per chunk. A clone costs one pointer per chunk, and the first change after it copies one chunk.
+/// Items per chunk. A clone costs one pointer per chunk, and the first change after it copies one
+/// chunk.
 const CHUNK: usize = 256;
 
 /// A copy-on-write FIFO queue that is cheap to clone.
@@ -40,7 +42,8 @@ impl<T> Queue<T> {
         indexes.filter_map(|index| self.get(index))
     }
 
-    /// The index of the first item for which `is_low` is false. The items must be partitioned by `is_low`.
+    /// The index of the first item for which `is_low` is false. The items must be partitioned by
+    /// `is_low`.
     pub fn partition_point(&self, is_low: impl Fn(&T) -> bool) -> usize {
         let is_low = |slot: &Option<T>| slot.as_ref().is_none_or(&is_low);
         let chunks = self.chunks.partition_point(|chunk| chunk.last().is_some_and(is_low));

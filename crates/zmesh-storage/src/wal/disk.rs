@@ -1,6 +1,7 @@
 //! Shell: The disk operations that the WAL needs, and their implementation on a real disk.
 //!
-//! The WAL uses only [`Disk`], never `std::fs`. A simulation can therefore crash, tear and fill a [`MemoryDisk`](super::MemoryDisk) while running the production code.
+//! The WAL uses only [`Disk`], never `std::fs`. A simulation can therefore crash, tear and fill a
+//! [`MemoryDisk`](super::MemoryDisk) while running the production code.
 //!
 //! Shell: [`RealDisk`] is the only part of `wal` that makes system calls. Both implementations pass
 //! one conformance suite (`tests/storage.rs`).
@@ -28,7 +29,9 @@ pub enum OpenMode {
 
 /// A file system.
 ///
-/// It guarantees only this: written bytes survive a crash once [`DiskFile::sync_data`] has returned, and a created, removed or renamed directory entry survives once [`Disk::sync_dir`] has returned for its directory. Until then each may survive entirely, partly or not at all.
+/// It guarantees only this: written bytes survive a crash once [`DiskFile::sync_data`] has
+/// returned, and a created, removed or renamed directory entry survives once [`Disk::sync_dir`] has
+/// returned for its directory. Until then each may survive entirely, partly or not at all.
 pub trait Disk: Send + Sync + std::fmt::Debug {
     /// Durably creates a directory and its parents. Succeeds if the directory already exists.
     ///
@@ -72,19 +75,23 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
     /// Any I/O error. After an error it is unknown which directory entries are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes an exclusive lock on the file `path`, creating it if necessary, and on its directory, so that deleting the file does not release the lock. Returns `None` if another process holds either. Never blocks. Both are released when the guard is dropped or the process exits.
+    /// Takes an exclusive lock on the file `path`, creating it if necessary, and on its directory,
+    /// so that deleting the file does not release the lock. Returns `None` if another process holds
+    /// either. Never blocks. Both are released when the guard is dropped or the process exits.
     ///
     /// # Errors
     ///
     /// Any I/O error.
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>>;
 
-    /// The boot id of the system that holds this disk, or `None` if unknown. While it is unchanged, every written byte is still present, synced or not.
+    /// The boot id of the system that holds this disk, or `None` if unknown. While it is unchanged,
+    /// every written byte is still present, synced or not.
     fn boot(&self) -> Option<String> {
         None
     }
 
-    /// Identifies the period during which the OS has cached the writes to `dir`. Defaults to the [boot id](Self::boot).
+    /// Identifies the period during which the OS has cached the writes to `dir`. Defaults to the
+    /// [boot id](Self::boot).
     fn uptime(&self, _dir: &Path) -> Uptime {
         Uptime { boot: self.boot(), ..Uptime::default() }
     }
@@ -103,7 +110,8 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
         true
     }
 
-    /// Takes a shared lock on the file `path`, if it exists, and on its directory. Returns `None` if an exclusive lock is held. A disk without shared locks takes the exclusive lock instead.
+    /// Takes a shared lock on the file `path`, if it exists, and on its directory. Returns `None`
+    /// if an exclusive lock is held. A disk without shared locks takes the exclusive lock instead.
     ///
     /// # Errors
     ///
@@ -155,7 +163,8 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     /// Any I/O error.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
-    /// Extends the file to at least `bytes` and allocates disk space for it; new bytes are zero. Writes within an allocated file do not run out of space.
+    /// Extends the file to at least `bytes` and allocates disk space for it; new bytes are zero.
+    /// Writes within an allocated file do not run out of space.
     ///
     /// # Errors
     ///
@@ -166,7 +175,8 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     ///
     /// # Errors
     ///
-    /// Any I/O error. After an error, the state of all bytes written since the last successful sync is unknown. A retry proves nothing, because the OS may have discarded them.
+    /// Any I/O error. After an error, the state of all bytes written since the last successful sync
+    /// is unknown. A retry proves nothing, because the OS may have discarded them.
     fn sync_data(&self) -> io::Result<()>;
 }
 
@@ -179,7 +189,8 @@ impl Disk for RealDisk {
         let missing: Vec<&Path> =
             dir.ancestors().take_while(|p| !p.as_os_str().is_empty() && !p.exists()).collect();
         retry_on_intr(|| fs::create_dir_all(dir))?;
-        // A directory is durable once its parent is synced. Sync from the outermost new one inwards.
+        // A directory is durable once its parent is synced. Sync from the outermost new one
+        // inwards.
         for created in missing.iter().rev() {
             disable_cow(created);
             self.sync_dir(parent(created))?;
@@ -229,7 +240,8 @@ impl Disk for RealDisk {
         retry_on_intr(|| dir.sync_all())
     }
 
-    /// Linux generates a new id at every boot. The id covers only local file systems: a file server may lose written bytes when the server itself crashes.
+    /// Linux generates a new id at every boot. The id covers only local file systems: a file server
+    /// may lose written bytes when the server itself crashes.
     fn boot(&self) -> Option<String> {
         platform::fs::boot_id()
     }
@@ -259,7 +271,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Disables copy-on-write (btrfs) for the files of a new directory. Otherwise preallocated space would serve only the first write. The files lose the file system's checksums but keep the WAL's.
+/// Disables copy-on-write (btrfs) for the files of a new directory. Otherwise preallocated space
+/// would serve only the first write. The files lose the file system's checksums but keep the WAL's.
 fn disable_cow(dir: &Path) {
     // Other file systems reject the flag or do not need it.
     if let Err(error) = retry_on_intr(|| platform::fs::disable_copy_on_write(dir)) {
@@ -267,7 +280,8 @@ fn disable_cow(dir: &Path) {
     }
 }
 
-/// Retries `call` while it fails with `EINTR`. The standard library does this for most calls, but not all.
+/// Retries `call` while it fails with `EINTR`. The standard library does this for most calls, but
+/// not all.
 fn retry_on_intr<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {

@@ -1,18 +1,21 @@
 //! WAL errors, and the state that each leaves behind.
 //!
-//! Every corruption error names the file and the next step: the WAL never repairs data that may have been acknowledged.
+//! Every corruption error names the file and the next step: the WAL never repairs data that may
+//! have been acknowledged.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Operator advice for corruption that the WAL must not repair automatically. Restoring the file from a copy is unsafe: the replica would vote without the entries it has acknowledged since.
+/// Operator advice for corruption that the WAL must not repair automatically. Restoring the file
+/// from a copy is unsafe: the replica would vote without the entries it has acknowledged since.
 const REMEDY: &str = "do not restore it from a copy; `zmesh repair` shows the recovery options";
 
 /// Why a WAL operation failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WalError {
-    /// The entries would replace committed ones. Nothing was written. The caller has a bug, or a leader violated the protocol.
+    /// The entries would replace committed ones. Nothing was written. The caller has a bug, or a
+    /// leader violated the protocol.
     #[error("entry {index} would replace committed entries (committed up to {commit})")]
     BelowCommit {
         /// First index of the rejected batch.
@@ -59,7 +62,8 @@ pub enum WalError {
         /// The identity that was given when the directory was opened.
         expected: String,
     },
-    /// The entries of a batch are not contiguous with each other or with the log. Nothing was written.
+    /// The entries of a batch are not contiguous with each other or with the log. Nothing was
+    /// written.
     #[error("entry {index} of term {term} cannot follow entry {after} of term {after_term}")]
     Gap {
         /// Index of the offending entry.
@@ -71,7 +75,8 @@ pub enum WalError {
         /// Term of the preceding entry.
         after_term: u64,
     },
-    /// A system call failed without putting data at risk, such as a read or opening the directory. A failed write is [`WalError::Poisoned`].
+    /// A system call failed without putting data at risk, such as a read or opening the directory.
+    /// A failed write is [`WalError::Poisoned`].
     #[error("cannot {operation} {}: {source}", file.display())]
     Io {
         /// The operation that failed.
@@ -128,7 +133,9 @@ pub enum WalError {
         /// The last index in the log.
         last: u64,
     },
-    /// A write or sync failed, in this call or an earlier one. The on-disk state of everything since the last successful sync is unknown, and nothing more is written. The process should stop acknowledging and exit; reopening the WAL recovers whatever survived.
+    /// A write or sync failed, in this call or an earlier one. The on-disk state of everything
+    /// since the last successful sync is unknown, and nothing more is written. The process should
+    /// stop acknowledging and exit; reopening the WAL recovers whatever survived.
     #[error("the WAL is closed after a failed write: {reason}")]
     Poisoned {
         /// The first failure.
@@ -156,7 +163,8 @@ impl WalError {
         move |source| Self::Io { operation, file: file.to_path_buf(), source }
     }
 
-    /// Converts a write error. If the disk is full, the write may be retried; after any other failure the on-disk state is unknown.
+    /// Converts a write error. If the disk is full, the write may be retried; after any other
+    /// failure the on-disk state is unknown.
     pub(super) fn write(file: &Path, bytes: usize) -> impl Fn(io::Error) -> Self {
         move |source| match is_full(&source) {
             true => Self::NoSpace { bytes: bytes as u64 },
@@ -175,7 +183,8 @@ impl WalError {
         )
     }
 
-    /// Whether the directory belongs to another node, is locked by another process, or has a newer format.
+    /// Whether the directory belongs to another node, is locked by another process, or has a newer
+    /// format.
     pub const fn is_of_others(&self) -> bool {
         matches!(self, Self::Foreign { .. } | Self::Locked { .. } | Self::NewerFormat { .. })
     }

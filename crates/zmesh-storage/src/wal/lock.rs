@@ -1,6 +1,7 @@
 //! Ensures one WAL per directory by locking the file `lock` and the directory itself.
 //!
-//! The file shows that the directory is in use. It can be deleted, so the directory is locked as well. The OS releases both when the process exits, so a crash leaves no stale lock.
+//! The file shows that the directory is in use. It can be deleted, so the directory is locked as
+//! well. The OS releases both when the process exits, so a crash leaves no stale lock.
 
 use std::path::Path;
 

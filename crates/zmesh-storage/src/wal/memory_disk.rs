@@ -1,6 +1,8 @@
 //! An in-memory disk that can crash, tear writes, fill up and fail like a real one.
 //!
-//! It tracks synced and unsynced data separately. After a crash, an unsynced write may survive entirely, partly or not at all, and the creation, removal or renaming of a file may be undone unless its directory was synced.
+//! It tracks synced and unsynced data separately. After a crash, an unsynced write may survive
+//! entirely, partly or not at all, and the creation, removal or renaming of a file may be undone
+//! unless its directory was synced.
 //!
 //! Pure and deterministic: randomness is passed to [`MemoryDisk::crash`].
 //! Invariant: synced data changes only if a test corrupts it explicitly.
@@ -24,7 +26,8 @@ pub enum Keep {
     Nothing,
     /// Everything reached the disk in time.
     All,
-    /// Each unsynced write or directory change may survive or be lost. A write may also survive partly: as a prefix, or as any subset of its sectors.
+    /// Each unsynced write or directory change may survive or be lost. A write may also survive
+    /// partly: as a prefix, or as any subset of its sectors.
     Torn,
 }
 
@@ -283,7 +286,8 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// Simulates a power failure: locks are released, open handles become invalid, and `keep` decides which unsynced data survives. Clones of this disk see the surviving state.
+    /// Simulates a power failure: locks are released, open handles become invalid, and `keep`
+    /// decides which unsynced data survives. Clones of this disk see the surviving state.
     pub fn crash(&self, rng: &mut fastrand::Rng, keep: Keep) {
         let mut state = self.state.lock();
         state.incarnation += 1;
@@ -341,7 +345,8 @@ impl MemoryDisk {
         state.names.get(path).map(|id| state.files[id].current.clone())
     }
 
-    /// Atomically and durably replaces a file's contents, to simulate corruption or an operator's edit.
+    /// Atomically and durably replaces a file's contents, to simulate corruption or an operator's
+    /// edit.
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) {
         let mut state = self.state.lock();
         let id = state.names.get(path).copied().unwrap_or(state.next_file);

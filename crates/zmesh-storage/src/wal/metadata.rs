@@ -1,6 +1,10 @@
 //! WAL metadata: the owner's identity, Raft's persistent state, and where the log starts and ends.
 //!
-//! The file `meta` has two slots that are written alternately. Each has a generation and a checksum; the valid slot with the higher generation wins. A torn write leaves one bad slot and the valid slot of the previous generation. That write was never acknowledged, so the older slot is correct. Corruption of the newer slot looks the same: it is detected, and rejected, only if the log continues in a place that the older slot does not record.
+//! The file `meta` has two slots that are written alternately. Each has a generation and a
+//! checksum; the valid slot with the higher generation wins. A torn write leaves one bad slot and
+//! the valid slot of the previous generation. That write was never acknowledged, so the older slot
+//! is correct. Corruption of the newer slot looks the same: it is detected, and rejected, only if
+//! the log continues in a place that the older slot does not record.
 //!
 //! ```text
 //!   0 magic      "zmeshmta"               72 commit      u64
@@ -14,7 +18,8 @@
 //!  56 term u64, vote u64
 //! ```
 //!
-//! Invariant: everything before the tail was synced when the slot was written, so a log that ends or is damaged before the tail has lost data.
+//! Invariant: everything before the tail was synced when the slot was written, so a log that ends
+//! or is damaged before the tail has lost data.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -28,7 +33,9 @@ use super::record::is_zero;
 use super::{HardState, Identity, Point};
 use crate::id::{NODE_ID_BYTES_MAX, NodeId};
 
-/// The newest directory format that this build reads. A new directory starts at version 1; a caller that writes something earlier builds do not support [raises the version](super::Wal::require_format).
+/// The newest directory format that this build reads. A new directory starts at version 1; a caller
+/// that writes something earlier builds do not support [raises the
+/// version](super::Wal::require_format).
 #[doc(hidden)]
 pub const FORMAT_VERSION: u32 = 3;
 const FORMAT_VERSION_MIN: u32 = 1;
@@ -63,7 +70,8 @@ pub(super) struct Contents {
     pub(super) compaction: Point,
     /// The first segment in use; older ones are leftovers.
     pub(super) first_sequence: u32,
-    /// The synced end of the WAL when this was stored. Creation of any later segment never completed.
+    /// The synced end of the WAL when this was stored. Creation of any later segment never
+    /// completed.
     pub(super) tail: Tail,
     pub(super) bootstrap: Bytes,
 }
@@ -125,7 +133,8 @@ impl SlotState {
 }
 
 impl Metadata {
-    /// Reads the metadata of `dir`; `None` if it is missing or its creation never completed. Writes nothing.
+    /// Reads the metadata of `dir`; `None` if it is missing or its creation never completed. Writes
+    /// nothing.
     pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, WalError> {
         let path = dir.join("meta");
         let file = match disk.open(&path, OpenMode::Existing) {
@@ -208,12 +217,16 @@ impl Metadata {
         &self.path
     }
 
-    /// Makes the loaded metadata durable: after a killed process or a failed sync, it may exist only in the page cache. It is rewritten because the OS marks pages clean after a failed sync.
+    /// Makes the loaded metadata durable: after a killed process or a failed sync, it may exist
+    /// only in the page cache. It is rewritten because the OS marks pages clean after a failed
+    /// sync.
     pub(super) fn make_durable(&self) -> Result<(), WalError> {
         self.write(self.generation, &self.contents)
     }
 
-    /// Durably stores `contents` in the slot that does not hold the current generation. After an error it is unknown which slot the next process will use, so this process must stop. The exception is a full disk, after which the same contents may be stored again.
+    /// Durably stores `contents` in the slot that does not hold the current generation. After an
+    /// error it is unknown which slot the next process will use, so this process must stop. The
+    /// exception is a full disk, after which the same contents may be stored again.
     pub(super) fn store(&mut self, contents: Contents) -> Result<(), WalError> {
         let generation = self.generation + 1;
         self.write(generation, &contents)?;
@@ -303,7 +316,8 @@ fn decode(bytes: &[u8], slot: u64) -> Slot {
     }
 }
 
-/// Decodes a slot with a verified checksum. `bytes` is cut to the slot's length, at least [`FIXED_BYTES`].
+/// Decodes a slot with a verified checksum. `bytes` is cut to the slot's length, at least
+/// [`FIXED_BYTES`].
 fn decode_contents(bytes: &[u8]) -> Option<Contents> {
     let node_bytes = usize::try_from(u32_at(bytes, 20)).ok()?;
     let node = bytes[112..FIXED_BYTES].get(..node_bytes)?;

@@ -1,6 +1,7 @@
 //! Reads entries: recent ones from memory, older ones from disk with checksum verification.
 //!
-//! Invariant: a returned entry has the index and term recorded in the table, and its checksum was valid when it was read.
+//! Invariant: a returned entry has the index and term recorded in the table, and its checksum was
+//! valid when it was read.
 
 use std::ops::Range;
 
@@ -16,7 +17,8 @@ use super::{Entry, Wal};
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl Wal {
-    /// Returns entries with `low <= index < high`: as many as fit into `bytes_max` bytes on disk, but at least one. Each entry counts as its data plus a 32-byte header and padding.
+    /// Returns entries with `low <= index < high`: as many as fit into `bytes_max` bytes on disk,
+    /// but at least one. Each entry counts as its data plus a 32-byte header and padding.
     ///
     /// Recent entries come from memory. Those from disk are verified, and share the allocation of
     /// the block they were read in.

@@ -15,11 +15,14 @@
 //!    zeros up to a multiple of 8
 //! ```
 //!
-//! - `seed` is derived from the segment's identity, so a record from another segment (copied by a misdirected write, or embedded in a payload) is not valid in this one.
+//! - `seed` is derived from the segment's identity, so a record from another segment (copied by a
+//!   misdirected write, or embedded in a payload) is not valid in this one.
 //! - `check` makes the length trustworthy even if the payload is torn.
-//! - `synced` distinguishes a torn write from corruption: damage before the `synced` offset of any later record affects bytes that were already durable.
+//! - `synced` distinguishes a torn write from corruption: damage before the `synced` offset of any
+//!   later record affects bytes that were already durable.
 //!
-//! Pure. Invariant: no input makes the parser panic, read out of bounds or allocate more than the input size.
+//! Pure. Invariant: no input makes the parser panic, read out of bounds or allocate more than the
+//! input size.
 
 use crate::wal::{Entry, EntryKind};
 
@@ -165,7 +168,8 @@ pub(super) fn padded_bytes(bytes: &[u8], seed: u32) -> Option<usize> {
     intact_length(bytes, seed).map(padded)
 }
 
-/// The padded size that the record at the start of `bytes` declares, unverified; 0 if the length field is missing.
+/// The padded size that the record at the start of `bytes` declares, unverified; 0 if the length
+/// field is missing.
 pub(super) fn declared_bytes(bytes: &[u8]) -> usize {
     let length = bytes.first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
     usize::try_from(length).map_or(usize::MAX, padded)
@@ -244,7 +248,9 @@ pub(super) enum Cause {
 
 /// Classifies the damage at `offset` of a segment.
 ///
-/// A record is torn only if no following record was written after a later sync, and only if some of its bytes are missing: whole sectors, or a suffix. Missing bytes are zero, because segments start zeroed and records are written once.
+/// A record is torn only if no following record was written after a later sync, and only if some of
+/// its bytes are missing: whole sectors, or a suffix. Missing bytes are zero, because segments
+/// start zeroed and records are written once.
 pub(super) fn classify(segment: &[u8], seed: u32, offset: usize) -> Cause {
     let Some(damaged) = segment.get(offset..) else {
         return Cause::Torn;

@@ -1,8 +1,11 @@
 //! Opens a WAL: finds its files, verifies them and locates the end of the log.
 //!
-//! Except for the files of a new WAL, nothing is written until everything has been read and verified. Recovery then zeroes a torn tail, deletes the leftovers of an interrupted rotation or compaction, and syncs the rest.
+//! Except for the files of a new WAL, nothing is written until everything has been read and
+//! verified. Recovery then zeroes a torn tail, deletes the leftovers of an interrupted rotation or
+//! compaction, and syncs the rest.
 //!
-//! After a killed process or a failed sync, some bytes may exist only in the page cache. They are treated as new writes: rewritten and synced before they are reported to the caller.
+//! After a killed process or a failed sync, some bytes may exist only in the page cache. They are
+//! treated as new writes: rewritten and synced before they are reported to the caller.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -104,7 +107,8 @@ fn load_or_create(
     files: &[PathBuf],
 ) -> Result<(Metadata, bool), WalError> {
     match Metadata::load(disk, dir)? {
-        // No caller ever saw this WAL. Its files are recreated, because after a failed directory sync the OS may wrongly consider their directory entries durable.
+        // No caller ever saw this WAL. Its files are recreated, because after a failed directory
+        // sync the OS may wrongly consider their directory entries durable.
         Some(unfinished) if !unfinished.contents().is_finished() => {
             let leftovers = survey(disk, dir, files, unfinished.contents())?.leftovers;
             delete(disk, dir, &leftovers)?;
@@ -178,7 +182,9 @@ fn has_duplicate(files: &[PathBuf], path: &Path) -> bool {
     others.any(|other| Name::is_same_sequence(other, path))
 }
 
-/// Moves resurrected leftovers out of the segment list. After a failed directory sync, a deleted leftover may reappear in a crash, when another segment already has its sequence number. The leftover is recognizable because it was never used.
+/// Moves resurrected leftovers out of the segment list. After a failed directory sync, a deleted
+/// leftover may reappear in a crash, when another segment already has its sequence number. The
+/// leftover is recognizable because it was never used.
 fn remove_resurrected(survey: &mut Survey) -> Result<(), WalError> {
     let mut place: Vec<Segment> = Vec::new();
     for segment in std::mem::take(&mut survey.segments) {
@@ -191,7 +197,8 @@ fn remove_resurrected(survey: &mut Survey) -> Result<(), WalError> {
 }
 
 impl Survey {
-    /// Classifies segments that share a sequence number: keeps the used ones, or all if none is used.
+    /// Classifies segments that share a sequence number: keeps the used ones, or all if none is
+    /// used.
     fn add_duplicates(&mut self, place: Vec<Segment>) -> Result<(), WalError> {
         let mut used = Vec::with_capacity(place.len());
         for segment in &place {
@@ -328,7 +335,8 @@ impl Replay {
         if chunks.ends_in_zeros()? { Ok(()) } else { self.classify_end(segment, contents) }
     }
 
-    /// Determines why non-zero bytes follow the last valid record. This reads the whole segment into memory, but is rare.
+    /// Determines why non-zero bytes follow the last valid record. This reads the whole segment
+    /// into memory, but is rare.
     fn classify_end(&mut self, segment: &Segment, contents: &Contents) -> Result<(), WalError> {
         let bytes = segment.read()?;
         let Step::Damaged { offset, damage } =
@@ -361,7 +369,8 @@ impl Replay {
         }
         let Point { index: base, .. } = self.table.base();
         if record.index <= base {
-            // The entry replaces entries in compacted segments. The preceding term is unknown here; the compaction point is at or above that index.
+            // The entry replaces entries in compacted segments. The preceding term is unknown here;
+            // the compaction point is at or above that index.
             self.table = Table::new(Point { index: record.index - 1, term: 0 });
         }
         let last = self.table.last();
@@ -424,7 +433,8 @@ fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a segment has less than 4 GiB")
 }
 
-/// Rewrites the records that are not known to be synced. After a failed sync the OS marks their pages clean although they are not on disk, so another sync alone would write nothing.
+/// Rewrites the records that are not known to be synced. After a failed sync the OS marks their
+/// pages clean although they are not on disk, so another sync alone would write nothing.
 fn rewrite(active: &Segment, from: u32, to: u32) -> Result<(), WalError> {
     let mut bytes = vec![0; REWRITE_BYTES.min(offset_of(to - from))];
     for begin in (from..to).step_by(REWRITE_BYTES) {

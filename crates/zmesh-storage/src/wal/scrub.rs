@@ -1,6 +1,7 @@
 //! Scrubs sealed segments: re-reads and verifies them incrementally while the WAL is in use.
 //!
-//! Rarely read data can be corrupted silently. Sealed segments are immutable, so they can be read concurrently with the writer through a separate handle.
+//! Rarely read data can be corrupted silently. Sealed segments are immutable, so they can be read
+//! concurrently with the writer through a separate handle.
 //!
 //! Pure, except that it reads the disk.
 
@@ -50,7 +51,8 @@ impl SegmentScrub {
         }
     }
 
-    /// Verifies about `bytes_max` more bytes, or more if a record is larger. Returns the number of bytes verified; 0 at the end.
+    /// Verifies about `bytes_max` more bytes, or more if a record is larger. Returns the number of
+    /// bytes verified; 0 at the end.
     ///
     /// # Errors
     ///
@@ -102,7 +104,8 @@ impl SegmentScrub {
         Ok(Walked::To(at))
     }
 
-    /// Handles a record that extends past the buffer: defers it to the next step or, if it is the first, requests more bytes.
+    /// Handles a record that extends past the buffer: defers it to the next step or, if it is the
+    /// first, requests more bytes.
     fn cut(&self, at: usize, rest: &[u8]) -> Walked {
         match at {
             0 => Walked::Needs(record::padded_bytes(rest, self.segment.seed).unwrap_or(usize::MAX)),

@@ -1,8 +1,13 @@
 //! One WAL file: a header record, entry records, then zeros.
 //!
-//! Files are named `<sequence>-<first index>.wal`. The sequence number orders the segments. The index cannot, because entries are replaced by appending: a later segment may start at an index that an earlier one already reached. A gap in the sequence means a lost file.
+//! Files are named `<sequence>-<first index>.wal`. The sequence number orders the segments. The
+//! index cannot, because entries are replaced by appending: a later segment may start at an index
+//! that an earlier one already reached. A gap in the sequence means a lost file.
 //!
-//! The header identifies the segment and its directory and records the last entry before it, so truncation of a sealed segment is detected. Its position and layout are the same in every format version. A file is created at its full size and synced, with its directory, before use; a shorter file was truncated externally.
+//! The header identifies the segment and its directory and records the last entry before it, so
+//! truncation of a sealed segment is detected. Its position and layout are the same in every format
+//! version. A file is created at its full size and synced, with its directory, before use; a
+//! shorter file was truncated externally.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -18,11 +23,14 @@ use super::{Identity, Point};
 const SEGMENT_VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"zmeshwal";
 const PAYLOAD_BYTES: usize = 48;
-/// glibc always returns blocks of at least the first size to the OS. It may retain blocks between the second size and the first.
+/// glibc always returns blocks of at least the first size to the OS. It may retain blocks between
+/// the second size and the first.
 const RETURNED_TO_OS_BYTES: usize = 33 << 20;
 const RETAINED_BYTES_MIN: usize = 128 << 10;
 
-/// Zeros written ahead of the last record. Syncing a block that was allocated but never written requires a file system journal commit, which takes as long as the sync itself and is serialized across files. Syncing an already written block avoids both costs.
+/// Zeros written ahead of the last record. Syncing a block that was allocated but never written
+/// requires a file system journal commit, which takes as long as the sync itself and is serialized
+/// across files. Syncing an already written block avoids both costs.
 static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
 /// Larger writes amortize their own journal commit and skip the zero fill.
 const ZERO_FILL_WRITE_BYTES_MAX: usize = ZEROS.len() / 4;
@@ -92,7 +100,8 @@ impl Segment {
     ///
     /// # Errors
     ///
-    /// After [`WalError::NoSpace`] no file is left behind. After other errors the file may exist, but is ignored because the metadata does not reference it.
+    /// After [`WalError::NoSpace`] no file is left behind. After other errors the file may exist,
+    /// but is ignored because the metadata does not reference it.
     pub(super) fn create(
         disk: &dyn Disk,
         dir: &Path,
@@ -176,16 +185,19 @@ impl Segment {
         Ok(())
     }
 
-    /// Durably zeroes the remains of an interrupted write, so that the next record is written over zeros as in a new segment.
+    /// Durably zeroes the remains of an interrupted write, so that the next record is written over
+    /// zeros as in a new segment.
     pub(super) fn cut(&self, start: u32, end: u32) -> Result<(), WalError> {
-        // Zero the header last: it marks the record as torn, and this operation may be interrupted too.
+        // Zero the header last: it marks the record as torn, and this operation may be interrupted
+        // too.
         let mut torn = vec![0; usize::try_from(end - start).unwrap_or(usize::MAX)];
         let (start, end) = (u64::from(start), u64::from(end));
         let header_end = end.min(start + HEADER_BYTES as u64);
         self.file.read_at(&mut torn, start).map_err(WalError::io("read", &self.path))?;
         let cut = self.zero(header_end, end).and_then(|()| self.zero(start, header_end));
         if cut.is_err() {
-            // Zeros that exist only in the page cache would hide the data still on disk: the next start would not erase it, and it would reappear after a machine crash.
+            // Zeros that exist only in the page cache would hide the data still on disk: the next
+            // start would not erase it, and it would reappear after a machine crash.
             match self.file.write_at(&torn, start) {
                 Err(error) if !is_full(&error) => {
                     tracing::error!(file = %self.path.display(), %error, "cannot undo a failed truncation");
@@ -212,7 +224,8 @@ impl Segment {
     /// All bytes of the segment.
     pub(super) fn read(&self) -> Result<Vec<u8>, WalError> {
         let length = usize::try_from(self.allocated).unwrap_or(usize::MAX);
-        // The allocator retains smaller freed blocks, which would cost one segment's worth of memory for each Raft group of the log service.
+        // The allocator retains smaller freed blocks, which would cost one segment's worth of
+        // memory for each Raft group of the log service.
         let capacity =
             if length < RETAINED_BYTES_MIN { length } else { length.max(RETURNED_TO_OS_BYTES) };
         let mut bytes = Vec::with_capacity(capacity);

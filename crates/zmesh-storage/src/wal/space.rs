@@ -1,8 +1,13 @@
 //! How the WAL handles a full disk.
 //!
-//! Space is allocated one segment at a time, so a shortage is detected while pending writes still fit. When space is short, segments are smaller and leave enough free for the owner to write a snapshot, after which the log can be compacted. The WAL therefore never fills the disk permanently.
+//! Space is allocated one segment at a time, so a shortage is detected while pending writes still
+//! fit. When space is short, segments are smaller and leave enough free for the owner to write a
+//! snapshot, after which the log can be compacted. The WAL therefore never fills the disk
+//! permanently.
 //!
-//! A write can still run out of space if the file is sparse, as copies may be, or if the file system is copy-on-write. Such a write is rejected and may be retried; any other failure is fatal.
+//! A write can still run out of space if the file is sparse, as copies may be, or if the file
+//! system is copy-on-write. Such a write is rejected and may be retried; any other failure is
+//! fatal.
 //!
 //! Invariant: the bytes after the last record are zero before another record is written.
 
@@ -17,7 +22,8 @@ const LOW_WATER_SHARE: u64 = 8;
 const SMALLEST_SHARE: u64 = 8;
 
 impl Wal {
-    /// Whether the last attempt to allocate space succeeded. If not, the rest of the active segment remains available for writes that cannot be rejected.
+    /// Whether the last attempt to allocate space succeeded. If not, the rest of the active segment
+    /// remains available for writes that cannot be rejected.
     pub const fn has_room(&self) -> bool {
         self.has_space
     }
@@ -28,7 +34,8 @@ impl Wal {
         !self.has_space || self.free_bytes() < self.low_water_bytes()
     }
 
-    /// Starts a new segment if the active one is nearly full, so that a full disk is detected while pending writes still fit. Returns whether space is available.
+    /// Starts a new segment if the active one is nearly full, so that a full disk is detected while
+    /// pending writes still fit. Returns whether space is available.
     ///
     /// # Errors
     ///
@@ -44,12 +51,14 @@ impl Wal {
         Ok(self.has_space)
     }
 
-    /// Leaves this many bytes of the disk free when allocating a segment, if the disk reports its free space.
+    /// Leaves this many bytes of the disk free when allocating a segment, if the disk reports its
+    /// free space.
     pub const fn leave_free(&mut self, bytes: u64) {
         self.free_bytes_min = bytes;
     }
 
-    /// Preallocates the space that [`Self::reset_to`] needs, so that the reset does not fail on a full disk.
+    /// Preallocates the space that [`Self::reset_to`] needs, so that the reset does not fail on a
+    /// full disk.
     ///
     /// # Errors
     ///
@@ -71,7 +80,8 @@ impl Wal {
         self.unfinished <= self.offset
     }
 
-    /// Completes work that failed on a full disk: records the active segment in the metadata, and erases what a rejected write left after the last record.
+    /// Completes work that failed on a full disk: records the active segment in the metadata, and
+    /// erases what a rejected write left after the last record.
     pub(super) fn finish_segment(&mut self) -> Result<(), WalError> {
         if self.metadata.contents().tail.sequence != self.active().name.sequence {
             self.store(|_| {})?;
@@ -126,7 +136,8 @@ impl Wal {
         created.map_err(|error| self.failed(error))
     }
 
-    /// Handles a failure. After a full disk the write may be retried. Any other failed write or sync poisons the WAL, because a retried sync may succeed without writing anything.
+    /// Handles a failure. After a full disk the write may be retried. Any other failed write or
+    /// sync poisons the WAL, because a retried sync may succeed without writing anything.
     pub(super) fn failed(&mut self, error: WalError) -> WalError {
         if matches!(error, WalError::NoSpace { .. }) {
             self.has_space = false;

@@ -1,6 +1,8 @@
 //! Syncs appended entries, either in one call or while other threads read the WAL.
 //!
-//! A sync can be slow but needs only the file. A caller that shares the WAL obtains an [`Unsynced`], syncs it without holding the WAL, and reports the result. No writes are allowed in between.
+//! A sync can be slow but needs only the file. A caller that shares the WAL obtains an
+//! [`Unsynced`], syncs it without holding the WAL, and reports the result. No writes are allowed in
+//! between.
 
 use std::io;
 use std::sync::Arc;

@@ -1,11 +1,18 @@
 //! Shell: Detects whether unsynced writes are still in the page cache.
 //!
-//! Written bytes stay in the page cache until they reach the disk, so they outlive any process as long as the kernel runs and the file system stays mounted. Neither has an identity visible to every process, so several sources are combined:
+//! Written bytes stay in the page cache until they reach the disk, so they outlive any process as
+//! long as the kernel runs and the file system stays mounted. Neither has an identity visible to
+//! every process, so several sources are combined:
 //!
-//! - The kernel: its boot id and, because a container may get a new id on each start, the boot time. The boot time is the difference between two kernel clocks, and changes only on a reboot or when the clock is set.
-//! - The file system: the inode of its directory under `/sys/fs`, which is recreated on every mount and is visible in containers (ext4, xfs, f2fs). For other file systems, the mount id, which is comparable only within one mount namespace. A failed file system has to be remounted.
+//! - The kernel: its boot id and, because a container may get a new id on each start, the boot
+//!   time. The boot time is the difference between two kernel clocks, and changes only on a reboot
+//!   or when the clock is set.
+//! - The file system: the inode of its directory under `/sys/fs`, which is recreated on every mount
+//!   and is visible in containers (ext4, xfs, f2fs). For other file systems, the mount id, which is
+//!   comparable only within one mount namespace. A failed file system has to be remounted.
 //!
-//! If no source is conclusive, the kernel is assumed to have restarted and the file system to be still mounted.
+//! If no source is conclusive, the kernel is assumed to have restarted and the file system to be
+//! still mounted.
 
 use std::path::Path;
 
@@ -66,7 +73,8 @@ mod tests {
         }
     }
 
-    /// A restarted container has a new boot id but keeps the page cache. A reboot loses it, and so does remounting a failed disk.
+    /// A restarted container has a new boot id but keeps the page cache. A reboot loses it, and so
+    /// does remounting a failed disk.
     #[test]
     fn page_cache_lasts_as_long_as_kernel_and_mount() {
         let before = uptime("a", 0, ("volume", 7));

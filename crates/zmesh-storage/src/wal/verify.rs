@@ -1,6 +1,7 @@
 //! Verifies a WAL without opening it, and locates any corruption.
 //!
-//! Opening stops at the first damage. Verification continues file by file, so that an operator sees all of it. Both use the same reader, so they report the same problems.
+//! Opening stops at the first damage. Verification continues file by file, so that an operator sees
+//! all of it. Both use the same reader, so they report the same problems.
 //!
 //! Pure, except that it reads the disk.
 
@@ -52,7 +53,8 @@ pub enum Verdict {
         /// A description of the damage.
         reason: String,
     },
-    /// The file cannot be verified: it belongs to another directory, has a newer format, or is unreadable.
+    /// The file cannot be verified: it belongs to another directory, has a newer format, or is
+    /// unreadable.
     Unknown {
         /// Why the file cannot be verified.
         reason: String,
@@ -102,7 +104,8 @@ impl LogReport {
     }
 }
 
-/// Reads the whole WAL in `dir` and reports all damage. Writes nothing, and does not check whether a process is using it.
+/// Reads the whole WAL in `dir` and reports all damage. Writes nothing, and does not check whether
+/// a process is using it.
 ///
 /// # Errors
 ///

@@ -1,6 +1,7 @@
 //! Caches the newest entries in memory, so that up-to-date followers cause no disk reads.
 //!
-//! Pure. Invariant: the entries are contiguous, end with the last entry of the log, and stay within the byte limit, except that the newest entry is always kept.
+//! Pure. Invariant: the entries are contiguous, end with the last entry of the log, and stay within
+//! the byte limit, except that the newest entry is always kept.
 
 use std::collections::VecDeque;
 
@@ -26,7 +27,8 @@ impl Window {
         self.entries.get(usize::try_from(place).ok()?)
     }
 
-    /// Adds an entry, replacing all entries from its index onwards, and evicts the oldest if over the limit.
+    /// Adds an entry, replacing all entries from its index onwards, and evicts the oldest if over
+    /// the limit.
     pub(super) fn push(&mut self, entry: Entry) {
         while self.entries.back().is_some_and(|last| last.index >= entry.index) {
             let last = self.entries.pop_back();

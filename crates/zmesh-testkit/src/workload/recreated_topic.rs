@@ -1,6 +1,7 @@
 //! A topic that is deleted and recreated while a reader stores its position in a cursor.
 //!
-//! One client both appends and deletes, so it knows what the topic must contain. Offsets are not valid across a recreation, and a reader that reuses one skips records.
+//! One client both appends and deletes, so it knows what the topic must contain. Offsets are not
+//! valid across a recreation, and a reader that reuses one skips records.
 
 use zmesh::log::groups::Start;
 use zmesh::log::{Error, Record, Topic};
@@ -32,7 +33,8 @@ impl Workload {
                 continue;
             }
             self.oracle.forget_kept();
-            // Append nothing while the outcome of the deletion is unknown, since it could still delete new records.
+            // Append nothing while the outcome of the deletion is unknown, since it could still
+            // delete new records.
             while let Err(error) = self.within_timeout(topic.delete()).await {
                 self.oracle.trace.line(format_args!("c{}: delete: {error}", self.client));
                 if error.code() == zmesh::ErrorCode::TopicUnknown || self.oracle.is_replaced() {
@@ -74,7 +76,8 @@ impl Workload {
                     stored => break stored?,
                 }
             };
-            // A reader that waits at the start of the topic receives the next cluster's records after a rebuild. Values are unique, so this is unambiguous.
+            // A reader that waits at the start of the topic receives the next cluster's records
+            // after a rebuild. Values are unique, so this is unambiguous.
             self.oracle.for_current_cluster().found(stored.record.value);
             *offset = stored.offset + 1;
         }

@@ -54,7 +54,8 @@ const SPEAKS_FOR: &str = "speaks-for";
 /// One line of an [`AllowList`].
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Allowed {
-    /// The key's owner. A peer may join only under this name. For other roles, several processes may share the key, under this name or any name that is not on the list.
+    /// The key's owner. A peer may join only under this name. For other roles, several processes
+    /// may share the key, under this name or any name that is not on the list.
     pub node: NodeId,
     /// What its owner may do.
     pub role: Role,
@@ -78,9 +79,13 @@ impl Allowed {
 
 /// The keys that may connect. A node may have several, such as an old and a new one.
 ///
-/// In the text format, each line is `NAME ROLE KEY [UNTIL]`, such as `b peer 8f…  2027-01-31T00:00:00Z`. Empty lines and comments starting with `#` are ignored. A key may appear on several lines if they agree.
+/// In the text format, each line is `NAME ROLE KEY [UNTIL]`, such as
+/// `b peer 8f…  2027-01-31T00:00:00Z`. Empty lines and comments starting with `#` are ignored. A
+/// key may appear on several lines if they agree.
 ///
-/// A line `NAME speaks-for NAMES` allows a node, typically a [site](crate::site) node or a hub, to relay messages from nodes that it has seen and this node has not. The names are separated by spaces, and a trailing `*` is a wildcard.
+/// A line `NAME speaks-for NAMES` allows a node, typically a [site](crate::site) node or a hub, to
+/// relay messages from nodes that it has seen and this node has not. The names are separated by
+/// spaces, and a trailing `*` is a wildcard.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct AllowList {
     keys: BTreeMap<PublicKey, Allowed>,
@@ -116,7 +121,8 @@ impl AllowList {
         }
     }
 
-    /// Allows `node` to relay messages from the node called `names`, or from all nodes with that prefix if it ends in `*`.
+    /// Allows `node` to relay messages from the node called `names`, or from all nodes with that
+    /// prefix if it ends in `*`.
     ///
     /// # Errors
     ///
@@ -154,7 +160,9 @@ impl AllowList {
 
     /// Parses a list that may contain invalid lines, and returns those lines' errors too.
     ///
-    /// Valid lines take effect. A key that appears on an invalid line is revoked regardless of other lines, because that line may have been meant to revoke it. So is a key with two conflicting lines.
+    /// Valid lines take effect. A key that appears on an invalid line is revoked regardless of
+    /// other lines, because that line may have been meant to revoke it. So is a key with two
+    /// conflicting lines.
     #[expect(clippy::missing_panics_doc, reason = "the literal is a valid name")]
     pub fn read_sound(text: &str) -> (Self, Vec<InvalidAllowList>) {
         let (mut list, mut wrong, mut revoked) = (Self::default(), Vec::new(), Vec::new());

@@ -63,7 +63,8 @@ pub fn read_allow_list(path: &Path) -> Result<AllowList, KeyFileError> {
     text.parse().map_err(|source| KeyFileError::AllowList { path: path.to_owned(), source })
 }
 
-/// Reads the [valid lines](AllowList::read_sound) of an allow-list, and returns errors for the others.
+/// Reads the [valid lines](AllowList::read_sound) of an allow-list, and returns errors for the
+/// others.
 ///
 /// # Errors
 ///

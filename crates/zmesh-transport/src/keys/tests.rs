@@ -45,7 +45,8 @@ fn malformed_keys_are_rejected() {
     assert_eq!(KeyPair::from_secret(&[0; 32]).unwrap_err(), InvalidKey::Zeros);
 }
 
-/// A weak key yields the same shared secret for everyone, as the ciphertexts show, so it authenticates no one.
+/// A weak key yields the same shared secret for everyone, as the ciphertexts show, so it
+/// authenticates no one.
 #[test]
 fn weak_keys_are_rejected() {
     let sealed = |key: &[u8; KEY_BYTES], secret| {

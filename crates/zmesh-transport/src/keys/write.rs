@@ -1,6 +1,7 @@
 //! Shell: writes keys and allow-lists to files.
 //!
-//! A file is replaced atomically: written under another name, synced, renamed, and its directory synced.
+//! A file is replaced atomically: written under another name, synced, renamed, and its directory
+//! synced.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -29,7 +30,9 @@ pub fn write_key_pair(path: &Path, pair: &KeyPair) -> Result<(), KeyFileError> {
     replace(path, text.as_bytes(), false)
 }
 
-/// Adds or replaces the entries for these keys in an allow-list, creating the file if it is missing. Other lines and comments are preserved, but the file is rewritten as UTF-8 with Unix line endings.
+/// Adds or replaces the entries for these keys in an allow-list, creating the file if it is
+/// missing. Other lines and comments are preserved, but the file is rewritten as UTF-8 with Unix
+/// line endings.
 ///
 /// # Errors
 ///

@@ -11,7 +11,11 @@ const NAME_BYTES_MAX: usize = 107;
 
 /// Where a node listens or can be dialed.
 ///
-/// Port 0 or `*` means any free port, and host `*` means every interface; both are for binding only. IPv6 addresses are written in brackets, and link-local ones may have a zone: `[fe80::1%eth0]`. A `#` is followed by the listener's public key, which the listener must prove it owns; links to such an address are encrypted. On Linux, an `ipc` name that starts with `@` is an abstract socket and has no file.
+/// Port 0 or `*` means any free port, and host `*` means every interface; both are for binding
+/// only. IPv6 addresses are written in brackets, and link-local ones may have a zone:
+/// `[fe80::1%eth0]`. A `#` is followed by the listener's public key, which the listener must prove
+/// it owns; links to such an address are encrypted. On Linux, an `ipc` name that starts with `@` is
+/// an abstract socket and has no file.
 ///
 /// # Examples
 ///

@@ -1,4 +1,5 @@
-//! Conformance tests for the [`Transport`](super::Transport) contract, which every implementation must pass.
+//! Conformance tests for the [`Transport`](super::Transport) contract, which every implementation
+//! must pass.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -222,7 +223,8 @@ async fn bind_again(transport: &mut impl Transport, address: &Address) -> bool {
     tokio::time::timeout(DEADLINE / 10, bound).await.is_ok()
 }
 
-/// Waits until the link is ready. Returns false if an unrelated listener took the address meanwhile.
+/// Waits until the link is ready. Returns false if an unrelated listener took the address
+/// meanwhile.
 async fn is_ready_again(transport: &mut impl Transport) -> bool {
     loop {
         match next(transport).await {
@@ -261,7 +263,8 @@ async fn pair<W: Fixture>(
 const LINK: LinkId = LinkId(1);
 const UP: Route = Route::Upstream(LINK);
 
-/// Sends messages from one transport to the other, respecting backpressure, and returns those received.
+/// Sends messages from one transport to the other, respecting backpressure, and returns those
+/// received.
 async fn transfer(
     from: &mut impl Transport,
     route: Route,
@@ -301,9 +304,11 @@ async fn transfer(
 /// The minimum time for which an unpolled transport keeps its connections.
 const UNPOLLED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends until the route stays full, and returns how many messages were accepted. The next one was rejected, and no `Writable` event has followed yet.
+/// Sends until the route stays full, and returns how many messages were accepted. The next one was
+/// rejected, and no `Writable` event has followed yet.
 ///
-/// The receiver is not polled meanwhile. On a busy machine that can last long enough to lose the connection, in which case this returns `None`.
+/// The receiver is not polled meanwhile. On a busy machine that can last long enough to lose the
+/// connection, in which case this returns `None`.
 async fn fill(
     from: &mut impl Transport,
     route: Route,
@@ -315,7 +320,9 @@ async fn fill(
         match from.send(route, &message(taken)) {
             Ok(()) => (taken, refused) = (taken + 1, 0),
             Err(SendError::Full) => {
-                // A downstream route is reported writable every millisecond, so it counts as full after many failed retries. An upstream route counts as full after a period without a report.
+                // A downstream route is reported writable every millisecond, so it counts as full
+                // after many failed retries. An upstream route counts as full after a period
+                // without a report.
                 refused += 1;
                 let writable = until(from, Event::Writable { route });
                 if refused == 100

@@ -1,10 +1,16 @@
 //! Shell: The libzmq transport: one listening ROUTER, and one DEALER per dialed link.
 //!
-//! There is no polling thread, because waking another thread costs more than the rest of a message's path. The task that polls the transport uses the sockets directly, and the runtime watches their descriptors. These are edge-triggered, and any call on a socket may consume the edge: see `readiness` for the order that avoids lost wake-ups.
+//! There is no polling thread, because waking another thread costs more than the rest of a
+//! message's path. The task that polls the transport uses the sockets directly, and the runtime
+//! watches their descriptors. These are edge-triggered, and any call on a socket may consume the
+//! edge: see `readiness` for the order that avoids lost wake-ups.
 //!
-//! Shell: uses sockets, and the clock to rate-limit log output and to decide when to recheck a monitor.
+//! Shell: uses sockets, and the clock to rate-limit log output and to decide when to recheck a
+//! monitor.
 //!
-//! Invariants: a link or listener that may have work is queued or has its waker registered; the cost of a turn depends on the pending work, not on the number of sockets; sockets are closed before their contexts, and contexts are terminated on a separate thread.
+//! Invariants: a link or listener that may have work is queued or has its waker registered; the
+//! cost of a turn depends on the pending work, not on the number of sockets; sockets are closed
+//! before their contexts, and contexts are terminated on a separate thread.
 //!
 //! `inproc` connections are not counted as accepted or failed, because libzmq reports neither.
 
@@ -94,7 +100,8 @@ impl ZmqTransport {
         }
     }
 
-    /// Enables encryption with these keys, if given, for listeners bound afterwards and for links to addresses with a key.
+    /// Enables encryption with these keys, if given, for listeners bound afterwards and for links
+    /// to addresses with a key.
     #[must_use]
     pub fn with_keys(mut self, keys: impl Into<Option<KeyPair>>) -> Self {
         self.keys = keys.into();

@@ -1,4 +1,5 @@
-//! Shell: Creates OS listening sockets, both for transports that own them and for those that only check whether an address is free.
+//! Shell: Creates OS listening sockets, both for transports that own them and for those that only
+//! check whether an address is free.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -30,9 +31,11 @@ pub(super) fn socket_addr(host: &str, port: u16) -> Result<SocketAddr, String> {
     }
 }
 
-/// Listens on `host` and `port`. Returns the sockets and the actual port, or the reason for failure.
+/// Listens on `host` and `port`. Returns the sockets and the actual port, or the reason for
+/// failure.
 ///
-/// `*` and `::` accept both address families. That needs two sockets if the OS separates them (`net.ipv6.bindv6only`).
+/// `*` and `::` accept both address families. That needs two sockets if the OS separates them
+/// (`net.ipv6.bindv6only`).
 pub(super) fn tcp(host: &str, port: u16) -> Result<(Vec<TcpListener>, u16), String> {
     let socket_addr = socket_addr(host, port)?;
     let listen = || -> io::Result<_> {

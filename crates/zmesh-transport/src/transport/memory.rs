@@ -1,6 +1,9 @@
 //! Shell: An in-process network for simulations and for users' tests.
 //!
-//! Each [`Network`] is independent, and an [`Address`] is only a name within it. It can delay and drop messages and partition stations; all random choices derive from its seed. Delays use tokio's clock, so a test with paused time does not wait. A simulation with several runtimes can set the time manually instead.
+//! Each [`Network`] is independent, and an [`Address`] is only a name within it. It can delay and
+//! drop messages and partition stations; all random choices derive from its seed. Delays use
+//! tokio's clock, so a test with paused time does not wait. A simulation with several runtimes can
+//! set the time manually instead.
 //!
 //! This file is the I/O shell; the logic is in `core`, which is pure.
 
@@ -81,7 +84,8 @@ impl Network {
         Self::with_time_source(seed, TimeSource::Runtime(None))
     }
 
-    /// Like [`new`](Self::new), but with a manual clock that moves only when [advanced](Self::advance), so that transports on several runtimes agree on the time.
+    /// Like [`new`](Self::new), but with a manual clock that moves only when
+    /// [advanced](Self::advance), so that transports on several runtimes agree on the time.
     pub fn by_hand(seed: u64) -> Self {
         Self::with_time_source(seed, TimeSource::Manual(Time::ZERO))
     }
@@ -91,7 +95,8 @@ impl Network {
         Self { hub: Arc::new(Mutex::new(hub)) }
     }
 
-    /// Sets a [manual clock](Self::by_hand) to this time, and wakes the transports that have received something. Has no effect on other networks.
+    /// Sets a [manual clock](Self::by_hand) to this time, and wakes the transports that have
+    /// received something. Has no effect on other networks.
     pub fn advance(&self, to: Time) {
         if let TimeSource::Manual(now) = &mut self.hub.lock().time_source {
             *now = to;
@@ -115,7 +120,8 @@ impl Network {
         self.hub.lock().core.rate = Some(bytes_per_second.max(1));
     }
 
-    /// Drops all traffic from one station to the other, but not in the reverse direction. Links between the two become not ready after three seconds, simulating a heartbeat timeout.
+    /// Drops all traffic from one station to the other, but not in the reverse direction. Links
+    /// between the two become not ready after three seconds, simulating a heartbeat timeout.
     pub fn cut(&self, from: Station, to: Station) {
         self.with(|core, now| core.cut(now, from, to));
     }

@@ -1,16 +1,24 @@
 //! Shell: A native ZMTP implementation: wire-compatible with libzmq, but without its I/O thread.
 //!
-//! libzmq passes each message to its I/O thread and back, which costs two wake-ups per hop. Here the task that polls the transport reads and writes the sockets directly. Each connection acts as a ROUTER or a DEALER, so peers may use libzmq.
+//! libzmq passes each message to its I/O thread and back, which costs two wake-ups per hop. Here
+//! the task that polls the transport reads and writes the sockets directly. Each connection acts as
+//! a ROUTER or a DEALER, so peers may use libzmq.
 //!
-//! No existing crate fits: a route needs a send that fails immediately, size limits that apply before allocation, and an event for each lost connection. According to their sources, `zeromq` 0.7 has no message size limit, `rzmq` 0.5 sends through async calls to internal tasks, and `celerity` 0.1 supports neither ROUTER nor DEALER.
+//! No existing crate fits: a route needs a send that fails immediately, size limits that apply
+//! before allocation, and an event for each lost connection. According to their sources, `zeromq`
+//! 0.7 has no message size limit, `rzmq` 0.5 sends through async calls to internal tasks, and
+//! `celerity` 0.1 supports neither ROUTER nor DEALER.
 //!
-//! With keys it uses the same encryption as libzmq, so either end may be libzmq. It supports TCP and Unix sockets, and rejects `inproc` addresses.
+//! With keys it uses the same encryption as libzmq, so either end may be libzmq. It supports TCP
+//! and Unix sockets, and rejects `inproc` addresses.
 //!
-//! Bytes move only while the transport is polled, so a stalled node sends no heartbeats. Unlike with libzmq, its peers then close the connection after ten seconds.
+//! Bytes move only while the transport is polled, so a stalled node sends no heartbeats. Unlike
+//! with libzmq, its peers then close the connection after ten seconds.
 //!
 //! Uses sockets, timers and the clock.
 //!
-//! Invariants: everything that may have work is queued or has its waker registered; at most `HALF_OPEN_MAX` handshakes are incomplete, and the oldest is evicted to admit a new one.
+//! Invariants: everything that may have work is queued or has its waker registered; at most
+//! `HALF_OPEN_MAX` handshakes are incomplete, and the oldest is evicted to admit a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -130,7 +138,8 @@ impl NativeTransport {
         }
     }
 
-    /// Enables encryption with these keys, if given, for listeners bound afterwards and for links to addresses with a key.
+    /// Enables encryption with these keys, if given, for listeners bound afterwards and for links
+    /// to addresses with a key.
     #[must_use]
     pub fn with_keys(mut self, keys: impl Into<Option<KeyPair>>) -> Self {
         self.keys = keys.into();
@@ -153,7 +162,8 @@ impl NativeTransport {
                 let has_capacity = listener.routes.len() + listener.half_open.len() < ACCEPTED_MAX;
                 let keys = listener.keys.clone();
                 let may_try = |from| listener.failures.may_try(now(), from);
-                // Without keys a failed handshake is cheap. With keys, the cryptographic work starts here.
+                // Without keys a failed handshake is cheap. With keys, the cryptographic work
+                // starts here.
                 let is_accepted =
                     has_capacity && (keys.is_none() || stream.ip().is_none_or(may_try));
                 match is_accepted.then(|| keys.map(Curve::server).transpose()) {
@@ -234,7 +244,8 @@ impl NativeTransport {
         match connection.receive(now()) {
             Err(loss) => self.lose(id, &loss),
             Ok(None) => {
-                // One waker serves both directions, so this wake-up may mean that the socket is writable.
+                // One waker serves both directions, so this wake-up may mean that the socket is
+                // writable.
                 self.mark_unflushed(id);
                 Step::Idle
             }
@@ -341,7 +352,8 @@ impl NativeTransport {
             self.links.remove(&link);
             return Step::Event(Event::Closed { link, reason: reason.to_owned() });
         }
-        // After a timeout, reset the backoff: we have already waited, and the peer may resume at any moment.
+        // After a timeout, reset the backoff: we have already waited, and the peer may resume at
+        // any moment.
         known.lost(matches!(loss, Loss::Silence));
         self.reports.push(Report::DialFailed { link, reason: loss.to_string() });
         Step::Again
@@ -428,7 +440,8 @@ fn permanent_failure(loss: &Loss, encrypted: bool, handshake_closes: u32) -> Opt
     match loss {
         Loss::Wire(WireError::Refused) if encrypted => Some("the peer does not allow our key"),
         Loss::Wire(_) => Some(wrong_peer),
-        // A peer that cannot read our first message sends its greeting and disconnects. One occurrence proves nothing: it may have crashed.
+        // A peer that cannot read our first message sends its greeting and disconnects. One
+        // occurrence proves nothing: it may have crashed.
         Loss::Closed | Loss::Io(_) => {
             (handshake_closes >= HANDSHAKE_CLOSES_MAX).then_some(wrong_peer)
         }

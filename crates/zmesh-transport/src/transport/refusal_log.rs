@@ -1,4 +1,5 @@
-//! Shell: Logs rejected peers, rate-limited so that unauthenticated peers cannot flood the log output.
+//! Shell: Logs rejected peers, rate-limited so that unauthenticated peers cannot flood the log
+//! output.
 //!
 //! Writes log output and reads the clock.
 

@@ -1,4 +1,5 @@
-//! Advisory reports from a transport: why a dial failed, which peer disconnected, and which route is partway through a message.
+//! Advisory reports from a transport: why a dial failed, which peer disconnected, and which route
+//! is partway through a message.
 //!
 //! Reports may be ignored. Without them, the layers above find out later through timeouts.
 
@@ -6,14 +7,16 @@ use std::collections::VecDeque;
 
 use super::{LinkId, Route, RoutingId};
 
-/// Maximum queued reports, in case the caller never collects them. Exceeds the listener's connection limit.
+/// Maximum queued reports, in case the caller never collects them. Exceeds the listener's
+/// connection limit.
 const WAITING_MAX: usize = 32_768;
 
 /// Advisory information that no [`Event`](super::Event) carries.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Report {
-    /// Part of a message has arrived on this route since the last report. On a slow connection a large message can take longer than the peer's idle timeout, so this counts as activity.
+    /// Part of a message has arrived on this route since the last report. On a slow connection a
+    /// large message can take longer than the peer's idle timeout, so this counts as activity.
     Arriving {
         /// The route.
         route: Route,

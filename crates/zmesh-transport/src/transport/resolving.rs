@@ -1,6 +1,7 @@
 //! Shell: Looks up the addresses of a host.
 //!
-//! There is no timeout: the system resolver tries name servers in turn and waits seconds for each. A shorter timeout would always fail while the first server is down.
+//! There is no timeout: the system resolver tries name servers in turn and waits seconds for each.
+//! A shorter timeout would always fail while the first server is down.
 
 use std::io;
 use std::net::SocketAddr;

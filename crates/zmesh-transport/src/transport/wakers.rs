@@ -1,8 +1,11 @@
 //! Wakers that record which socket became ready.
 //!
-//! Checking every socket would cost one system call per socket per turn; with this list, the cost depends only on the ready sockets. Each socket has a [`KeyWaker`], which is given to tokio instead of the caller's waker. It adds itself to the list and wakes the caller.
+//! Checking every socket would cost one system call per socket per turn; with this list, the cost
+//! depends only on the ready sockets. Each socket has a [`KeyWaker`], which is given to tokio
+//! instead of the caller's waker. It adds itself to the list and wakes the caller.
 //!
-//! Shell only in that wakers are called from other threads. Invariant: between two collections, a woken key is on the list exactly once, and the first one wakes a parked caller.
+//! Shell only in that wakers are called from other threads. Invariant: between two collections, a
+//! woken key is on the list exactly once, and the first one wakes a parked caller.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

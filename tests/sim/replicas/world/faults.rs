@@ -57,7 +57,8 @@ impl World {
         }
     }
 
-    /// Requests a change as a user would: adds, promotes or removes a replica, or transfers leadership to it.
+    /// Requests a change as a user would: adds, promotes or removes a replica, or transfers
+    /// leadership to it.
     fn ask_for_change(&mut self) {
         let contact = self.contact();
         let at = self.rng.usize(0..self.nodes.len());

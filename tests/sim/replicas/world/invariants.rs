@@ -1,6 +1,7 @@
 //! The invariants that hold across replicas at every step, whether or not clients can observe them.
 //!
-//! These are the properties of figure 3 in the Raft paper (Ongaro and Ousterhout, 2014), except election safety and state machine safety, which the history checks.
+//! These are the properties of figure 3 in the Raft paper (Ongaro and Ousterhout, 2014), except
+//! election safety and state machine safety, which the history checks.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +62,8 @@ impl Invariants {
 }
 
 impl World {
-    /// Checks that an applied entry is on a majority of voters. Nodes that are down are assumed to have it.
+    /// Checks that an applied entry is on a majority of voters. Nodes that are down are assumed to
+    /// have it.
     pub(super) fn is_on_quorum(&mut self, running: &Running, index: u64, term: u64) -> Checked {
         let newest = self.invariants.newest_term;
         if self.invariants.committed.insert(index, (term, newest)).is_some()
@@ -84,7 +86,8 @@ impl World {
 }
 
 impl Progress {
-    /// Checks that the term, commit index and applied index never decrease, and that only committed entries are applied.
+    /// Checks that the term, commit index and applied index never decrease, and that only committed
+    /// entries are applied.
     pub(super) fn check_monotonic(&mut self, running: &Running) -> Checked {
         let consensus = running.core.consensus();
         let (term, commit, applied) =

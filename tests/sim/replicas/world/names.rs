@@ -1,4 +1,5 @@
-//! Sessionless clients, like `zmesh kv set`. Each command has a random id, and is resubmitted to any node until the client learns its outcome.
+//! Sessionless clients, like `zmesh kv set`. Each command has a random id, and is resubmitted to
+//! any node until the client learns its outcome.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Clients with a session. Each resubmits a command to any node until it learns the outcome, even while earlier submissions are in flight.
+//! Clients with a session. Each resubmits a command to any node until it learns the outcome, even
+//! while earlier submissions are in flight.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

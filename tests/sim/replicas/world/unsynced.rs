@@ -8,7 +8,8 @@ use zmesh::wal::MemoryDisk;
 use super::{Checked, Mutant, Node, World, member};
 
 impl World {
-    /// Decides whether a crash loses unsynced writes. At most one node at a time is without power or rejoining. The others are only killed, so the operating system keeps their writes.
+    /// Decides whether a crash loses unsynced writes. At most one node at a time is without power
+    /// or rejoining. The others are only killed, so the operating system keeps their writes.
     pub(super) fn loses_power(&mut self, at: usize) -> bool {
         if !self.plan.unsynced {
             return true;
@@ -54,7 +55,8 @@ impl World {
         let Some(running) = &mut self.nodes[contact].running else { return Ok(()) };
         let membership = running.core.consensus().membership();
         if membership.is_voter(raft_id) {
-            // If only the leader knew of the promotion and lost power now, the others could not tell that they form a majority without it.
+            // If only the leader knew of the promotion and lost power now, the others could not
+            // tell that they form a majority without it.
             if self.knows_it_is_voter(at) {
                 self.rejoining.remove(&at);
             }

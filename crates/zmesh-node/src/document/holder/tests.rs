@@ -1,4 +1,5 @@
-//! Tests holders against the store's real state machine, with the test controlling all delivery between them.
+//! Tests holders against the store's real state machine, with the test controlling all delivery
+//! between them.
 
 use serde_json::json;
 use zmesh::kv::KvMachine;
@@ -181,7 +182,8 @@ fn versions_are_not_reused_after_deletion() {
     assert_eq!((value(&ada), ada.version()), (json!(2), second));
 }
 
-/// After an invalid write, holders report damage instead of guessing, until the document is recreated.
+/// After an invalid write, holders report damage instead of guessing, until the document is
+/// recreated.
 #[test]
 fn damage_is_reported_until_the_document_is_recreated() {
     let (mut store, [mut ada, mut bob]) = (Store::default(), holders());

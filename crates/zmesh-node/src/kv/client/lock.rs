@@ -1,8 +1,16 @@
 //! Shell: Locks and elections.
 //!
-//! To acquire a lock, a client creates a key under the lock's name, attached to its own lease. The oldest key holds the lock. Every other client watches only its immediate predecessor, so a release wakes one waiter. This is etcd's recipe. In addition, the store checks the fencing token, which is the key's creation revision, atomically with each fenced write. A former holder's writes are therefore rejected however late it notices the loss. Keys end in a random number, so that no client of a recreated store gets the same key and token as an earlier holder.
+//! To acquire a lock, a client creates a key under the lock's name, attached to its own lease. The
+//! oldest key holds the lock. Every other client watches only its immediate predecessor, so a
+//! release wakes one waiter. This is etcd's recipe. In addition, the store checks the fencing
+//! token, which is the key's creation revision, atomically with each fenced write. A former
+//! holder's writes are therefore rejected however late it notices the loss. Keys end in a random
+//! number, so that no client of a recreated store gets the same key and token as an earlier holder.
 //!
-//! A holder considers the lock lost if its lease is not renewed in time, measured from when it sent the last acknowledged renewal. The leader starts its timer later, so no other client can acquire the lock before then. The [keeper] also watches the key, so a manually broken lock is detected immediately.
+//! A holder considers the lock lost if its lease is not renewed in time, measured from when it sent
+//! the last acknowledged renewal. The leader starts its timer later, so no other client can acquire
+//! the lock before then. The [keeper] also watches the key, so a manually broken lock is detected
+//! immediately.
 
 use std::time::Duration;
 
@@ -27,7 +35,8 @@ const LEAVE_QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Hex digits in the key's numeric suffix.
 const NUMBER_DIGITS: usize = 16;
 
-/// Proof of holding a lock, for fenced writes. The holder may pass it to other processes that write on its behalf.
+/// Proof of holding a lock, for fenced writes. The holder may pass it to other processes that write
+/// on its behalf.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Fence {
     /// The holder's key.
@@ -38,7 +47,8 @@ pub struct Fence {
 
 /// A held lock. It is held until it is released, dropped or lost.
 ///
-/// Dropping it on a tokio runtime releases the lock in the background. Otherwise the lock is freed when its lease expires.
+/// Dropping it on a tokio runtime releases the lock in the background. Otherwise the lock is freed
+/// when its lease expires.
 ///
 /// # Examples
 ///
@@ -60,9 +70,12 @@ pub struct Guard {
 }
 
 impl Kv {
-    /// Acquires a lock, in FIFO order. The lock is renewed in the background and expires `ttl` after the last renewal.
+    /// Acquires a lock, in FIFO order. The lock is renewed in the background and expires `ttl`
+    /// after the last renewal.
     ///
-    /// Waits indefinitely, even while the cluster has no leader. If the queue position is lost, because its key was deleted or this process was paused, the caller rejoins at the end of the queue.
+    /// Waits indefinitely, even while the cluster has no leader. If the queue position is lost,
+    /// because its key was deleted or this process was paused, the caller rejoins at the end of the
+    /// queue.
     ///
     /// # Errors
     ///
@@ -95,7 +108,8 @@ impl Kv {
         }
     }
 
-    /// Like [`lock`](Self::lock), but if `give_up` completes first, leaves the queue immediately and returns `None`. Pass a sleep to get a timeout.
+    /// Like [`lock`](Self::lock), but if `give_up` completes first, leaves the queue immediately
+    /// and returns `None`. Pass a sleep to get a timeout.
     ///
     /// # Errors
     ///
@@ -127,7 +141,8 @@ impl Kv {
         self.wait_unless(name, Bytes::new(), ttl, give_up).await
     }
 
-    /// Campaigns in an election and waits until elected. An election is a lock whose holder publishes a value, such as its address, which [`elected`](Self::elected) returns.
+    /// Campaigns in an election and waits until elected. An election is a lock whose holder
+    /// publishes a value, such as its address, which [`elected`](Self::elected) returns.
     ///
     /// # Errors
     ///
@@ -186,7 +201,8 @@ impl Kv {
         }
     }
 
-    /// Returns the entry of the current lock holder or election winner. Its `created` field is the fencing token.
+    /// Returns the entry of the current lock holder or election winner. Its `created` field is the
+    /// fencing token.
     ///
     /// # Errors
     ///
@@ -256,7 +272,8 @@ impl Guard {
         self.fence.token
     }
 
-    /// The lock's cluster. The fence is valid only there, so a process that writes on the holder's behalf must pass this to [`Kv::of_cluster`].
+    /// The lock's cluster. The fence is valid only there, so a process that writes on the holder's
+    /// behalf must pass this to [`Kv::of_cluster`].
     pub fn cluster(&self) -> Option<Uuid> {
         self.kv.client.cluster()
     }
@@ -266,12 +283,14 @@ impl Guard {
         self.keeper.lease.id
     }
 
-    /// Whether the lock may have been lost, because it was not renewed in time or its key was deleted. Once lost, it stays lost.
+    /// Whether the lock may have been lost, because it was not renewed in time or its key was
+    /// deleted. Once lost, it stays lost.
     pub fn is_lost(&self) -> bool {
         self.time_left().is_zero()
     }
 
-    /// How long the lock is guaranteed to be held without further renewal, or 0 if it may have been lost. Only manually breaking the lock ends it sooner.
+    /// How long the lock is guaranteed to be held without further renewal, or 0 if it may have been
+    /// lost. Only manually breaking the lock ends it sooner.
     pub fn time_left(&self) -> Duration {
         self.keeper.time_left()
     }
@@ -285,7 +304,9 @@ impl Guard {
         self.keeper.lost().await;
     }
 
-    /// Renews the lock immediately. This is for a process that was suspended for longer than the TTL while another process kept its [lease](Self::lease) alive. On success the lock was held throughout, and [`is_lost`](Self::is_lost) returns false again.
+    /// Renews the lock immediately. This is for a process that was suspended for longer than the
+    /// TTL while another process kept its [lease](Self::lease) alive. On success the lock was held
+    /// throughout, and [`is_lost`](Self::is_lost) returns false again.
     ///
     /// # Errors
     ///
@@ -310,7 +331,8 @@ impl Guard {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel the release. At the latest, the lock is freed when its lease expires.
+    /// Dropping the future does not cancel the release. At the latest, the lock is freed when its
+    /// lease expires.
     pub async fn release(mut self) -> Result<(), Error> {
         let lease = self.keeper.stop();
         match self.kv.revoke(lease).await {
@@ -322,7 +344,8 @@ impl Guard {
         }
     }
 
-    /// Turns a queue position into a held lock and starts watching its key. Waiters need no watch, because they reread the queue.
+    /// Turns a queue position into a held lock and starts watching its key. Waiters need no watch,
+    /// because they reread the queue.
     fn elected(mut self) -> Self {
         self.keeper.watch(&self.fence);
         self
@@ -352,7 +375,8 @@ impl Guard {
         }
     }
 
-    /// Returns this key's immediate predecessor in the queue, if any, and the revision at which it was read.
+    /// Returns this key's immediate predecessor in the queue, if any, and the revision at which it
+    /// was read.
     async fn predecessor(&self) -> Result<Option<(Bytes, u64)>, Error> {
         let (queue, revision) = self.kv.waiting(&self.name).await?;
         let is_own = |entry: &Entry| entry.key == self.fence.key;

@@ -12,7 +12,9 @@ use crate::replica::Applied;
 ///
 /// # Errors
 ///
-/// [`Error`]; a read has no side effects. [`Failure::Compacted`](super::super::Failure::Compacted) if the revision was compacted; [`Failure::Behind`](super::super::Failure::Behind) if the store has not reached it, or the replica does not within the timeout.
+/// [`Error`]; a read has no side effects. [`Failure::Compacted`](super::super::Failure::Compacted)
+/// if the revision was compacted; [`Failure::Behind`](super::super::Failure::Behind) if the store
+/// has not reached it, or the replica does not within the timeout.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read unless it is awaited"]
 pub struct Get {
@@ -32,7 +34,8 @@ pub struct Stale {
     pub index: u64,
 }
 
-/// A key listing, created by [`Kv::list`]. Await it for the first page, or iterate over [all pages](Self::pages).
+/// A key listing, created by [`Kv::list`]. Await it for the first page, or iterate over [all
+/// pages](Self::pages).
 ///
 /// # Errors
 ///
@@ -77,7 +80,8 @@ impl Get {
         self
     }
 
-    /// Reads from any replica that has reached this revision, waiting up to the timeout for it to catch up. This gives read-your-writes consistency, but may miss other clients' writes.
+    /// Reads from any replica that has reached this revision, waiting up to the timeout for it to
+    /// catch up. This gives read-your-writes consistency, but may miss other clients' writes.
     pub fn at_least(mut self, revision: impl Into<Revision>) -> Self {
         let revision = revision.into();
         (self.kv, self.at_least) = (self.kv.of_revision(revision), Some(revision.number));
@@ -127,7 +131,8 @@ impl List {
         self
     }
 
-    /// Sets the maximum bytes per page [default and limit: 1 MiB]. A page's first entry may exceed it.
+    /// Sets the maximum bytes per page [default and limit: 1 MiB]. A page's first entry may exceed
+    /// it.
     pub fn bytes_max(mut self, bytes: u32) -> Self {
         self.selection.bytes_max = bytes;
         self
@@ -182,7 +187,8 @@ impl Pages {
     ///
     /// # Errors
     ///
-    /// As [`Get`]. [`Failure::Compacted`](super::super::Failure::Compacted) if the first page's revision has since been compacted.
+    /// As [`Get`]. [`Failure::Compacted`](super::super::Failure::Compacted) if the first page's
+    /// revision has since been compacted.
     ///
     /// # Cancel safety
     ///

@@ -7,7 +7,11 @@ use uuid::Uuid;
 
 /// A revision of the store, with the cluster in which it is valid.
 ///
-/// Revisions are specific to a cluster. An application that resumed from a bare number in another cluster would silently miss changes or see the wrong ones. Every method that accepts a revision number also accepts this type, and fails with [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster) if the cluster differs. A bare number refers to the current cluster.
+/// Revisions are specific to a cluster. An application that resumed from a bare number in another
+/// cluster would silently miss changes or see the wrong ones. Every method that accepts a revision
+/// number also accepts this type, and fails with
+/// [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster) if the cluster differs.
+/// A bare number refers to the current cluster.
 ///
 /// # Examples
 ///

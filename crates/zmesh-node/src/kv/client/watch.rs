@@ -1,6 +1,9 @@
 //! Shell: Watches: every change in a key range, in order, without gaps or duplicates.
 //!
-//! A watch long-polls a replica for the changes after a position, and each response includes the next position. Replicas therefore hold no watch state: if a replica or the leader fails, the watch resumes from the same position on another replica. This follows etcd, but the client holds the position.
+//! A watch long-polls a replica for the changes after a position, and each response includes the
+//! next position. Replicas therefore hold no watch state: if a replica or the leader fails, the
+//! watch resumes from the same position on another replica. This follows etcd, but the client holds
+//! the position.
 //!
 //! A position is valid in one cluster only, so a watch is pinned to its cluster.
 
@@ -20,7 +23,8 @@ use crate::kv::error::Error;
 use crate::pending::Pending;
 use crate::replica::Applied;
 
-/// How long a replica holds a long poll without changes. After this, a watch moves off a partitioned replica.
+/// How long a replica holds a long poll without changes. After this, a watch moves off a
+/// partitioned replica.
 const WAIT: Duration = Duration::from_secs(5);
 
 /// Consecutive failed queries before a watch reports an error.
@@ -40,7 +44,8 @@ pub struct WatchFrom {
     wants_previous: bool,
 }
 
-/// The changes in a key range, in order. With the `stream` feature it is a `Stream`, which ends after a [non-retryable](Error::is_retryable) error.
+/// The changes in a key range, in order. With the `stream` feature it is a `Stream`, which ends
+/// after a [non-retryable](Error::is_retryable) error.
 ///
 /// # Examples
 ///
@@ -97,7 +102,9 @@ impl WatchFrom {
         Self { kv: kv.clone(), range, after: None, wants_previous: false }
     }
 
-    /// Starts with the first change after this revision [default: the current revision]. Accepts a [`Revision`], which can be persisted, or a bare number, which refers to the cluster that the handle last used.
+    /// Starts with the first change after this revision [default: the current revision]. Accepts a
+    /// [`Revision`], which can be persisted, or a bare number, which refers to the cluster that the
+    /// handle last used.
     pub fn after(mut self, revision: impl Into<Revision>) -> Self {
         self.after = Some(revision.into());
         self
@@ -148,9 +155,13 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// - [`Failure::Compacted`](super::super::Failure::Compacted): changes were compacted before this watch saw them. The watch cannot continue: read the keys again and start a new watch from that revision.
-    /// - [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster): the cluster was replaced, so changes may be missing. Recover in the same way.
-    /// - Any other [`Error::Client`]: two consecutive queries got no response within the handle's timeout (at least 5 s). The next call resumes at the same position.
+    /// - [`Failure::Compacted`](super::super::Failure::Compacted): changes were compacted before
+    ///   this watch saw them. The watch cannot continue: read the keys again and start a new watch
+    ///   from that revision.
+    /// - [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster): the cluster was
+    ///   replaced, so changes may be missing. Recover in the same way.
+    /// - Any other [`Error::Client`]: two consecutive queries got no response within the handle's
+    ///   timeout (at least 5 s). The next call resumes at the same position.
     ///
     /// # Cancel safety
     ///
@@ -184,7 +195,8 @@ impl Watch {
         Ok(self.buffered.drain(..).collect())
     }
 
-    /// The revision up to which every change has been returned or [buffered](Self::next_batch). Once the buffer is drained, a new watch after this revision resumes where this one stopped.
+    /// The revision up to which every change has been returned or [buffered](Self::next_batch).
+    /// Once the buffer is drained, a new watch after this revision resumes where this one stopped.
     pub fn seen(&self) -> u64 {
         self.query.from.revision.saturating_sub(1)
     }

@@ -13,8 +13,11 @@ use crate::kv::error::Error;
 /// # Errors
 ///
 /// - [`Error::Conflict`]: a condition did not hold. Nothing was changed.
-/// - [`Error::Failed`]: the lock is [no longer held](super::super::Failure::Fenced), the lease has [expired](super::super::Failure::LeaseUnknown), or the store is [full](super::super::Failure::Quota). Nothing was changed.
-/// - [`Error::Client`]: with [`Effect::Unknown`](crate::error::Effect::Unknown) the write may have been applied, or may still be.
+/// - [`Error::Failed`]: the lock is [no longer held](super::super::Failure::Fenced), the lease has
+///   [expired](super::super::Failure::LeaseUnknown), or the store is
+///   [full](super::super::Failure::Quota). Nothing was changed.
+/// - [`Error::Client`]: with [`Effect::Unknown`](crate::error::Effect::Unknown) the write may have
+///   been applied, or may still be.
 ///
 /// # Cancel safety
 ///
@@ -44,7 +47,8 @@ pub struct Clear {
 ///
 /// # Errors
 ///
-/// As [`Set`], and [`Failure::NotNumber`](super::super::Failure::NotNumber) if the value is not a 64-bit decimal integer or the sum overflows. Nothing was changed in that case.
+/// As [`Set`], and [`Failure::NotNumber`](super::super::Failure::NotNumber) if the value is not a
+/// 64-bit decimal integer or the sum overflows. Nothing was changed in that case.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is written unless it is awaited"]
 pub struct Add {
@@ -58,7 +62,8 @@ pub struct Add {
 ///
 /// # Errors
 ///
-/// As [`Set`], except that a failed condition is not an error: [`Settled::unmet`] identifies it, and the [`otherwise`](Self::otherwise) operations were applied.
+/// As [`Set`], except that a failed condition is not an error: [`Settled::unmet`] identifies it,
+/// and the [`otherwise`](Self::otherwise) operations were applied.
 ///
 /// # Examples
 ///
@@ -85,7 +90,8 @@ pub struct Txn {
 macro_rules! conditions {
     ($builder:ident) => {
         impl $builder {
-            /// Requires that the key was last modified at this revision, where 0 means that it does not exist. Accepts a number or a [`Revision`].
+            /// Requires that the key was last modified at this revision, where 0 means that it does
+            /// not exist. Accepts a number or a [`Revision`].
             pub fn if_revision(mut self, revision: impl Into<Revision>) -> Self {
                 let (key, revision) = (self.key.clone(), revision.into());
                 self.kv = self.kv.of_revision(revision);
@@ -110,7 +116,8 @@ macro_rules! conditions {
                 self.when(Condition::absent(key))
             }
 
-            /// Requires that the lock is still held. The store checks this atomically with the write.
+            /// Requires that the lock is still held. The store checks this atomically with the
+            /// write.
             pub fn fenced_by(self, fence: &Fence) -> Self {
                 self.when(fence.condition())
             }
@@ -272,7 +279,8 @@ async fn transact(
     Ok((node, Written::of(settled.revision, &applied), settled))
 }
 
-/// Finds a fencing token or lease id in the transaction. Either is valid only in the cluster that issued it.
+/// Finds a fencing token or lease id in the transaction. Either is valid only in the cluster that
+/// issued it.
 fn issued_number(transaction: &Transaction) -> Option<u64> {
     let token = |condition: &Condition| {
         if let Condition::Held { token, .. } = condition { Some(*token) } else { None }

@@ -31,7 +31,8 @@ pub struct Page {
     pub revision: u64,
     /// The number of matching keys. A count-only page reports it without any entries.
     pub matched: u64,
-    /// The first key of the next page, or `None` on the last page. A page may be shorter than its limit without being the last.
+    /// The first key of the next page, or `None` on the last page. A page may be shorter than its
+    /// limit without being the last.
     pub next: Option<Bytes>,
     /// The entries, in order.
     pub entries: Vec<Entry>,

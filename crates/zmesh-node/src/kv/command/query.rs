@@ -24,7 +24,8 @@ use crate::codec::{Malformed, Reader};
 
 /// Maximum entries or events per response, regardless of the requested limit.
 pub const PAGE_LIMIT_MAX: u32 = 10_000;
-/// Maximum bytes of keys and values per response, regardless of the requested limit. A single entry may be larger.
+/// Maximum bytes of keys and values per response, regardless of the requested limit. A single entry
+/// may be larger.
 pub const PAGE_BYTES_MAX: u32 = 1024 * 1024;
 
 const GET: u8 = 1;
@@ -43,7 +44,8 @@ const COUNT_ONLY: u8 = 4;
 /// A read-only query.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Query {
-    /// Runs a query on any replica that has reached this revision. As a waiting query, it completes once the replica catches up.
+    /// Runs a query on any replica that has reached this revision. As a waiting query, it completes
+    /// once the replica catches up.
     AtLeast {
         /// The minimum revision.
         revision: u64,
@@ -95,7 +97,8 @@ pub struct Selection {
     pub revision: u64,
     /// The maximum number of keys, capped at [`PAGE_LIMIT_MAX`].
     pub limit: u32,
-    /// The maximum bytes of keys and values, capped at [`PAGE_BYTES_MAX`]. The first entry is returned regardless of its size.
+    /// The maximum bytes of keys and values, capped at [`PAGE_BYTES_MAX`]. The first entry is
+    /// returned regardless of its size.
     pub bytes_max: u32,
     /// Omits the values.
     pub keys_only: bool,

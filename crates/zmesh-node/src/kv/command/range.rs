@@ -85,7 +85,8 @@ impl KeyRange {
         Ok(range)
     }
 
-    /// Validates the bounds. A bound may be one byte longer than a key, so that every key has a successor.
+    /// Validates the bounds. A bound may be one byte longer than a key, so that every key has a
+    /// successor.
     pub(super) fn check(&self) -> Result<(), InvalidCommand> {
         let is_long = |bound: &Bytes| bound.len() > KEY_BYTES_MAX + 1;
         if is_long(&self.start) || is_long(&self.end) { Err(InvalidCommand::Key) } else { Ok(()) }

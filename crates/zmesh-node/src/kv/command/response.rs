@@ -48,7 +48,8 @@ const LEASES: u8 = 8;
 const STATE: u8 = 9;
 const FAILED: u8 = 10;
 
-/// The operation index that distinguishes `Mirrored` from `Fenced`; no transaction has this many operations. Clients that predate mirrors decode the failure as `Fenced`.
+/// The operation index that distinguishes `Mirrored` from `Fenced`; no transaction has this many
+/// operations. Clients that predate mirrors decode the failure as `Fenced`.
 const MIRRORED: u8 = u8::MAX;
 
 /// A response from the store.
@@ -75,7 +76,8 @@ pub enum Response {
     Events(Events),
     /// The operation failed, and nothing was changed.
     Failed {
-        /// The zero-based index of the failed operation in a transaction; for [`Failure::Fenced`], that of the condition.
+        /// The zero-based index of the failed operation in a transaction; for [`Failure::Fenced`],
+        /// that of the condition.
         operation: u8,
         /// The reason.
         failure: Failure,
@@ -109,7 +111,8 @@ pub enum Response {
 pub struct Settled {
     /// The store's latest revision, which is this command's if it changed anything.
     pub revision: u64,
-    /// The first condition that failed, if any. In that case the `otherwise` operations were applied.
+    /// The first condition that failed, if any. In that case the `otherwise` operations were
+    /// applied.
     pub unmet: Option<Unmet>,
     /// The result of each operation, in order.
     pub results: Vec<StepResult>,

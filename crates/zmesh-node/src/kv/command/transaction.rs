@@ -51,7 +51,8 @@ pub enum Condition {
         /// The key.
         key: Bytes,
     },
-    /// A lock is still held with this fencing token. If not, the whole transaction is rejected, including `otherwise`.
+    /// A lock is still held with this fencing token. If not, the whole transaction is rejected,
+    /// including `otherwise`.
     Held {
         /// The key of the lock.
         key: Bytes,
@@ -111,7 +112,8 @@ pub enum Comparison {
 /// One operation of a transaction. It sees the effects of earlier operations.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Operation {
-    /// Adds to a counter, stored as a decimal number from -2^63 to 2^63 - 1. A missing key counts as 0.
+    /// Adds to a counter, stored as a decimal number from -2^63 to 2^63 - 1. A missing key counts
+    /// as 0.
     Add {
         /// The key.
         key: Bytes,

@@ -24,7 +24,8 @@ pub struct Accepted {
     pub first: Option<u64>,
     /// The number of records.
     pub count: u64,
-    /// The index of the command in the Raft log of the topic's Raft group; `None` without a response.
+    /// The index of the command in the Raft log of the topic's Raft group; `None` without a
+    /// response.
     pub index: Option<u64>,
     /// The term of the responding leader; `None` without a response.
     pub term: Option<u64>,

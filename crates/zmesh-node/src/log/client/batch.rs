@@ -1,8 +1,11 @@
 //! Shell: Coalesces concurrent appends into batches.
 //!
-//! While one batch is in flight, further appends queue up and form the next. A single append is sent immediately, and concurrent ones share a Raft entry, its sync and its round trip. Nothing is delayed to fill a batch.
+//! While one batch is in flight, further appends queue up and form the next. A single append is
+//! sent immediately, and concurrent ones share a Raft entry, its sync and its round trip. Nothing
+//! is delayed to fill a batch.
 //!
-//! Invariant: a handle has at most one batch in flight, so records keep their append order, even across retries.
+//! Invariant: a handle has at most one batch in flight, so records keep their append order, even
+//! across retries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -120,7 +123,8 @@ impl Waiting {
     }
 }
 
-/// Appends a batch and replies to each append in it. A rejected record must not fail the other appends.
+/// Appends a batch and replies to each append in it. A rejected record must not fail the other
+/// appends.
 async fn send(topic: &impl Appender, mut batch: Vec<Waiting>) {
     while !batch.is_empty() {
         let result = append(topic, &batch).await;

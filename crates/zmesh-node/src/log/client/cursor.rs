@@ -12,11 +12,17 @@ use crate::log::command::refusal::Refusal;
 use crate::log::command::{Command, Expected, TOPIC_ID_LEVEL};
 use crate::log::error::Error;
 
-/// A named offset that is replicated with the topic, so that a reader can resume after a restart, on any node. The idea comes from Liftbridge.
+/// A named offset that is replicated with the topic, so that a reader can resume after a restart,
+/// on any node. The idea comes from Liftbridge.
 ///
-/// A cursor changes only when it is stored: reading does not advance it, storing it acknowledges nothing, and it does not affect retention. Store the offset of the next record to read, after processing all earlier records. A topic has up to 1,024 cursors.
+/// A cursor changes only when it is stored: reading does not advance it, storing it acknowledges
+/// nothing, and it does not affect retention. Store the offset of the next record to read, after
+/// processing all earlier records. A topic has up to 1,024 cursors.
 ///
-/// The handle is bound to the topic incarnation for which it was last loaded or first stored. If that topic has since been deleted and recreated, storing and clearing fail with [`Refusal::TopicRemade`](crate::log::Refusal), because the old offset is meaningless in the new topic. [`load`](Self::load) rebinds the handle to the new topic.
+/// The handle is bound to the topic incarnation for which it was last loaded or first stored. If
+/// that topic has since been deleted and recreated, storing and clearing fail with
+/// [`Refusal::TopicRemade`](crate::log::Refusal), because the old offset is meaningless in the new
+/// topic. [`load`](Self::load) rebinds the handle to the new topic.
 #[derive(Clone, Debug)]
 pub struct Cursor {
     topic: Topic,
@@ -30,7 +36,8 @@ impl Topic {
         Cursor::new(self.clone(), name.into())
     }
 
-    /// Lists the topic's cursors, sorted by name, starting after `after` (empty for the first page). Returns at most `limit` cursors, capped at 1,000.
+    /// Lists the topic's cursors, sorted by name, starting after `after` (empty for the first
+    /// page). Returns at most `limit` cursors, capped at 1,000.
     ///
     /// # Errors
     ///
@@ -61,11 +68,13 @@ impl Cursor {
         Self { topic, name: name.into(), known_topic: KnownTopic::default() }
     }
 
-    /// Returns the stored offset, or `None` if it was never stored or was cleared. Sees every store acknowledged before the call.
+    /// Returns the stored offset, or `None` if it was never stored or was cleared. Sees every store
+    /// acknowledged before the call.
     ///
     /// # Errors
     ///
-    /// [`Error`], with [`Refusal::TopicUnknown`](crate::log::Refusal) if the topic does not exist. The call has no side effects.
+    /// [`Error`], with [`Refusal::TopicUnknown`](crate::log::Refusal) if the topic does not exist.
+    /// The call has no side effects.
     ///
     /// # Cancel safety
     ///
@@ -73,7 +82,8 @@ impl Cursor {
     pub async fn load(&self) -> Result<Option<u64>, Error> {
         let query = Query::Cursor { topic: self.topic.name_bytes(), cursor: self.name.clone() };
         let query = query.encode()?;
-        // Identify the topic first, because the response does not. If the response is from a later incarnation, subsequent stores are rejected.
+        // Identify the topic first, because the response does not. If the response is from a later
+        // incarnation, subsequent stores are rejected.
         let began = self.topic.clock().now();
         let (origin, _) = self.topic.lookup(began).await?;
         match decode_answer(self.topic.client_of(Some(origin), began).await?.query(query).await?)? {
@@ -90,7 +100,9 @@ impl Cursor {
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) if the topic was recreated. With [`Effect::Unknown`](crate::error::Effect::Unknown) the offset may have been stored, or may still be. Retrying is safe.
+    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) if the topic was recreated. With
+    /// [`Effect::Unknown`](crate::error::Effect::Unknown) the offset may have been stored, or may
+    /// still be. Retrying is safe.
     ///
     /// # Cancel safety
     ///
@@ -99,11 +111,14 @@ impl Cursor {
         self.set(Expected::Any, offset).await
     }
 
-    /// Like [`store`](Self::store), but only if the current offset equals `expected`, where `None` means that the cursor must not exist. This lets two readers of the same cursor detect each other.
+    /// Like [`store`](Self::store), but only if the current offset equals `expected`, where `None`
+    /// means that the cursor must not exist. This lets two readers of the same cursor detect each
+    /// other.
     ///
     /// # Errors
     ///
-    /// As [`store`](Self::store); [`Refusal::CursorMismatch`](crate::log::Refusal) contains the current offset.
+    /// As [`store`](Self::store); [`Refusal::CursorMismatch`](crate::log::Refusal) contains the
+    /// current offset.
     ///
     /// # Cancel safety
     ///
@@ -138,7 +153,8 @@ impl Cursor {
         }
     }
 
-    /// Replicas of the first release store an offset without checking the topic id. If the topic was recreated, resets the cursor to 0 so that no record is skipped.
+    /// Replicas of the first release store an offset without checking the topic id. If the topic
+    /// was recreated, resets the cursor to 0 so that no record is skipped.
     async fn undo_if_recreated(&self, origin: Origin, offset: u64) -> Result<(), Error> {
         let checked = self.topic.check(origin, self.topic.clock().now()).await;
         let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
@@ -159,7 +175,8 @@ impl Cursor {
         }
     }
 
-    /// The topic incarnation that the cursor is bound to. Until loaded, this is the last one that the topic handle saw.
+    /// The topic incarnation that the cursor is bound to. Until loaded, this is the last one that
+    /// the topic handle saw.
     async fn origin(&self) -> Result<Origin, Error> {
         let origin = match self.known_topic.get().or_else(|| self.topic.known_topic().get()) {
             Some(origin) => origin,

@@ -1,17 +1,19 @@
 //! Policies for a slow reader: block, skip records or fail.
 //!
-//! Pure: the time is passed in. This is the Suicidal Snail pattern from the ZeroMQ guide: a slow reader should fail rather than process outdated records.
+//! Pure: the time is passed in. This is the Suicidal Snail pattern from the ZeroMQ guide: a slow
+//! reader should fail rather than process outdated records.
 
 use std::time::Duration;
 
 /// What a tail does when its reader falls behind.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum OnLag {
-    /// Applies backpressure: records are fetched only as they are consumed, and remain available until retention removes them.
+    /// Applies backpressure: records are fetched only as they are consumed, and remain available
+    /// until retention removes them.
     #[default]
     Block,
-    /// It skips the oldest records until the reader is within the limits, and [counts](super::Tail::skipped)
-    /// them.
+    /// It skips the oldest records until the reader is within the limits, and
+    /// [counts](super::Tail::skipped) them.
     DropOldest(Lag),
     /// Fails with [`TooSlow`](crate::log::Error::TooSlow).
     Fail(Lag),
@@ -22,7 +24,8 @@ pub enum OnLag {
 pub struct Lag {
     /// The maximum number of unread records.
     pub records: Option<u64>,
-    /// The maximum age of the oldest unread record, from the producer's timestamp to the reader's wall clock. Clock skew between the two directly affects the result.
+    /// The maximum age of the oldest unread record, from the producer's timestamp to the reader's
+    /// wall clock. Clock skew between the two directly affects the result.
     pub age: Option<Duration>,
 }
 

@@ -22,7 +22,8 @@ use crate::replica::{Applied, Client, ClientError};
 use crate::time::{Clock, Time};
 
 impl Topic {
-    /// Returns the client for the topic's Raft group. Time spent resolving the Raft group is deducted from the timeout.
+    /// Returns the client for the topic's Raft group. Time spent resolving the Raft group is
+    /// deducted from the timeout.
     #[doc(hidden)]
     pub async fn client(&self) -> Result<Cow<'_, Client>, Error> {
         if let Some(client) = self.client.get() {
@@ -34,7 +35,8 @@ impl Topic {
         Ok(Cow::Owned(client.clone().timeout(self.log.timeout.saturating_sub(waited))))
     }
 
-    /// Returns a client pinned to the cluster of `of`, or else to the current cluster. Its timeout is the time remaining for an operation that started at `began`.
+    /// Returns a client pinned to the cluster of `of`, or else to the current cluster. Its timeout
+    /// is the time remaining for an operation that started at `began`.
     pub(super) async fn client_of(&self, of: Option<Origin>, began: Time) -> Result<Client, Error> {
         let client = self.client().await?;
         let client = match of {
@@ -58,7 +60,8 @@ impl Topic {
         Ok(pinned)
     }
 
-    /// Like [`view`](Self::view), but does not bind the handle to the topic. Shares the timeout of an operation that started at `began`.
+    /// Like [`view`](Self::view), but does not bind the handle to the topic. Shares the timeout of
+    /// an operation that started at `began`.
     pub(super) async fn lookup(&self, began: Time) -> Result<(Origin, TopicView), Error> {
         self.lookup_with(&self.client_of(None, began).await?).await
     }
@@ -80,7 +83,8 @@ impl Topic {
         }
     }
 
-    /// Reads from the incarnation `of`, or else from the current one, and returns which one was read.
+    /// Reads from the incarnation `of`, or else from the current one, and returns which one was
+    /// read.
     pub(in crate::log) async fn read_of(
         &self,
         of: Option<Origin>,
@@ -132,7 +136,8 @@ impl Topic {
         if client.agreed_level() >= TOPIC_ID_LEVEL {
             return Ok(client.command(command.encode_with_id(origin.id)?).await?);
         }
-        // Best effort below feature level 2: the topic may be recreated between this check and the command.
+        // Best effort below feature level 2: the topic may be recreated between this check and the
+        // command.
         self.check(origin, began).await?;
         Ok(self.client_of(of, began).await?.command(command.encode()?).await?)
     }
@@ -162,7 +167,8 @@ pub(super) fn origin(client: &Client, id: u64) -> Origin {
     Origin { cluster: client.cluster().unwrap_or_default(), id }
 }
 
-/// Reads from the other replicas, for when the leader started from a snapshot and lacks old records. Committed records are identical on all replicas.
+/// Reads from the other replicas, for when the leader started from a snapshot and lacks old
+/// records. Committed records are identical on all replicas.
 async fn read_elsewhere(client: &Client, read: &Bytes) -> Result<Page, Error> {
     let mut last = ClientError::NoReplica.into();
     for replica in client.replicas() {

@@ -1,6 +1,8 @@
 //! Shell: Follows a topic.
 //!
-//! The next page is prefetched while the reader consumes the current one, and no further. Invariant: records are returned once each, in offset order, and only those counted by [`Tail::skipped`] are omitted.
+//! The next page is prefetched while the reader consumes the current one, and no further.
+//! Invariant: records are returned once each, in offset order, and only those counted by
+//! [`Tail::skipped`] are omitted.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -28,9 +30,12 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns the records of a topic in order, and waits for new ones.
 ///
-/// Only committed records are returned, without duplicates or gaps. A tail prefers a replica on its own node, and otherwise reads from any replica. It switches replicas when the current one fails or has had no new records for a while.
+/// Only committed records are returned, without duplicates or gaps. A tail prefers a replica on its
+/// own node, and otherwise reads from any replica. It switches replicas when the current one fails
+/// or has had no new records for a while.
 ///
-/// At the end of the topic, or while the topic does not exist, it waits indefinitely. The timeout of the [`Log`](super::Log) applies only to each response from a replica.
+/// At the end of the topic, or while the topic does not exist, it waits indefinitely. The timeout
+/// of the [`Log`](super::Log) applies only to each response from a replica.
 ///
 /// # Examples
 ///
@@ -100,7 +105,8 @@ struct Fetched {
     source: Source,
     /// The start offset, if it was resolved. Valid even if `result` is an error.
     begin: Option<u64>,
-    /// At least one record, and the end of the topic. Leading records may be missing if retention removed them.
+    /// At least one record, and the end of the topic. Leading records may be missing if retention
+    /// removed them.
     result: Result<Found, Error>,
 }
 
@@ -110,7 +116,9 @@ impl Topic {
         Tail::new(self.clone(), from)
     }
 
-    /// Like [`tail`](Self::tail), but starts at a bookmark. Fails with [`Refusal::TopicRemade`](crate::log::Refusal) or [`ClientError::OtherCluster`] if the bookmark belongs to a different topic.
+    /// Like [`tail`](Self::tail), but starts at a bookmark. Fails with
+    /// [`Refusal::TopicRemade`](crate::log::Refusal) or [`ClientError::OtherCluster`] if the
+    /// bookmark belongs to a different topic.
     pub fn tail_at(&self, bookmark: &Bookmark) -> Tail {
         let topic = self.bound_to(bookmark.origin);
         Tail::new(topic, Start::Offset(bookmark.offset))
@@ -137,7 +145,8 @@ impl Tail {
         }
     }
 
-    /// Sets the slow-reader policy [default: [`OnLag::Block`]]. The end of the topic is updated once per page, so lag is detected at most one page late.
+    /// Sets the slow-reader policy [default: [`OnLag::Block`]]. The end of the topic is updated
+    /// once per page, so lag is detected at most one page late.
     pub fn on_lag(mut self, on_lag: OnLag) -> Self {
         self.on_lag = on_lag;
         self
@@ -160,7 +169,8 @@ impl Tail {
         self.position
     }
 
-    /// A bookmark for the next record, for applications that store their own position. `None` until the topic has been found.
+    /// A bookmark for the next record, for applications that store their own position. `None` until
+    /// the topic has been found.
     pub fn bookmark(&self) -> Option<Bookmark> {
         let (origin, offset) = (self.source.origin?, self.position?);
         Some(Bookmark { origin, offset })
@@ -171,7 +181,8 @@ impl Tail {
         &self.headers
     }
 
-    /// The number of records skipped under [`OnLag::DropOldest`], including those that retention had already removed.
+    /// The number of records skipped under [`OnLag::DropOldest`], including those that retention
+    /// had already removed.
     pub fn skipped(&self) -> u64 {
         self.skipped
     }
@@ -183,9 +194,12 @@ impl Tail {
     /// [`Error`]. The tail keeps its position, and the next call resumes from it.
     ///
     /// - [`Error::TooSlow`]: the reader is further behind than [`OnLag::Fail`] allows.
-    /// - [`Error::Refused`] with [`Refusal::OffsetTooOld`]: the next record is no longer retained. With [`OnLag::DropOldest`] the tail skips to the oldest retained record instead.
-    /// - [`Error::Refused`] with [`Refusal::TopicUnknown`]: the topic was deleted. With [`Refusal::TopicRemade`]: it was also recreated; the new topic's records are not returned.
-    /// - [`Error::Client`] with [`ClientError::OtherCluster`]: the cluster was replaced; the new cluster's records are not returned.
+    /// - [`Error::Refused`] with [`Refusal::OffsetTooOld`]: the next record is no longer retained.
+    ///   With [`OnLag::DropOldest`] the tail skips to the oldest retained record instead.
+    /// - [`Error::Refused`] with [`Refusal::TopicUnknown`]: the topic was deleted. With
+    ///   [`Refusal::TopicRemade`]: it was also recreated; the new topic's records are not returned.
+    /// - [`Error::Client`] with [`ClientError::OtherCluster`]: the cluster was replaced; the new
+    ///   cluster's records are not returned.
     /// - [`Error::Client`]: no replica responded within the timeout.
     ///
     /// # Cancel safety
@@ -402,7 +416,8 @@ impl Source {
             Some(replica) if !client.is_local() || !self.turn.is_multiple_of(2) => {
                 client.wait_on(replica, query).await?
             }
-            // With no replica, let the client determine the cause: the cluster may have been replaced.
+            // With no replica, let the client determine the cause: the cluster may have been
+            // replaced.
             Some(_) | None => client.wait(query).await?,
         };
         let page = page(answer)?;
@@ -423,7 +438,8 @@ impl Source {
         Ok((records, page.next))
     }
 
-    /// Fails if the topic no longer exists. Queries the leader, because a lagging replica may not know yet.
+    /// Fails if the topic no longer exists. Queries the leader, because a lagging replica may not
+    /// know yet.
     async fn check_topic(&self) -> Result<(), Error> {
         match self.origin {
             Some(origin) => self.topic.check(origin, self.clock.now()).await,

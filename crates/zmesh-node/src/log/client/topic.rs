@@ -25,16 +25,23 @@ use crate::replica::session::IdempotencyKey;
 use crate::replica::{Acknowledged, Acks, Applied, Client, ClientError};
 use crate::time::Clock;
 
-/// How long an append with headers waits for the replicas to agree on a feature level that supports them. New members agree shortly after joining.
+/// How long an append with headers waits for the replicas to agree on a feature level that supports
+/// them. New members agree shortly after joining.
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks of the feature level.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A handle to one topic. Clones are cheap and share one append order.
 ///
-/// Unless [`existing`](Self::existing) is called, the first append creates the topic with default options, which retain all records. See [`Log`].
+/// Unless [`existing`](Self::existing) is called, the first append creates the topic with default
+/// options, which retain all records. See [`Log`].
 ///
-/// The handle is bound to the topic incarnation that it last saw in a [view](Self::view), a [read](Self::read) or another response with offsets, and interprets offsets relative to it. If the topic has since been deleted and recreated, reading, appending or trimming at an offset fails with [`Refusal::TopicRemade`](crate::log::Refusal) until the handle sees the new topic. If the cluster was replaced, the error is [`ClientError::OtherCluster`]. Offset 0 is valid in any incarnation. Applications that store their own position should store [bookmarks](Bookmark).
+/// The handle is bound to the topic incarnation that it last saw in a [view](Self::view), a
+/// [read](Self::read) or another response with offsets, and interprets offsets relative to it. If
+/// the topic has since been deleted and recreated, reading, appending or trimming at an offset
+/// fails with [`Refusal::TopicRemade`](crate::log::Refusal) until the handle sees the new topic. If
+/// the cluster was replaced, the error is [`ClientError::OtherCluster`]. Offset 0 is valid in any
+/// incarnation. Applications that store their own position should store [bookmarks](Bookmark).
 #[derive(Clone, Debug)]
 pub struct Topic {
     pub(super) log: Log,
@@ -50,7 +57,8 @@ pub struct Topic {
 pub struct Stored {
     /// The offset, counted from 0.
     pub offset: u64,
-    /// The producer's timestamp, in milliseconds since the Unix epoch. Informational only: offsets define the order.
+    /// The producer's timestamp, in milliseconds since the Unix epoch. Informational only: offsets
+    /// define the order.
     pub timestamp: u64,
     /// The record as appended.
     pub record: Record,
@@ -73,7 +81,8 @@ pub struct Records {
 /// Limits for a single read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReadLimits {
-    /// Maximum bytes [default: 1 MiB; up to 4 MiB]. If the first batch is larger, only that batch is returned.
+    /// Maximum bytes [default: 1 MiB; up to 4 MiB]. If the first batch is larger, only that batch
+    /// is returned.
     pub bytes: u32,
     /// Maximum records [default: 65,536].
     pub records: u32,
@@ -123,13 +132,19 @@ impl Topic {
 
     // ---- appending -------------------------------------------------------------------------
 
-    /// Appends a record, optionally [with headers](Record::with_headers). Returns its offset once it is durable on a quorum.
+    /// Appends a record, optionally [with headers](Record::with_headers). Returns its offset once
+    /// it is durable on a quorum.
     ///
-    /// The record is appended exactly once, regardless of retries. Appends through this handle and its clones preserve call order. While a batch is in flight, further records are queued and then sent in batches of up to 1,024 records or 1 MiB. The timeout starts when the batch is sent.
+    /// The record is appended exactly once, regardless of retries. Appends through this handle and
+    /// its clones preserve call order. While a batch is in flight, further records are queued and
+    /// then sent in batches of up to 1,024 records or 1 MiB. The timeout starts when the batch is
+    /// sent.
     ///
     /// # Errors
     ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the record may have been appended, or may still be. If more than 16 MiB are queued, the call waits for capacity. If that wait times out, the error is `WOULD_BLOCK` and nothing was sent.
+    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the record may have been
+    /// appended, or may still be. If more than 16 MiB are queued, the call waits for capacity. If
+    /// that wait times out, the error is `WOULD_BLOCK` and nothing was sent.
     ///
     /// # Cancel safety
     ///
@@ -142,7 +157,8 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// As [`append`](Self::append). A batch must have 1 to 65,536 records and total at most 8 MiB minus 1 KiB.
+    /// As [`append`](Self::append). A batch must have 1 to 65,536 records and total at most 8 MiB
+    /// minus 1 KiB.
     ///
     /// # Cancel safety
     ///
@@ -162,11 +178,15 @@ impl Topic {
         }
     }
 
-    /// Appends records only if the first one gets the offset `expected`. A caller that has read up to that offset thus knows that no other record intervened. Does not wait for the handle's other appends.
+    /// Appends records only if the first one gets the offset `expected`. A caller that has read up
+    /// to that offset thus knows that no other record intervened. Does not wait for the handle's
+    /// other appends.
     ///
     /// # Errors
     ///
-    /// As [`append_batch`](Self::append_batch). [`Refusal::OffsetMismatch`](crate::log::Refusal) contains the actual next offset; [`Refusal::TopicRemade`](crate::log::Refusal) means that the topic was recreated.
+    /// As [`append_batch`](Self::append_batch). [`Refusal::OffsetMismatch`](crate::log::Refusal)
+    /// contains the actual next offset; [`Refusal::TopicRemade`](crate::log::Refusal) means that
+    /// the topic was recreated.
     ///
     /// # Cancel safety
     ///
@@ -182,11 +202,14 @@ impl Topic {
         self.appended(node, applied, count)
     }
 
-    /// Appends records idempotently: repeating the call with the same key, from any process, appends them only once. See [`Client::once`]. If `expected` is set, the first record must get that offset. The call is not ordered relative to the handle's other appends.
+    /// Appends records idempotently: repeating the call with the same key, from any process,
+    /// appends them only once. See [`Client::once`]. If `expected` is set, the first record must
+    /// get that offset. The call is not ordered relative to the handle's other appends.
     ///
     /// # Errors
     ///
-    /// As [`append_at`](Self::append_at). The code `SERIAL_MISMATCH` means that the key was used for a different command.
+    /// As [`append_at`](Self::append_at). The code `SERIAL_MISMATCH` means that the key was used
+    /// for a different command.
     ///
     /// # Cancel safety
     ///
@@ -207,13 +230,17 @@ impl Topic {
         self.appended(node, applied, count)
     }
 
-    /// Appends records at consecutive offsets and returns once the acknowledgement level `acks` is reached, which may be weaker or stronger than that of [`append_batch`](Self::append_batch).
+    /// Appends records at consecutive offsets and returns once the acknowledgement level `acks` is
+    /// reached, which may be weaker or stronger than that of [`append_batch`](Self::append_batch).
     ///
-    /// Below quorum level the records are appended at most once: any failure may lose them, and a rejection by the topic is not reported. The call is not ordered relative to the handle's other appends.
+    /// Below quorum level the records are appended at most once: any failure may lose them, and a
+    /// rejection by the topic is not reported. The call is not ordered relative to the handle's
+    /// other appends.
     ///
     /// # Errors
     ///
-    /// As [`append_batch`](Self::append_batch). The code `NOT_ON_ALL` means that the records were appended but the requested level was not reached.
+    /// As [`append_batch`](Self::append_batch). The code `NOT_ON_ALL` means that the records were
+    /// appended but the requested level was not reached.
     ///
     /// # Cancel safety
     ///
@@ -289,11 +316,14 @@ impl Topic {
 
     // ---- reading ---------------------------------------------------------------------------
 
-    /// Reads records starting at offset `from`; the result is empty if there are none yet. Sees every record acknowledged before the call, and only committed records.
+    /// Reads records starting at offset `from`; the result is empty if there are none yet. Sees
+    /// every record acknowledged before the call, and only committed records.
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read has no side effects. [`Refusal::OffsetTooOld`](crate::log::Refusal) contains the oldest retained offset; [`Refusal::TopicRemade`](crate::log::Refusal) means that the topic was recreated.
+    /// [`Error`]; a read has no side effects. [`Refusal::OffsetTooOld`](crate::log::Refusal)
+    /// contains the oldest retained offset; [`Refusal::TopicRemade`](crate::log::Refusal) means
+    /// that the topic was recreated.
     ///
     /// # Cancel safety
     ///
@@ -326,7 +356,8 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// As [`read`](Self::read). [`Refusal::TopicRemade`](crate::log::Refusal) or [`ClientError::OtherCluster`] means that the bookmark belongs to a different topic.
+    /// As [`read`](Self::read). [`Refusal::TopicRemade`](crate::log::Refusal) or
+    /// [`ClientError::OtherCluster`] means that the bookmark belongs to a different topic.
     ///
     /// # Cancel safety
     ///
@@ -335,7 +366,8 @@ impl Topic {
         Ok(self.read_at_with_headers(bookmark, limits).await?.0)
     }
 
-    /// Like [`read_at`](Self::read_at), but also returns the headers of each record, in the same order.
+    /// Like [`read_at`](Self::read_at), but also returns the headers of each record, in the same
+    /// order.
     ///
     /// # Errors
     ///
@@ -355,7 +387,9 @@ impl Topic {
         Ok((records, headers))
     }
 
-    /// Returns the offset of the first record whose timestamp, or that of an earlier record, is at least `timestamp` (milliseconds since the Unix epoch). Returns the next offset if there is no such record. Timestamps come from the producers' clocks.
+    /// Returns the offset of the first record whose timestamp, or that of an earlier record, is at
+    /// least `timestamp` (milliseconds since the Unix epoch). Returns the next offset if there is
+    /// no such record. Timestamps come from the producers' clocks.
     ///
     /// # Errors
     ///
@@ -372,7 +406,8 @@ impl Topic {
         self.find(Some(origin), timestamp, began).await
     }
 
-    /// Returns the offset that the next record will get. Reflects every append acknowledged before the call.
+    /// Returns the offset that the next record will get. Reflects every append acknowledged before
+    /// the call.
     ///
     /// # Errors
     ///
@@ -390,7 +425,8 @@ impl Topic {
         Self { known_topic: KnownTopic::by(origin), ..self.clone() }
     }
 
-    /// Converts an offset from this handle to a bookmark. Returns `None` if the handle has not seen the topic yet.
+    /// Converts an offset from this handle to a bookmark. Returns `None` if the handle has not seen
+    /// the topic yet.
     pub fn bookmark(&self, offset: u64) -> Option<Bookmark> {
         self.known_topic.get().map(|origin| Bookmark { origin, offset })
     }
@@ -410,7 +446,8 @@ impl Topic {
         self.change_topic(&Command::Create { topic: self.name_bytes(), options }).await
     }
 
-    /// Replaces all options of the topic. New size and count limits apply immediately, a new age limit shortly afterwards.
+    /// Replaces all options of the topic. New size and count limits apply immediately, a new age
+    /// limit shortly afterwards.
     ///
     /// # Errors
     ///
@@ -423,7 +460,8 @@ impl Topic {
         self.change_topic(&Command::Configure { topic: self.name_bytes(), options }).await
     }
 
-    /// Deletes the topic with all its records, cursors and consumer groups. Succeeds if it does not exist. Its tails fail, and a new topic of the same name starts at offset 0.
+    /// Deletes the topic with all its records, cursors and consumer groups. Succeeds if it does not
+    /// exist. Its tails fail, and a new topic of the same name starts at offset 0.
     ///
     /// # Errors
     ///
@@ -448,7 +486,8 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) if the topic was recreated. With [`Effect::Unknown`](crate::error::Effect::Unknown) the trim may have taken effect.
+    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) if the topic was recreated. With
+    /// [`Effect::Unknown`](crate::error::Effect::Unknown) the trim may have taken effect.
     ///
     /// # Cancel safety
     ///
@@ -511,7 +550,8 @@ impl Topic {
 }
 
 impl Stored {
-    /// The JSON form used by `zmesh log read --json` and the HTTP API. Binary data is base64-encoded and marked as such.
+    /// The JSON form used by `zmesh log read --json` and the HTTP API. Binary data is
+    /// base64-encoded and marked as such.
     #[cfg(feature = "replica")]
     pub fn to_json(&self) -> serde_json::Value {
         let (value, encoding) = json::encoded(self.value());

@@ -19,8 +19,8 @@
 //! topic, cursor   bytes u8 | name
 //! ```
 //!
-//! Numbers are little endian; `more`, `present` and `gaps` are 0 or 1. Pure; decoding never panics and copies
-//! nothing. The records of a batch are the bytes that were proposed.
+//! Numbers are little endian; `more`, `present` and `gaps` are 0 or 1. Pure; decoding never panics
+//! and copies nothing. The records of a batch are the bytes that were proposed.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -69,7 +69,8 @@ pub enum Answer {
     Dirty(Option<Dirty>),
     /// The command was applied.
     Done,
-    /// An encoded [`GroupResponse`](crate::log::consumers::GroupResponse), which is not decoded here.
+    /// An encoded [`GroupResponse`](crate::log::consumers::GroupResponse), which is not decoded
+    /// here.
     Group(Bytes),
     /// The offset found by a search, or the oldest retained offset after a trim.
     Offset(u64),
@@ -77,7 +78,8 @@ pub enum Answer {
     Records(Page),
     /// The command or query was rejected and had no effect.
     Refused(Refusal),
-    /// The records to relocate, as the body of a [`Command::Carry`](crate::log::Command::Carry). Empty if no relocation is needed.
+    /// The records to relocate, as the body of a [`Command::Carry`](crate::log::Command::Carry).
+    /// Empty if no relocation is needed.
     Spare(Bytes),
     /// A topic.
     Topic(TopicView),
@@ -123,8 +125,8 @@ pub struct Page {
 /// The options and current state of a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct TopicView {
-    /// Distinguishes the topic from a deleted one of the same name: the log index of the entry that created
-    /// it.
+    /// Distinguishes the topic from a deleted one of the same name: the log index of the entry that
+    /// created it.
     pub id: u64,
     /// The topic options.
     pub options: TopicOptions,
@@ -134,7 +136,8 @@ pub struct TopicView {
     pub next: u64,
     /// Bytes of retained records, rounded to whole index intervals.
     pub bytes: u64,
-    /// The highest producer timestamp so far, in milliseconds since the Unix epoch, or 0 if nothing was appended.
+    /// The highest producer timestamp so far, in milliseconds since the Unix epoch, or 0 if nothing
+    /// was appended.
     pub timestamp: u64,
     /// The number of cursors.
     pub cursors: u32,

@@ -25,7 +25,8 @@ use crate::codec::Reader;
 use crate::log::name::{is_name, put_name, take_name, take_prefix};
 
 const READ: u8 = 1;
-/// Suffix of a read that requests record headers. Sent only if the agreed feature level supports headers.
+/// Suffix of a read that requests record headers. Sent only if the agreed feature level supports
+/// headers.
 const WITH_HEADERS: u8 = 1;
 const FIND: u8 = 2;
 const TOPIC: u8 = 3;
@@ -80,18 +81,21 @@ pub enum Query {
     },
     /// Reads records starting at an offset. As a waiting query, it completes once there are any.
     Read(Read),
-    /// Finds the records to relocate so that the Raft log holds at most twice the retained bytes plus `slack`.
+    /// Finds the records to relocate so that the Raft log holds at most twice the retained bytes
+    /// plus `slack`.
     Spare {
         /// The additional allowance, in bytes.
         slack: u64,
     },
-    /// Reads the next index points of a topic's sweep, in relocation format, as many as fit in one command.
+    /// Reads the next index points of a topic's sweep, in relocation format, as many as fit in one
+    /// command.
     Sweep {
         /// The topic.
         topic: Bytes,
         /// The topic's id.
         id: u64,
-        /// Only points that end before this offset; 0 for all remaining points of the sweep in progress.
+        /// Only points that end before this offset; 0 for all remaining points of the sweep in
+        /// progress.
         until: u64,
     },
     /// Gets the options and state of a topic.

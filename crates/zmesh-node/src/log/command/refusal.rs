@@ -83,7 +83,8 @@ pub enum Refusal {
     /// The topic exists with different options.
     #[error("the topic exists with different options")]
     TopicExists,
-    /// The topic was deleted and recreated, and the request refers to the old one. To continue, read or view the topic again.
+    /// The topic was deleted and recreated, and the request refers to the old one. To continue,
+    /// read or view the topic again.
     #[error("the topic was deleted and recreated: its id changed from {was} to {is}")]
     TopicRemade {
         /// The [id](crate::log::TopicView::id) that the request referred to.

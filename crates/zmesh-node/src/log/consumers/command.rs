@@ -70,7 +70,8 @@ pub enum GroupCommand {
         /// The maximum number of records, capped at [`BATCH_MAX`].
         max: u32,
     },
-    /// Adds a consumer, replacing any consumer of the same name. A missing consumer group is created with default options and starts at the oldest record.
+    /// Adds a consumer, replacing any consumer of the same name. A missing consumer group is
+    /// created with default options and starts at the oldest record.
     Join {
         /// Name of the consumer group.
         group: String,
@@ -109,7 +110,8 @@ pub enum GroupCommand {
         /// The deliveries, at most [`BATCH_MAX`].
         deliveries: Vec<Settlement>,
     },
-    /// Ends a round of a timer wheel. The leader proposes this when a [timer](super::GroupAlarm) fires.
+    /// Ends a round of a timer wheel. The leader proposes this when a [timer](super::GroupAlarm)
+    /// fires.
     Tick {
         /// Name of the consumer group.
         group: String,
@@ -150,7 +152,8 @@ pub enum GroupQuery {
         /// The maximum number of rows, capped at [`BATCH_MAX`].
         max: u32,
     },
-    /// Checks whether records are available for a consumer. As a waiting query, it completes once there are any.
+    /// Checks whether records are available for a consumer. As a waiting query, it completes once
+    /// there are any.
     Ready {
         /// Name of the consumer group.
         group: String,

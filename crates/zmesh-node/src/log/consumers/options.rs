@@ -1,6 +1,7 @@
 //! Consumer group options and limits.
 //!
-//! Pure. The limits are part of the replicated state machine, so they must be identical on all replicas.
+//! Pure. The limits are part of the replicated state machine, so they must be identical on all
+//! replicas.
 
 use std::time::Duration;
 
@@ -22,10 +23,13 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The delivery options of a consumer group.
 ///
-/// Timeouts are measured in coarse steps to save log entries. A timeout never fires early, but may fire up to 50% late, or later after a leader change.
+/// Timeouts are measured in coarse steps to save log entries. A timeout never fires early, but may
+/// fire up to 50% late, or later after a leader change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct GroupOptions {
-    /// How long a consumer may hold a record before it is redelivered [default: 30 s; from 1 s to 1 day]. If too short, slow work is duplicated; if too long, a hung consumer delays its records. A consumer can extend the timeout.
+    /// How long a consumer may hold a record before it is redelivered
+    /// [default: 30 s; from 1 s to 1 day]. If too short, slow work is duplicated; if too long, a
+    /// hung consumer delays its records. A consumer can extend the timeout.
     #[serde(serialize_with = "as_millis", rename = "ack_timeout_ms")]
     pub ack_timeout: Duration,
     /// How long a consumer may be inactive before it is removed [default: 15 s; from 1 s to 1 day].
@@ -33,11 +37,15 @@ pub struct GroupOptions {
     pub session_timeout: Duration,
     /// Delivery attempts before a record becomes a dead letter [default: 5; at least 1].
     pub tries_max: u32,
-    /// Maximum records in flight or awaiting redelivery [default: 4,096; from 1 to 65,536]. At the limit, no new records are delivered.
+    /// Maximum records in flight or awaiting redelivery [default: 4,096; from 1 to 65,536]. At the
+    /// limit, no new records are delivered.
     pub pending_max: u32,
-    /// Maximum records in flight per consumer [default: 256; from 1 to 65,536]. Lower values spread slow work more evenly.
+    /// Maximum records in flight per consumer [default: 256; from 1 to 65,536]. Lower values spread
+    /// slow work more evenly.
     pub member_pending_max: u32,
-    /// The number of dead letters that do not count as pending [default: 4,096; at most 65,536]. Any excess does count, so a consumer group with unhandled dead letters stops delivering instead of losing records.
+    /// The number of dead letters that do not count as pending [default: 4,096; at most 65,536].
+    /// Any excess does count, so a consumer group with unhandled dead letters stops delivering
+    /// instead of losing records.
     pub dead_max: u32,
 }
 
@@ -49,7 +57,8 @@ pub enum Start {
     /// The oldest retained record.
     #[default]
     First,
-    /// The record at this offset. A consumer group starts at the oldest record if this one is no longer retained, and at the next record if this one does not exist yet.
+    /// The record at this offset. A consumer group starts at the oldest record if this one is no
+    /// longer retained, and at the next record if this one does not exist yet.
     Offset(u64),
 }
 

@@ -18,7 +18,8 @@
 //! list      count u32 | items; options and texts as in commands
 //! ```
 //!
-//! Numbers are little endian. Pure; decoding never panics, and its allocations are bounded by the input size.
+//! Numbers are little endian. Pure; decoding never panics, and its allocations are bounded by the
+//! input size.
 
 use std::time::Duration;
 
@@ -84,7 +85,8 @@ pub struct Settlement {
 pub enum Verdict {
     /// Processing succeeded.
     Ack,
-    /// Processing failed. The record is redelivered, or becomes a dead letter if its attempts are used up.
+    /// Processing failed. The record is redelivered, or becomes a dead letter if its attempts are
+    /// used up.
     Again {
         /// The minimum delay before redelivery; at most one day.
         after: Duration,
@@ -105,7 +107,8 @@ pub enum Outcome {
     Done,
     /// Not applied: the consumer group has reached its limit of pending records.
     Full,
-    /// Not applied: the record was reassigned, is already done, is no longer retained, or is not a dead letter.
+    /// Not applied: the record was reassigned, is already done, is no longer retained, or is not a
+    /// dead letter.
     Stale,
 }
 

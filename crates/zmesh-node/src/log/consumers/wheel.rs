@@ -1,6 +1,8 @@
 //! Timer wheels: consumer group time, counted in rounds by replicated commands.
 //!
-//! The leader's timer only proposes the end of a round; the consequences are decided when the command is applied. A wheel runs only while it has something to time, so an idle consumer group costs nothing.
+//! The leader's timer only proposes the end of a round; the consequences are decided when the
+//! command is applied. A wheel runs only while it has something to time, so an idle consumer group
+//! costs nothing.
 //!
 //! Pure. Invariant: a wheel never reuses a round number, so a late or duplicate tick has no effect.
 
@@ -44,7 +46,9 @@ impl WheelKind {
         timeout / self.steps()
     }
 
-    /// Whether the full timeout has passed since an event in `round`. That round itself is not counted because it started before the event, so expiry is up to one step late but never early.
+    /// Whether the full timeout has passed since an event in `round`. That round itself is not
+    /// counted because it started before the event, so expiry is up to one step late but never
+    /// early.
     #[doc(hidden)]
     pub fn has_expired(self, round: u64, wheel: Wheel) -> bool {
         wheel.round.saturating_sub(round) > u64::from(self.steps())

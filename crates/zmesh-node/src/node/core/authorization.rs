@@ -160,7 +160,8 @@ impl<T> Core<T> {
     }
 }
 
-/// System labels identify replicas and leaders, so only keys with the peer role may set them. Any key may use the labels for pub/sub, uplinks, visitors and large messages in parts.
+/// System labels identify replicas and leaders, so only keys with the peer role may set them. Any
+/// key may use the labels for pub/sub, uplinks, visitors and large messages in parts.
 fn drop_system_labels(is_peer: bool, labels: &mut Labels) {
     let of_all = [PARTS_LABEL, UPLINK_LABEL, VISITOR_LABEL];
     let is_for_all = |name: &str| name.starts_with(PUBLISH_LABEL) || of_all.contains(&name);

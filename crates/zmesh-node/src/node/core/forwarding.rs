@@ -1,6 +1,8 @@
 //! Messages to and from remote nodes, and messages that this node forwards for others.
 //!
-//! The `site` module chooses the routes and sets them with [`Core::set_remote`]. A forwarded request is in flight here like any other: its deadline, a lost link or a full queue ends it in the same way, and the caller learns whether it may have had an effect.
+//! The `site` module chooses the routes and sets them with [`Core::set_remote`]. A forwarded
+//! request is in flight here like any other: its deadline, a lost link or a full queue ends it in
+//! the same way, and the caller learns whether it may have had an effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +24,8 @@ use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// Maximum number of forwarded requests in flight per inbound link. A site that calls a slow site must leave capacity for the others.
+/// Maximum number of forwarded requests in flight per inbound link. A site that calls a slow site
+/// must leave capacity for the others.
 const BY_LINK_MAX: usize = 4_096;
 /// Maximum number of forwarded requests in flight on all links together.
 const TOTAL_MAX: usize = 16_384;
@@ -243,7 +246,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Sends a system tick to several nodes, whose payloads differ only in their heads. Nodes behind the same neighbour share one message. Returns the nodes whose queue is full.
+    /// Sends a system tick to several nodes, whose payloads differ only in their heads. Nodes
+    /// behind the same neighbour share one message. Returns the nodes whose queue is full.
     pub(crate) fn spread(
         &mut self,
         now: Time,
@@ -356,7 +360,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Refuses a forwarded message. Unless this node was its destination, the error names this node, since the caller does not know the relays.
+    /// Refuses a forwarded message. Unless this node was its destination, the error names this
+    /// node, since the caller does not know the relays.
     fn not_forwarded(
         &mut self,
         now: Time,
@@ -416,7 +421,8 @@ impl<T> Core<T> {
         neighbour == from || self.settings.trust.may_speak_for(neighbour, from)
     }
 
-    /// Whether `node` is linked, or its relay may still speak for it. The allow-list may have changed.
+    /// Whether `node` is linked, or its relay may still speak for it. The allow-list may have
+    /// changed.
     fn leads_to(&self, node: &NodeId) -> bool {
         self.peers.route(node.as_str()).is_some()
             || self.peers.via(node).is_some_and(|via| self.may_speak_for(via, node))

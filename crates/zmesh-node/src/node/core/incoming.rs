@@ -62,7 +62,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles a part of a large envelope, which counts as activity; returns the envelope once it is complete.
+    /// Handles a part of a large envelope, which counts as activity; returns the envelope once it
+    /// is complete.
     fn accept_part(&mut self, now: Time, route: Route, part: &Part) -> Option<Bytes> {
         if self.joined_as(route).is_none() {
             self.counters.reject("not_joined");
@@ -198,7 +199,8 @@ impl<T> Core<T> {
             System::Hello(greeting) => from_client && greeting.incarnation == envelope.from,
             System::Welcome(greeting) => !from_client && greeting.incarnation == envelope.from,
             System::HelloAgain | System::Refuse(_) => !from_client,
-            // A peer that has not joined is asked for a handshake; a joined one must ping as its own incarnation.
+            // A peer that has not joined is asked for a handshake; a joined one must ping as its
+            // own incarnation.
             System::Ping(_) => from_client && joined.is_none_or(|joined| joined == envelope.from),
             System::Pong(_) => !from_client && joined == Some(envelope.from),
             System::Goodbye | System::Labels(_) | System::Peers(_) => joined == Some(envelope.from),
@@ -211,7 +213,8 @@ impl<T> Core<T> {
         self.peers.incarnation(peer, route)
     }
 
-    /// Whether an envelope is from the peer joined on its route. If so, records the peer's activity.
+    /// Whether an envelope is from the peer joined on its route. If so, records the peer's
+    /// activity.
     fn is_from_joined_peer(&mut self, now: Time, route: Route, from: Incarnation) -> bool {
         if self.frame_sender != Some(from) && self.joined_as(route) == Some(from) {
             self.frame_sender = Some(from);
@@ -286,8 +289,8 @@ impl<T> Core<T> {
         }));
     }
 
-    /// Whether a peer may send this message now. Messages between members of replicated services are also
-    /// sent on behalf of others, so they are not counted.
+    /// Whether a peer may send this message now. Messages between members of replicated services
+    /// are also sent on behalf of others, so they are not counted.
     fn is_within_rate(&mut self, now: Time, route: Route, envelope: &Envelope) -> bool {
         let Some(per_second) = self.settings.peer_rate else { return true };
         let subject = &envelope.subject;
@@ -299,7 +302,8 @@ impl<T> Core<T> {
         self.queues.link(route).is_none_or(|link| link.rate.take(now, per_second))
     }
 
-    /// Rejects a request or tick from a peer that has not joined, or for an earlier incarnation of this node.
+    /// Rejects a request or tick from a peer that has not joined, or for an earlier incarnation of
+    /// this node.
     fn reject_unjoined(&mut self, now: Time, route: Route, envelope: &Envelope) {
         self.counters.reject("not_joined");
         let message = "complete the handshake first";
@@ -359,7 +363,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles progress of a slowly arriving message. The sender's pings are queued behind it and get no pongs, so we send an unsolicited one.
+    /// Handles progress of a slowly arriving message. The sender's pings are queued behind it and
+    /// get no pongs, so we send an unsolicited one.
     pub(super) fn arriving(&mut self, now: Time, route: Route) {
         if self.joined_as(route).is_none() {
             return;
@@ -418,7 +423,8 @@ impl<T> Core<T> {
         self.queues.has_capacity(route, bytes, self.settings.queue)
     }
 
-    /// Whether a linked peer has queue capacity for a tick of `bytes`, as one of `ticks` such ticks.
+    /// Whether a linked peer has queue capacity for a tick of `bytes`, as one of `ticks` such
+    /// ticks.
     pub(crate) fn has_capacity_for_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
         let Ok(Some(first_hop)) = self.first_hop(to, Message::of_system("_", &[])) else {
             return false;
@@ -566,7 +572,8 @@ impl<T> Core<T> {
     }
 }
 
-/// How often the sender of a message that arrives in parts gets a heartbeat: as often as transports report progress of an unsplit message.
+/// How often the sender of a message that arrives in parts gets a heartbeat: as often as transports
+/// report progress of an unsplit message.
 const ARRIVING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Milliseconds on our clock, wrapping after 49 days as the wire's field does.

@@ -1,4 +1,5 @@
-//! Logs why messages find no receiver, if the cause is how this node is connected. The error itself is returned to the program, which often does not report it.
+//! Logs why messages find no receiver, if the cause is how this node is connected. The error itself
+//! is returned to the program, which often does not report it.
 
 use std::time::Duration;
 
@@ -50,7 +51,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Why this node may never reach its target, and how to fix that. Problems with a configured address are [reported separately](super::unlinked).
+    /// Why this node may never reach its target, and how to fix that. Problems with a configured
+    /// address are [reported separately](super::unlinked).
     fn isolation_cause(&self) -> Option<(&'static str, &'static str)> {
         let listens = self.settings.listens;
         match (self.peers.len(), listens) {

@@ -1,4 +1,5 @@
-//! Loopback: messages from a node to itself. They have the same checks, limits and deadlines as other messages, but bypass the transport.
+//! Loopback: messages from a node to itself. They have the same checks, limits and deadlines as
+//! other messages, but bypass the transport.
 
 use bytes::Bytes;
 

@@ -1,6 +1,10 @@
 //! Name conflicts: which process owns a name that two of them use.
 //!
-//! Both ends of a link run this check before they join, so that a node is linked to one process per name: the one that it already knows, as long as that is active. A replaced process cannot return. Nodes that are linked to different processes detect this by gossip; the greater incarnation then owns the name everywhere. The rule is arbitrary, but each node can apply it without coordination.
+//! Both ends of a link run this check before they join, so that a node is linked to one process per
+//! name: the one that it already knows, as long as that is active. A replaced process cannot
+//! return. Nodes that are linked to different processes detect this by gossip; the greater
+//! incarnation then owns the name everywhere. The rule is arbitrary, but each node can apply it
+//! without coordination.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +18,8 @@ use crate::transport::{Address, Route};
 /// How long a gossip mention of a conflicting process stays valid.
 const MENTION_TTL: Duration = Duration::from_secs(90);
 
-/// Conflicting processes reported by gossip. The reporter is linked to the process, or has not yet noticed its exit.
+/// Conflicting processes reported by gossip. The reporter is linked to the process, or has not yet
+/// noticed its exit.
 #[derive(Debug, Default)]
 pub(super) struct NameConflicts {
     mentioned: BTreeMap<NodeId, Mention>,
@@ -42,7 +47,8 @@ impl NameConflicts {
 }
 
 impl<T> Core<T> {
-    /// Resolves name conflicts of a handshake; `None` if it is refused. Other messages pass through.
+    /// Resolves name conflicts of a handshake; `None` if it is refused. Other messages pass
+    /// through.
     pub(super) fn check_name_conflict(
         &mut self,
         now: Time,
@@ -90,7 +96,8 @@ impl<T> Core<T> {
         None
     }
 
-    /// Whether the process on `route` still holds the name that `greeting` claims. It does not if the new process listens at the same address, since the old one must then be gone.
+    /// Whether the process on `route` still holds the name that `greeting` claims. It does not if
+    /// the new process listens at the same address, since the old one must then be gone.
     fn is_held(&self, now: Time, route: Route, greeting: &Greeting) -> bool {
         let address = self.peers.address(&greeting.node);
         if address.is_some() && address == greeting.address.as_ref() {
@@ -116,7 +123,8 @@ impl<T> Core<T> {
         if matches!(route, Route::Downstream(_)) {
             return self.refuse(now, route, node.clone(), reason);
         }
-        // The listener has accepted us. A dialer cannot refuse, but it can report the holder of the name.
+        // The listener has accepted us. A dialer cannot refuse, but it can report the holder of the
+        // name.
         if let Some(holder) = holder {
             self.send_system(now, route, &System::Peers(KnownPeers { peers: vec![holder] }));
         }
@@ -144,7 +152,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles gossip about a process with our own name. Unless that is our previous incarnation, the mentions persist.
+    /// Handles gossip about a process with our own name. Unless that is our previous incarnation,
+    /// the mentions persist.
     fn own_name(&mut self, now: Time, peer: &KnownPeer) {
         let is_other = peer.incarnation != self.settings.identity.incarnation
             && !self.discovery.is_ours(&peer.address);

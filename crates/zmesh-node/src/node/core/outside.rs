@@ -1,4 +1,5 @@
-//! Links to other sites. They are the only connection between two sites: neither site dials the other's nodes or learns their addresses, since most would be unreachable.
+//! Links to other sites. They are the only connection between two sites: neither site dials the
+//! other's nodes or learns their addresses, since most would be unreachable.
 
 use std::sync::Arc;
 
@@ -65,7 +66,8 @@ impl<T> Core<T> {
         Arc::new(identity)
     }
 
-    /// Filters the information of a peer that this node dialed: a hub's address and site-local labels are dropped.
+    /// Filters the information of a peer that this node dialed: a hub's address and site-local
+    /// labels are dropped.
     pub(super) fn seen_by(&self, link: LinkId, mut info: PeerInfo) -> PeerInfo {
         if self.leads_outside(link) {
             info.address = None;
@@ -75,7 +77,8 @@ impl<T> Core<T> {
     }
 }
 
-/// Whether a label is meaningful in other sites. Replica labels are not: each site may have its own store.
+/// Whether a label is meaningful in other sites. Replica labels are not: each site may have its own
+/// store.
 pub(crate) fn is_for_other_sites(name: &str) -> bool {
     !name.starts_with('_')
         || name.starts_with(PUBLISH_LABEL)

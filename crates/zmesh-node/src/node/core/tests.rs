@@ -45,7 +45,8 @@ fn dialing_side_notices_a_lost_connection_immediately_and_bottom_up() {
     assert!(world.take_events(0).is_empty(), "it left once");
 }
 
-/// The listener is not notified of the loss. It checks at 2, 4, 6 and 8 s, and the dialer times out after exactly 10 s of silence.
+/// The listener is not notified of the loss. It checks at 2, 4, 6 and 8 s, and the dialer times out
+/// after exactly 10 s of silence.
 #[test]
 fn dialed_side_checks_every_two_seconds_and_times_out_after_ten() {
     let mut world = World::pair();
@@ -231,7 +232,8 @@ fn check_joins(world: &World) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The peer table stays authoritative under any connection or process failure: joins and leaves alternate for each peer and direction, and the full mesh recovers once the faults stop.
+    /// The peer table stays authoritative under any connection or process failure: joins and leaves
+    /// alternate for each peer and direction, and the full mesh recovers once the faults stop.
     #[test]
     fn joins_and_leaves_alternate_and_the_mesh_heals(steps in steps()) {
         let mut world = World::default();

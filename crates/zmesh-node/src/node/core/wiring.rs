@@ -1,5 +1,5 @@
-//! Connects the dialers, the listener and discovery within a node: their outputs become messages, entries of
-//! the peer table and events.
+//! Connects the dialers, the listener and discovery within a node: their outputs become messages,
+//! entries of the peer table and events.
 
 use std::collections::VecDeque;
 
@@ -41,7 +41,8 @@ impl<T> Core<T> {
         self.drain_client(now, link);
     }
 
-    /// Redials under a new routing id: a listener may accept a connection and not read it, because it has not noticed that the previous connection with the same id ended.
+    /// Redials under a new routing id: a listener may accept a connection and not read it, because
+    /// it has not noticed that the previous connection with the same id ended.
     fn redial(&mut self, now: Time, link: LinkId) {
         let Some(entry) = self.dialers.get(&link) else { return };
         let address = entry.address.clone();
@@ -218,7 +219,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles a route without a connection: the peer that dialed us is gone, or about to reconnect. Links that we dialed report this themselves.
+    /// Handles a route without a connection: the peer that dialed us is gone, or about to
+    /// reconnect. Links that we dialed report this themselves.
     pub(super) fn unreachable(&mut self, now: Time, route: Route) {
         if let Route::Downstream(route) = route {
             self.listener.handle(now, listener::Input::Unreachable { route });
@@ -267,7 +269,8 @@ impl<T> Core<T> {
         self.discovery.handle(now, discovery::Input::Joined { dialed, peer: info.clone() });
         self.linked(self.dialed_address(route).as_ref(), &info.node);
         let effects: Vec<_> = std::iter::from_fn(|| self.discovery.poll_output()).collect();
-        // A second link that we dialed to the same node replaces the first, which leaves before the second joins.
+        // A second link that we dialed to the same node replaces the first, which leaves before the
+        // second joins.
         let is_hang_up = |effect: &_| matches!(effect, discovery::Output::HangUp { .. });
         let (hang_ups, others): (Vec<_>, Vec<_>) = effects.into_iter().partition(is_hang_up);
         hang_ups.into_iter().for_each(|effect| self.discovery_output(now, effect));
@@ -312,7 +315,8 @@ impl<T> Core<T> {
         self.tick_counts.keep((peer.clone(), direction), incarnation, tick_count);
         tracing::info!(%peer, ?direction, %reason, "peer left");
         let waiting = match (reason, route) {
-            // Messages that were accepted before we left are still sent, and the goodbye after them.
+            // Messages that were accepted before we left are still sent, and the goodbye after
+            // them.
             (LeaveReason::Stopped, _) => VecDeque::new(),
             (_, Route::Downstream(_)) => self.queues.close(route),
             (_, Route::Upstream(_)) => self.queues.reset(route),

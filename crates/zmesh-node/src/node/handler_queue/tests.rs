@@ -59,7 +59,8 @@ fn payloads_of_all_senders_share_a_total_limit() {
     assert!(payloads.has_capacity(12));
 }
 
-/// `Keep::Newest` evicts as many older messages as needed, and drops a message that exceeds the whole limit.
+/// `Keep::Newest` evicts as many older messages as needed, and drops a message that exceeds the
+/// whole limit.
 #[test]
 fn newest_messages_evict_the_oldest() {
     let queue = queue(1, Keep::Newest);

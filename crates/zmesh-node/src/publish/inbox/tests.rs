@@ -103,7 +103,8 @@ fn slow_subscriber_gets_what_it_has_chosen() {
     }
 }
 
-/// Publishers wait for a blocking subscriber. A publisher that does not wait cannot fill its memory.
+/// Publishers wait for a blocking subscriber. A publisher that does not wait cannot fill its
+/// memory.
 #[test]
 fn subscriber_that_blocks_has_a_limit_too() {
     let mut inbox = inbox(OnSlow::Block(Duration::from_secs(1)));
@@ -153,7 +154,8 @@ fn early_messages_have_a_limit() {
 }
 
 proptest::proptest! {
-    /// Under any reordering or loss, each message is delivered once and in order or reported as missing, and the progress for the publisher agrees.
+    /// Under any reordering or loss, each message is delivered once and in order or reported as
+    /// missing, and the progress for the publisher agrees.
     #[test]
     fn every_message_is_delivered_or_reported_lost(
         order in proptest::collection::vec((1_u64..40, 0_u64..3, proptest::bool::ANY), 0..120),

@@ -1,6 +1,8 @@
-//! Bursts: consecutive messages to the same subscriptions. The recipients and their capacity are computed once, so each further message costs the same for any number of recipients.
+//! Bursts: consecutive messages to the same subscriptions. The recipients and their capacity are
+//! computed once, so each further message costs the same for any number of recipients.
 //!
-//! Pure. Invariant: nothing else is sent or subscribed between [`Publisher::audience`] and [`Publisher::count`].
+//! Pure. Invariant: nothing else is sent or subscribed between [`Publisher::audience`] and
+//! [`Publisher::count`].
 
 use super::{Batch, Key, Publisher};
 use crate::id::NodeId;
@@ -38,7 +40,9 @@ impl Audience {
 }
 
 impl Publisher {
-    /// The recipients of a burst that starts with this message, if the batches cover all subscribers with one batch per node. `None` if a queue group is involved, or a node does not support bursts.
+    /// The recipients of a burst that starts with this message, if the batches cover all
+    /// subscribers with one batch per node. `None` if a queue group is involved, or a node does not
+    /// support bursts.
     pub(in crate::publish) fn audience(
         &self,
         from: &NodeId,

@@ -45,7 +45,8 @@ fn publisher(subscriptions: &[(&str, Wanted)]) -> Publisher {
     publisher
 }
 
-/// Publishes a message of ten bytes; returns its recipients, and the deadline for the remaining ones.
+/// Publishes a message of ten bytes; returns its recipients, and the deadline for the remaining
+/// ones.
 fn publish(publisher: &mut Publisher, now: Time, subject: &str) -> (Vec<String>, Option<Time>) {
     let mut offer = publisher.offer(now, &node("me"), subject, 10);
     let got = send(publisher, now, &mut offer);
@@ -103,7 +104,8 @@ fn delta_with_a_wrong_base_requests_the_full_list() {
     }
 }
 
-/// Losses are counted during a disconnect and reported on return. A subscriber that does not return is dropped.
+/// Losses are counted during a disconnect and reported on return. A subscriber that does not return
+/// is dropped.
 #[test]
 fn subscriber_without_a_link_is_remembered_for_a_while() {
     let mut publisher = publisher(&[("a", wanted(1, "x"))]);

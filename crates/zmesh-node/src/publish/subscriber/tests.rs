@@ -72,7 +72,8 @@ fn publishers_get_the_full_list_and_then_deltas() {
     }
 }
 
-/// One update is in flight at a time, so none is reordered; after a failure the full list is resent.
+/// One update is in flight at a time, so none is reordered; after a failure the full list is
+/// resent.
 #[test]
 fn unresponsive_publisher_is_retried_later() {
     let mut subscriber = subscriber();
@@ -92,7 +93,8 @@ fn unresponsive_publisher_is_retried_later() {
     assert!(subscriber.unaware(id).next().is_none());
 }
 
-/// Progress is reported immediately when half of a blocking queue is free again, and otherwise after a delay.
+/// Progress is reported immediately when half of a blocking queue is free again, and otherwise
+/// after a delay.
 #[test]
 fn progress_is_reported_when_a_publisher_may_be_waiting() {
     let mut subscriber = subscriber();

@@ -44,12 +44,14 @@ impl Attempts {
         }
     }
 
-    /// A read-only operation. Each attempt gets all the remaining time, because a replica that cannot serve it returns an error.
+    /// A read-only operation. Each attempt gets all the remaining time, because a replica that
+    /// cannot serve it returns an error.
     pub(super) fn read_only() -> Self {
         Self { is_repeatable: true, ..Self::once() }
     }
 
-    /// A command with a session. Its first submissions have short timeouts, so that a paused or isolated replica does not consume the whole budget.
+    /// A command with a session. Its first submissions have short timeouts, so that a paused or
+    /// isolated replica does not consume the whole budget.
     pub(super) fn numbered() -> Self {
         Self { limit: Some(SUBMISSION_MIN), ..Self::read_only() }
     }
@@ -93,7 +95,8 @@ impl Attempts {
         error.is_retryable() || error.code() == ErrorCode::NoReplica
     }
 
-    /// The final error. The outcome is unknown if any attempt may have had an effect. A cluster change is always reported.
+    /// The final error. The outcome is unknown if any attempt may have had an effect. A cluster
+    /// change is always reported.
     pub(super) fn conclude(&self, last: ClientError) -> ClientError {
         match (&self.uncertain, last) {
             (None, last) | (Some(_), last @ ClientError::OtherCluster { .. }) => last,

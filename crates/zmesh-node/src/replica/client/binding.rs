@@ -1,10 +1,15 @@
 //! Cluster binding: which cluster a client is bound to, and through which replicas it reaches it.
 //!
-//! Each cluster numbers its sessions, revisions and leases independently, so such a number must never be sent to another cluster. A client binds to the cluster whose replicas are connected, and then:
+//! Each cluster numbers its sessions, revisions and leases independently, so such a number must
+//! never be sent to another cluster. A client binds to the cluster whose replicas are connected,
+//! and then:
 //!
-//! - It stays bound as long as one of these replicas is connected, regardless of what other replicas announce.
+//! - It stays bound as long as one of these replicas is connected, regardless of what other
+//!   replicas announce.
 //! - If another cluster announces that it superseded this one, the client switches immediately.
-//! - If only replicas of another cluster are connected, it switches once that cluster runs on all nodes that had replicas of the old one, or after a grace period in which none of those nodes was connected.
+//! - If only replicas of another cluster are connected, it switches once that cluster runs on all
+//!   nodes that had replicas of the old one, or after a grace period in which none of those nodes
+//!   was connected.
 //! - It never returns to a cluster that it has left.
 //!
 //! Pure: time enters as `now`, and the linked peers are passed in.
@@ -24,7 +29,8 @@ use crate::replica::error::ClientError;
 use crate::replica::{labels, levels, successor};
 use crate::time::Time;
 
-/// How long a cluster's replicas may be disconnected before the cluster is considered gone. Links recover sooner from brief interruptions.
+/// How long a cluster's replicas may be disconnected before the cluster is considered gone. Links
+/// recover sooner from brief interruptions.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The labels by which replicas of one service are recognized.
@@ -221,7 +227,8 @@ impl ClusterBinding {
         }
         let mut candidates = clusters.into_iter().filter(|cluster| successor(*cluster).is_none());
         let Some(found) = candidates.next() else { return Ok(None) };
-        // After a long gap between checks, restart the grace period: the replicas may have been connected meanwhile.
+        // After a long gap between checks, restart the grace period: the replicas may have been
+        // connected meanwhile.
         let since = self.undecided.filter(|(_, last)| now - *last < GRACE_PERIOD);
         let since = since.map_or(now, |(first, _)| first);
         self.undecided = Some((since, now));
@@ -255,13 +262,15 @@ impl ClusterBinding {
 }
 
 impl Route {
-    /// The leader and the followers with their Raft ids, if exactly one replica claims leadership and there are followers.
+    /// The leader and the followers with their Raft ids, if exactly one replica claims leadership
+    /// and there are followers.
     pub(super) fn leader_and_followers(&self) -> Option<(&NodeId, &[(NodeId, u64)])> {
         let [leader] = &self.leaders[..] else { return None };
         (!self.followers.is_empty()).then_some((leader, &self.followers))
     }
 
-    /// Picks the next replica, round-robin among those that claim leadership or, if none does, among all.
+    /// Picks the next replica, round-robin among those that claim leadership or, if none does,
+    /// among all.
     pub(super) fn choose(&self) -> Option<&NodeId> {
         let nodes = if self.leaders.is_empty() { &self.replicas } else { &self.leaders };
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);

@@ -43,7 +43,8 @@ impl Identity {
         }
     }
 
-    /// The low-water mark for deduplication: replicas may drop sequence numbers below it, or names up to this index.
+    /// The low-water mark for deduplication: replicas may drop sequence numbers below it, or names
+    /// up to this index.
     pub(super) fn lowest(&self) -> u64 {
         match self {
             Self::Name(name) => name.began,

@@ -1,6 +1,11 @@
 //! Decides when a client reads in one round trip, and which followers it contacts.
 //!
-//! A leader may serve a read once a majority has confirmed, after the read started, that there is no newer term. Usually the leader collects this confirmation. In a parallel read the client does: it sends the query to the leader and concurrently requests the terms of followers, which halves the latency. A busy leader gains nothing, because its reads already share one round. So whenever the followers' responses turn out to be useless, the client falls back to regular reads for a while and then tries other followers.
+//! A leader may serve a read once a majority has confirmed, after the read started, that there is
+//! no newer term. Usually the leader collects this confirmation. In a parallel read the client
+//! does: it sends the query to the leader and concurrently requests the terms of followers, which
+//! halves the latency. A busy leader gains nothing, because its reads already share one round. So
+//! whenever the followers' responses turn out to be useless, the client falls back to regular reads
+//! for a while and then tries other followers.
 //!
 //! Pure: time enters as `now`.
 
@@ -8,7 +13,8 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// How long regular reads are used after a parallel read fails. It doubles with each consecutive failure.
+/// How long regular reads are used after a parallel read fails. It doubles with each consecutive
+/// failure.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The base timeout for followers. Twice the leader's last read latency is added.

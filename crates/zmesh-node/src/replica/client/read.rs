@@ -1,6 +1,8 @@
-//! Shell: Sends a linearizable read to the leader, and [in parallel](super::parallel) to followers when that is faster.
+//! Shell: Sends a linearizable read to the leader, and [in parallel](super::parallel) to followers
+//! when that is faster.
 //!
-//! Invariant: a response confirmed only by the leader is returned only if every follower listed in the request has reported the response's term since the read started.
+//! Invariant: a response confirmed only by the leader is returned only if every follower listed in
+//! the request has reported the response's term since the read started.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -75,7 +77,8 @@ impl Client {
         let answer = answer.map_err(ClientError::from).and_then(|it| answered(leader.clone(), it));
         let (node, applied) = match answer {
             Ok((node, applied)) if !applied.level.reaches(Acks::Quorum) => (node, applied),
-            // The leader runs an earlier release, or the query is too large to add the follower ids.
+            // The leader runs an earlier release, or the query is too large to add the follower
+            // ids.
             Err(error)
                 if matches!(error.code(), ErrorCode::NoHandler | ErrorCode::PayloadTooLarge) =>
             {

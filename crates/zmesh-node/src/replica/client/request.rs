@@ -16,7 +16,8 @@ use crate::replica::error::ClientError;
 use crate::replica::operation::Operation;
 use crate::time::{Clock, Time};
 
-/// The fraction of the timeout that must remain for another attempt (one fifth), and its upper bound: twice what a replica reserves for delivering the response.
+/// The fraction of the timeout that must remain for another attempt (one fifth), and its upper
+/// bound: twice what a replica reserves for delivering the response.
 const ATTEMPT_SHARE: u32 = 5;
 const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
 
@@ -30,7 +31,8 @@ pub(super) struct Answer {
 }
 
 impl Client {
-    /// Tries one replica after another until one responds, a failure is permanent, or the deadline passes.
+    /// Tries one replica after another until one responds, a failure is permanent, or the deadline
+    /// passes.
     pub(super) async fn repeat(
         &self,
         operation: Operation,
@@ -102,7 +104,8 @@ impl Client {
         }
     }
 
-    /// Returns the route given the currently connected peers. It is cached until the peer table changes.
+    /// Returns the route given the currently connected peers. It is cached until the peer table
+    /// changes.
     pub(super) fn current_route(&self) -> Result<Arc<Route>, Undecided> {
         let mut binding = self.shared.binding.lock();
         if let Some(route) = binding.route(self.node.peers_revision()) {
@@ -114,7 +117,8 @@ impl Client {
         binding.decide(self.clock.now(), (revision, &seen), &self.labels)
     }
 
-    /// Sends a request to the given replica, which must belong to this client's cluster if it has one. If replicas of two clusters are connected, the caller's choice decides.
+    /// Sends a request to the given replica, which must belong to this client's cluster if it has
+    /// one. If replicas of two clusters are connected, the caller's choice decides.
     pub(super) async fn request_replica(
         &self,
         replica: &NodeId,
@@ -174,7 +178,8 @@ pub(in crate::replica) struct TimeBudget {
 }
 
 impl TimeBudget {
-    /// Retries until there is a response, a failure is permanent, or the deadline passes. `ask` receives the timeout of its attempt.
+    /// Retries until there is a response, a failure is permanent, or the deadline passes. `ask`
+    /// receives the timeout of its attempt.
     pub(in crate::replica) async fn repeat<T, F>(
         self,
         attempts: &mut Attempts,
@@ -196,7 +201,8 @@ impl TimeBudget {
         }
     }
 
-    /// Whether there is time for another attempt. With less time, the response might arrive too late and turn a definite failure into an unknown outcome.
+    /// Whether there is time for another attempt. With less time, the response might arrive too
+    /// late and turn a definite failure into an unknown outcome.
     fn has_time(self) -> bool {
         let least = (self.timeout / ATTEMPT_SHARE).min(ATTEMPT_MIN_MAX).max(PAUSE_MIN);
         self.deadline.saturating_since(self.clock.now()) >= least

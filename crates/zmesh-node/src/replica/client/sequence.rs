@@ -1,6 +1,9 @@
-//! Shell: The sequence numbers of a client's session: which are in flight, and which outcomes are still needed.
+//! Shell: The sequence numbers of a client's session: which are in flight, and which outcomes are
+//! still needed.
 //!
-//! Uses no clock; a caller that must wait for a sequence number awaits a future. Invariant: no sequence number is assigned twice, and none in flight is below the low-water mark sent to the replicas.
+//! Uses no clock; a caller that must wait for a sequence number awaits a future. Invariant: no
+//! sequence number is assigned twice, and none in flight is below the low-water mark sent to the
+//! replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +14,8 @@ use uuid::Uuid;
 
 use crate::replica::submission::CommandId;
 
-/// The maximum distance from the lowest needed sequence number to the next one. The replicas cache this many results.
+/// The maximum distance from the lowest needed sequence number to the next one. The replicas cache
+/// this many results.
 const WINDOW: u64 = 1_024;
 
 /// One session.
@@ -21,7 +25,8 @@ pub(super) struct Sequencer {
     session: u64,
     state: Mutex<State>,
     capacity: Notify,
-    /// The FIFO queue of waiting callers. Each holds a clone; only the first holds the lock and checks for capacity.
+    /// The FIFO queue of waiting callers. Each holds a clone; only the first holds the lock and
+    /// checks for capacity.
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -33,7 +38,8 @@ struct State {
     lost: BTreeSet<u64>,
 }
 
-/// The sequence number of one command. If it is dropped without [`SequenceNumber::settle`], the outcome is unknown.
+/// The sequence number of one command. If it is dropped without [`SequenceNumber::settle`], the
+/// outcome is unknown.
 #[derive(Debug)]
 pub(super) struct SequenceNumber {
     sequencer: Arc<Sequencer>,
@@ -62,7 +68,8 @@ impl Sequencer {
         self.session
     }
 
-    /// Waits for capacity in the window and returns the next sequence number. Callers are served in FIFO order.
+    /// Waits for capacity in the window and returns the next sequence number. Callers are served in
+    /// FIFO order.
     pub(super) async fn next(self: &Arc<Self>) -> SequenceNumber {
         let number =
             |serial| SequenceNumber { sequencer: Arc::clone(self), serial, is_settled: false };
@@ -92,7 +99,8 @@ impl Sequencer {
 }
 
 impl State {
-    /// Takes the next sequence number if the window has capacity. Lost commands are evicted to free capacity, oldest first.
+    /// Takes the next sequence number if the window has capacity. Lost commands are evicted to free
+    /// capacity, oldest first.
     fn take(&mut self) -> Option<u64> {
         while self.next - self.lowest() >= WINDOW {
             let lowest = self.lowest();
@@ -126,7 +134,8 @@ impl SequenceNumber {
         self.sequencer.state.lock().lowest()
     }
 
-    /// Evicts a lost command if it is what prevents the replicas from dropping later results. Returns whether it did.
+    /// Evicts a lost command if it is what prevents the replicas from dropping later results.
+    /// Returns whether it did.
     pub(super) fn evict_lost(&self) -> bool {
         let mut state = self.sequencer.state.lock();
         let lowest = state.lowest();
@@ -207,7 +216,8 @@ mod tests {
         assert_eq!((early.serial, late.serial), (WINDOW + 1, WINDOW + 2));
     }
 
-    /// The replicas cache only one window of results, so a slow command blocks later ones before they would be rejected. Abandoned commands do not.
+    /// The replicas cache only one window of results, so a slow command blocks later ones before
+    /// they would be rejected. Abandoned commands do not.
     #[tokio::test]
     async fn window_waits_for_the_oldest_and_evicts_abandoned_commands() {
         let sequencer = Arc::new(Sequencer::new(Uuid::nil(), 7));

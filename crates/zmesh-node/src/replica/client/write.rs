@@ -20,7 +20,8 @@ use crate::time::Time;
 
 /// The idle timeout of a session.
 const SESSION_IDLE: Duration = Duration::from_secs(3600);
-/// The number of writes before a client opens a session. Opening and closing a session costs two log entries, but its writes do not evict other clients' named commands.
+/// The number of writes before a client opens a session. Opening and closing a session costs two
+/// log entries, but its writes do not evict other clients' named commands.
 const NAMES_MAX: usize = 8;
 /// How long a newly formed cluster may take to agree on a feature level.
 const AGREEMENT: Duration = Duration::from_secs(2);
@@ -54,7 +55,8 @@ impl Client {
         acks: Acks,
     ) -> Result<(NodeId, Applied), ClientError> {
         let deadline = self.clock.now() + self.timeout;
-        // A session may reject a command at apply time, which a client that does not wait that long would miss.
+        // A session may reject a command at apply time, which a client that does not wait that long
+        // would miss.
         if self.key.is_none() && (self.at_most_once || acks == Acks::Leader) {
             let bytes = acks.around(Submission::Once { command }.encode());
             let mut attempts = Attempts::once().of(self.cluster);
@@ -89,7 +91,8 @@ impl Client {
         }
     }
 
-    /// Returns a name for a command that has a key or is among the client's first. `None` means it needs a session.
+    /// Returns a name for a command that has a key or is among the client's first. `None` means it
+    /// needs a session.
     async fn name(&self, deadline: Time) -> Result<Option<Name>, ClientError> {
         let has_names =
             || self.shared.names.lock().len() < NAMES_MAX && self.shared.session.lock().is_none();
@@ -115,7 +118,8 @@ impl Client {
                     let (code, message) = (ErrorCode::Refused, message.to_owned());
                     return Err(ClientError::Refused { code, message });
                 }
-                // If the members have not agreed yet, they either do so before applying the command, or reject it.
+                // If the members have not agreed yet, they either do so before applying the
+                // command, or reject it.
                 None if supported.max(level) >= NAMES_LEVEL && ours == cluster => {
                     let name = Name { id: self.generate_name(), cluster, began: applied };
                     let mut names = self.shared.names.lock();
@@ -128,13 +132,15 @@ impl Client {
         }
     }
 
-    /// Generates a unique name. The node's generator has a 64-bit seed; the wall clock separates nodes that got the same seed.
+    /// Generates a unique name. The node's generator has a 64-bit seed; the wall clock separates
+    /// nodes that got the same seed.
     fn generate_name(&self) -> CommandId {
         let run = self.node.incarnation().0.wrapping_add(self.node.wall().unix_ms());
         CommandId::named(u128::from(self.node.random_nonzero()) << 64 | u128::from(run))
     }
 
-    /// Submits a command until its outcome is known or the deadline passes. Returns `None` if the command was definitely not applied and its session has expired or its cluster is gone.
+    /// Submits a command until its outcome is known or the deadline passes. Returns `None` if the
+    /// command was definitely not applied and its session has expired or its cluster is gone.
     async fn submit(
         &self,
         mut identity: Identity,
@@ -231,13 +237,15 @@ impl Client {
     }
 }
 
-/// Extracts the outcome of a submission from a response. Returns `None` if the response is invalid for `acks`.
+/// Extracts the outcome of a submission from a response. Returns `None` if the response is invalid
+/// for `acks`.
 fn outcome(applied: &Applied, acks: Acks) -> Option<Outcome> {
     if !applied.level.reaches(acks) {
         return None;
     }
     if !applied.level.reaches(Acks::Quorum) {
-        // Nothing has been applied yet, so there is no response, and the index is that in the leader's log.
+        // Nothing has been applied yet, so there is no response, and the index is that in the
+        // leader's log.
         return Some(Outcome::Done { index: applied.index, response: Bytes::new() });
     }
     Outcome::decode(&applied.response)

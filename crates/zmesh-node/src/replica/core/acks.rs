@@ -1,8 +1,14 @@
 //! Acknowledgement levels below and above the quorum, and tracking of the in-sync set.
 //!
-//! A follower is in sync if, at some moment within the lag limit, it had all the entries that the leader had at that moment. Instead of recording every moment, the leader keeps one checkpoint per follower: a time and the last log index at that time. When the follower reaches that index, it was in sync at the checkpoint, and the leader takes a new one. This is Kafka's `replica.lag.time.max.ms`: it measures time rather than entries, so a write burst does not drop a voter from the in-sync set.
+//! A follower is in sync if, at some moment within the lag limit, it had all the entries that the
+//! leader had at that moment. Instead of recording every moment, the leader keeps one checkpoint
+//! per follower: a time and the last log index at that time. When the follower reaches that index,
+//! it was in sync at the checkpoint, and the leader takes a new one. This is Kafka's
+//! `replica.lag.time.max.ms`: it measures time rather than entries, so a write burst does not drop
+//! a voter from the in-sync set.
 //!
-//! Pure. Invariants: a response never claims more copies than this replica knows to be on disk; no write waits for a replica that is out of sync.
+//! Pure. Invariants: a response never claims more copies than this replica knows to be on disk; no
+//! write waits for a replica that is out of sync.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -71,7 +77,8 @@ struct Follower {
 impl Tracker {
     /// Updates the in-sync set, and returns whether it changed.
     ///
-    /// `voters` yields the other voters, each with its last persisted index and whether it was recently active. A silent voter that was caught up may since have lost entries.
+    /// `voters` yields the other voters, each with its last persisted index and whether it was
+    /// recently active. A silent voter that was caught up may since have lost entries.
     fn observe(
         &mut self,
         now: Time,
@@ -86,7 +93,8 @@ impl Tracker {
             self.extend_by_pause(pause);
         }
         self.observed = now;
-        // A new leader does not know the followers' progress, and must not wait long for a dead one.
+        // A new leader does not know the followers' progress, and must not wait long for a dead
+        // one.
         let trust = is_new_term.then(|| now + self.grace.min(self.lag_max));
         let mut before = std::mem::take(&mut self.followers);
         let (mut left, mut joined) = (0, 0);
@@ -138,7 +146,8 @@ impl Tracker {
 }
 
 impl Follower {
-    /// The follower counts as in sync until `trusted_until`. If that is `None`, it must catch up first.
+    /// The follower counts as in sync until `trusted_until`. If that is `None`, it must catch up
+    /// first.
     fn new(now: Time, last: u64, trusted_until: Option<Time>) -> Self {
         let is_in_sync = trusted_until.is_some();
         Self { checkpoint: (now, last), until: trusted_until, matched: 0, is_in_sync }
@@ -304,7 +313,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 continue;
             };
             if !self.consensus.has_persisted(index, term) {
-                // If a new leader overwrote the entry, the write is answered when the replacement commits.
+                // If a new leader overwrote the entry, the write is answered when the replacement
+                // commits.
                 if self.consensus.term() == term {
                     break;
                 }
@@ -320,7 +330,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Fails all waiting writes after a loss of leadership, since the new leader now owns the in-sync set.
+    /// Fails all waiting writes after a loss of leadership, since the new leader now owns the
+    /// in-sync set.
     fn follow_acks(&mut self) {
         if self.acks.tracker.term.is_none() {
             return;

@@ -1,6 +1,7 @@
 //! Feature level negotiation, which ensures that no member receives anything it does not support.
 //!
-//! The leader raises the level when all members announce a higher one. A member that is disconnected, or announces no level, counts as running the first release.
+//! The leader raises the level when all members announce a higher one. A member that is
+//! disconnected, or announces no level, counts as running the first release.
 //!
 //! Pure.
 
@@ -17,12 +18,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.membership().level()
     }
 
-    /// Whether this replica needs the levels that the others announce; see [`announced`](Self::announced).
+    /// Whether this replica needs the levels that the others announce; see
+    /// [`announced`](Self::announced).
     pub fn may_raise_level(&self) -> bool {
         self.consensus.role() == Role::Leader && self.level() < own_level()
     }
 
-    /// Passes in the feature level that each connected replica announces, by Raft id. A leader proposes the highest level that all members support, unless a membership change is in progress.
+    /// Passes in the feature level that each connected replica announces, by Raft id. A leader
+    /// proposes the highest level that all members support, unless a membership change is in
+    /// progress.
     pub fn announced(&mut self, levels: &BTreeMap<u64, u32>) {
         if !self.may_raise_level() || !self.has_space {
             return;

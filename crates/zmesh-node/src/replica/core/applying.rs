@@ -16,7 +16,8 @@ use crate::wal;
 const PAUSE_AFTER: u64 = 128;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Applies the committed entries that are not blocked on a write, and returns whether there were any. A large backlog is spread over several turns.
+    /// Applies the committed entries that are not blocked on a write, and returns whether there
+    /// were any. A large backlog is spread over several turns.
     pub fn apply(&mut self) -> bool {
         self.apply_with(|| {})
     }
@@ -49,7 +50,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         true
     }
 
-    /// Drains the consensus outputs until none are left or the apply backlog is full. The limit matters at startup, when a replica replays its whole log.
+    /// Drains the consensus outputs until none are left or the apply backlog is full. The limit
+    /// matters at startup, when a replica replays its whole log.
     pub(super) fn drain(&mut self) {
         while self.unapplied() < APPLIED_MAX {
             self.begin_round();
@@ -131,7 +133,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.command_bytes -= operation.size;
             let Some(ticket) = operation.ticket else { continue };
             if (index, term) == (entry.index, entry.term) {
-                // A quorum may have been faster than the local disk. A caller that requested `leader` still gets that level, because programs compare it with their request. A leader that is the only voter is itself a quorum.
+                // A quorum may have been faster than the local disk. A caller that requested
+                // `leader` still gets that level, because programs compare it with their request. A
+                // leader that is the only voter is itself a quorum.
                 let (level, response) = match operation.acks {
                     Acks::Leader if self.has_other_voters() => {
                         (AckLevel::Leader.held(self.consensus.is_synced()), Bytes::new())

@@ -1,6 +1,7 @@
 //! Handles corruption that scrubbing finds in a replica's own files.
 //!
-//! The in-memory state and future writes are still correct, so the replica keeps participating. But it may be unable to send old entries or to restart, so it leads only if no other replica can.
+//! The in-memory state and future writes are still correct, so the replica keeps participating. But
+//! it may be unable to send old entries or to restart, so it leads only if no other replica can.
 //!
 //! Pure.
 

@@ -13,7 +13,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.expiry = crate::time::earliest(self.expiry, Some(deadline));
     }
 
-    /// Completes operations whose deadline has passed. This scans all waiting operations, but only once the earliest deadline has passed.
+    /// Completes operations whose deadline has passed. This scans all waiting operations, but only
+    /// once the earliest deadline has passed.
     pub(super) fn expire(&mut self) {
         if self.expiry.is_none_or(|expiry| expiry > self.now) {
             return;

@@ -1,6 +1,8 @@
 //! Leadership transfer: when a leader transfers leadership, and to which replica.
 //!
-//! No writes are accepted during a transfer. Leadership therefore goes only to a replica that can take over immediately, an attempt is aborted after an election timeout, as in the Raft dissertation (section 3.10), and the next attempt follows a long cooldown.
+//! No writes are accepted during a transfer. Leadership therefore goes only to a replica that can
+//! take over immediately, an attempt is aborted after an election timeout, as in the Raft
+//! dissertation (section 3.10), and the next attempt follows a long cooldown.
 //!
 //! Pure.
 
@@ -25,7 +27,8 @@ pub(super) struct LeadershipTransfer {
     declined: Option<(u64, Time)>,
     /// When this replica may start the next automatic transfer.
     due: Time,
-    /// The time until which a leader with a full disk waits for the followers to report their free space.
+    /// The time until which a leader with a full disk waits for the followers to report their free
+    /// space.
     space_reports_deadline: Time,
 }
 
@@ -43,7 +46,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Whether a replica that has resigned can stop: no transfer is in progress, and all waiting operations have completed.
+    /// Whether a replica that has resigned can stop: no transfer is in progress, and all waiting
+    /// operations have completed.
     pub fn may_leave(&self) -> bool {
         let writes = self.queued.len() + self.proposed.len();
         let reads = self.reads.len() + self.rounds.len() + self.confirmed.len();
@@ -183,7 +187,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 || self.now < self.leadership_transfer.space_reports_deadline)
     }
 
-    /// Whether enough voters have free space to commit more entries. A leader with free space assumes the same of its followers unless they report otherwise. A leader without it needs a successor, and so requires a positive report.
+    /// Whether enough voters have free space to commit more entries. A leader with free space
+    /// assumes the same of its followers unless they report otherwise. A leader without it needs a
+    /// successor, and so requires a positive report.
     pub(super) fn quorum_has_space(&self) -> bool {
         if self.has_space && !self.consensus.is_any_full() {
             return true;
@@ -198,7 +204,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         voters.iter().filter(|has_space| **has_space).count() > voters.len() / 2
     }
 
-    /// Starts a leadership transfer to the most up-to-date responsive voter, preferring voters known to have free space.
+    /// Starts a leadership transfer to the most up-to-date responsive voter, preferring voters
+    /// known to have free space.
     pub(super) fn transfer_to_best_voter(&mut self) {
         let voters = self.consensus.membership().members().filter(|member| member.voter);
         let others = voters.map(|member| member.raft_id).filter(|other| *other != self.raft_id());

@@ -1,6 +1,8 @@
 //! Membership changes: adding, promoting and removing members.
 //!
-//! Changes affect one member and one step at a time. A new member starts as a learner and is promoted only when it has nearly caught up. A leader that is to be removed transfers leadership first. A change that would leave too few responsive voters is rejected.
+//! Changes affect one member and one step at a time. A new member starts as a learner and is
+//! promoted only when it has nearly caught up. A leader that is to be removed transfers leadership
+//! first. A change that would leave too few responsive voters is rejected.
 //!
 //! Pure.
 
@@ -40,9 +42,13 @@ pub enum MemberChange {
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Accepts a membership change, or rejects it immediately. A change that is already in effect succeeds. A request to remove the leader itself starts a leadership transfer and returns [`ReplicaError::NotLeader`], so that the caller retries at the next leader.
+    /// Accepts a membership change, or rejects it immediately. A change that is already in effect
+    /// succeeds. A request to remove the leader itself starts a leadership transfer and returns
+    /// [`ReplicaError::NotLeader`], so that the caller retries at the next leader.
     ///
-    /// At the deadline the result is [`ReplicaError::QuorumFailed`], and the change may still take effect. A transfer to an unresponsive voter is rejected, and one that takes longer than an election timeout is aborted; both return [`ReplicaError::MemberLags`].
+    /// At the deadline the result is [`ReplicaError::QuorumFailed`], and the change may still take
+    /// effect. A transfer to an unresponsive voter is rejected, and one that takes longer than an
+    /// election timeout is aborted; both return [`ReplicaError::MemberLags`].
     pub fn change_member(&mut self, change: MemberChange, deadline: Time, ticket: T) {
         if let Err(error) = self.leads() {
             return self.answer(ticket, Err(error));
@@ -135,7 +141,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Ok(())
     }
 
-    /// Validates a replacement. It is a single step, so that the node remains a member throughout and a retried request cannot remove its new Raft id.
+    /// Validates a replacement. It is a single step, so that the node remains a member throughout
+    /// and a retried request cannot remove its new Raft id.
     fn may_replace(
         &self,
         node: &NodeId,
@@ -183,7 +190,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         raft_id == self.raft_id() || self.lag(raft_id).is_some()
     }
 
-    /// The number of entries a follower is behind; `None` if it is unresponsive or waiting for a snapshot.
+    /// The number of entries a follower is behind; `None` if it is unresponsive or waiting for a
+    /// snapshot.
     pub(super) fn lag(&self, raft_id: u64) -> Option<u64> {
         let followers = self.consensus.followers();
         let follower = followers.iter().find(|follower| follower.raft_id == raft_id)?;

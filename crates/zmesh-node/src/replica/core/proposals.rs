@@ -15,12 +15,16 @@ use crate::time::Time;
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Queues a command for the next turn's proposal, or rejects it immediately.
     ///
-    /// A result before `deadline` is definite: committed, rejected, or overwritten by another leader's entry. At the deadline the result is [`ReplicaError::QuorumFailed`], and the command may still be committed.
+    /// A result before `deadline` is definite: committed, rejected, or overwritten by another
+    /// leader's entry. At the deadline the result is [`ReplicaError::QuorumFailed`], and the
+    /// command may still be committed.
     pub fn propose(&mut self, command: Bytes, deadline: Time, ticket: T) {
         self.propose_with(command, Acks::Quorum, deadline, ticket);
     }
 
-    /// Like [`propose`](Self::propose), but completes when `acks` is reached, which for [`None`](Acks::None) is immediately. An [`All`](Acks::All) write that is committed but does not reach its level by the deadline fails with [`ReplicaError::NotOnAll`].
+    /// Like [`propose`](Self::propose), but completes when `acks` is reached, which for
+    /// [`None`](Acks::None) is immediately. An [`All`](Acks::All) write that is committed but does
+    /// not reach its level by the deadline fails with [`ReplicaError::NotOnAll`].
     pub fn propose_with(&mut self, command: Bytes, acks: Acks, deadline: Time, ticket: T) {
         if let Err(error) = self.may_propose(&command).and_then(|()| self.may_acknowledge(acks)) {
             return self.answer(ticket, Err(error));
@@ -57,7 +61,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     pub(super) fn propose_queued(&mut self) {
-        // A leader proposes nothing during a transfer. Afterwards, either the new leader accepts the commands or this one resumes.
+        // A leader proposes nothing during a transfer. Afterwards, either the new leader accepts
+        // the commands or this one resumes.
         if self.queued.is_empty()
             || self.consensus.is_transferring()
             || self.awaits_voter_with_space()
@@ -98,7 +103,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Proposes the commands of expired timers. No caller waits for them, and lost proposals are repeated.
+    /// Proposes the commands of expired timers. No caller waits for them, and lost proposals are
+    /// repeated.
     pub(super) fn propose_due_timers(&mut self) {
         while let Some(command) = self.timers.poll(self.now) {
             if self.may_propose(&command).is_ok() {

@@ -23,7 +23,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.read_as(None, query, deadline, ticket);
     }
 
-    /// Like [`read`](Self::read), for a client that checks the terms of `followers` itself. If they form a majority with this leader, the read completes immediately with the level `leader`, and is valid if they are in its term. Otherwise it is a regular read.
+    /// Like [`read`](Self::read), for a client that checks the terms of `followers` itself. If they
+    /// form a majority with this leader, the read completes immediately with the level `leader`,
+    /// and is valid if they are in its term. Otherwise it is a regular read.
     #[doc(hidden)]
     pub fn read_in_parallel(&mut self, followers: &[u64], query: Bytes, deadline: Time, ticket: T) {
         // Do not wait for entries to be applied: the response must carry the term at this instant.
@@ -61,7 +63,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.reads.push(Operation { id, ..Operation::new(query, deadline, ticket) });
     }
 
-    /// Accepts or rejects a blocking query. This replica need not be the leader. It responds once the query's condition is met (see [`Machine::poll_query`]), or at the deadline from its current state.
+    /// Accepts or rejects a blocking query. This replica need not be the leader. It responds once
+    /// the query's condition is met (see [`Machine::poll_query`]), or at the deadline from its
+    /// current state.
     pub fn wait(&mut self, query: Bytes, deadline: Time, ticket: T) {
         if let Some(reason) = &self.failure {
             let error = ReplicaError::Io { reason: reason.clone() };
@@ -78,7 +82,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.pending.push(Operation::new(query, deadline, ticket));
     }
 
-    /// Answers a query from this replica's applied state, which may be arbitrarily stale. Also returns the applied index.
+    /// Answers a query from this replica's applied state, which may be arbitrarily stale. Also
+    /// returns the applied index.
     pub fn read_stale(&self, query: &Bytes) -> (u64, Bytes) {
         (self.applied, self.machine.query(query, &self.past()))
     }
@@ -89,7 +94,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         reads
     }
 
-    /// Starts a read round that confirms leadership with a quorum for all waiting reads. Under a read lease they are served without it, and the round only extends the lease.
+    /// Starts a read round that confirms leadership with a quorum for all waiting reads. Under a
+    /// read lease they are served without it, and the round only extends the lease.
     pub(super) fn begin_round(&mut self) {
         if self.reads.is_empty() {
             return;

@@ -1,6 +1,11 @@
-//! Snapshot retention: which snapshots are kept, how far the log may be compacted, and which snapshot followers are offered.
+//! Snapshot retention: which snapshots are kept, how far the log may be compacted, and which
+//! snapshot followers are offered.
 //!
-//! A self-contained state machine needs two snapshots: the newest and, while the disk has space, the previous one in case the newest is corrupt. A state machine that refers to the log also needs older entries, and so does a replica that starts from a snapshot. So one snapshot is kept from before the low-water mark, the oldest entry that the state machine refers to, and followers are offered that snapshot:
+//! A self-contained state machine needs two snapshots: the newest and, while the disk has space,
+//! the previous one in case the newest is corrupt. A state machine that refers to the log also
+//! needs older entries, and so does a replica that starts from a snapshot. So one snapshot is kept
+//! from before the low-water mark, the oldest entry that the state machine refers to, and followers
+//! are offered that snapshot:
 //!
 //! ```text
 //!        S0   low-water mark    S1          S2          S3       now
@@ -8,9 +13,12 @@
 //!        compacted up to here   kept, so that one of them is the next S0
 //! ```
 //!
-//! S0 itself may refer to even older entries, which a replica that starts from it lacks. By the time that replica has caught up, commands have dropped these references, since the low-water mark is past S0 and never decreases.
+//! S0 itself may refer to even older entries, which a replica that starts from it lacks. By the
+//! time that replica has caught up, commands have dropped these references, since the low-water
+//! mark is past S0 and never decreases.
 //!
-//! The snapshots in between only determine how early disk space is freed, so some of them are dropped.
+//! The snapshots in between only determine how early disk space is freed, so some of them are
+//! dropped.
 //!
 //! Pure. Invariant: the snapshots are sorted by index, and no two have the same one.
 
@@ -97,7 +105,8 @@ impl Retention {
         base > 0 || (self.is_low_on_space && self.kept[0].point.index > self.compacted)
     }
 
-    /// The snapshot for a follower that needs compacted entries: the newest one that precedes every entry the state machine refers to.
+    /// The snapshot for a follower that needs compacted entries: the newest one that precedes every
+    /// entry the state machine refers to.
     pub(super) fn offered(&self, low_water: Option<u64>) -> Offered<'_> {
         match self.below(low_water).map(|at| &self.kept[at]) {
             Some(Kept { file: Some(snapshot), .. }) => Offered::Verified(snapshot),
@@ -137,7 +146,10 @@ impl Retention {
         }
     }
 
-    /// The snapshot up to which the log may be compacted. It precedes the low-water mark and is no later than the second newest, so that a corrupt newest snapshot loses no data. On a full disk that would leave no space for the next snapshot, and hence for compaction, so the newest one is then allowed.
+    /// The snapshot up to which the log may be compacted. It precedes the low-water mark and is no
+    /// later than the second newest, so that a corrupt newest snapshot loses no data. On a full
+    /// disk that would leave no space for the next snapshot, and hence for compaction, so the
+    /// newest one is then allowed.
     fn base(&self, low_water: Option<u64>) -> Option<usize> {
         let kept_min = if self.is_low_on_space { 1 } else { 2 };
         let last = self.kept.len().checked_sub(kept_min)?;
@@ -194,7 +206,8 @@ mod tests {
         assert_eq!(indexes(&retention), [20, 30], "a snapshot at the same point replaces it");
     }
 
-    /// On a full disk, only the newest snapshot and the later entries are kept. The low-water mark still applies.
+    /// On a full disk, only the newest snapshot and the later entries are kept. The low-water mark
+    /// still applies.
     #[test]
     fn without_space_one_is_kept() {
         let mut retention = retention([10, 20, 30]);
@@ -258,7 +271,8 @@ mod tests {
     }
 
     proptest! {
-        /// However the low-water mark advances, the snapshot count is bounded, the log covers the mark and the second newest snapshot, and the offered snapshot precedes the mark.
+        /// However the low-water mark advances, the snapshot count is bounded, the log covers the
+        /// mark and the second newest snapshot, and the offered snapshot precedes the mark.
         #[test]
         fn low_water_mark_and_fallback_are_always_covered(
             steps in prop::collection::vec((1u64..100, prop::option::of(0u64..100)), 1..200),

@@ -1,6 +1,9 @@
-//! Slow-disk detector: finds out whether the leader's disk is much slower than those of a quorum of followers.
+//! Slow-disk detector: finds out whether the leader's disk is much slower than those of a quorum of
+//! followers.
 //!
-//! It samples one entry at a time, comparing the latency of a quorum without the leader to that of the leader's disk. If all disks are equally slow, or two of three are, no such quorum is faster and the leader stays.
+//! It samples one entry at a time, comparing the latency of a quorum without the leader to that of
+//! the leader's disk. If all disks are equally slow, or two of three are, no such quorum is faster
+//! and the leader stays.
 //!
 //! Pure.
 
@@ -8,10 +11,12 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// A write is late if it takes longer than the followers' latency times this factor, plus this margin.
+/// A write is late if it takes longer than the followers' latency times this factor, plus this
+/// margin.
 const LATE_FACTOR: u32 = 3;
 const LATE_MARGIN: Duration = Duration::from_millis(10);
-/// The number of consecutive late entries that marks a disk as slow. A single one may be an outlier.
+/// The number of consecutive late entries that marks a disk as slow. A single one may be an
+/// outlier.
 const LATE_MAX: u32 = 4;
 
 /// Compares the leader's write latency with that of a quorum of followers.
@@ -84,7 +89,9 @@ mod tests {
 
     const STALL_TIMEOUT: Duration = Duration::from_millis(300);
 
-    /// Writes entries sequentially; `others` and `own` are the latencies in milliseconds of the follower quorum and the leader's disk. Returns the number of entries after which the disk counts as slow.
+    /// Writes entries sequentially; `others` and `own` are the latencies in milliseconds of the
+    /// follower quorum and the leader's disk. Returns the number of entries after which the disk
+    /// counts as slow.
     fn slow_after(others: u64, own: u64) -> Option<u64> {
         let mut detector = SlowDiskDetector::new(STALL_TIMEOUT);
         let mut now = Time::ZERO;

@@ -1,8 +1,13 @@
-//! Snapshot lifecycle: when snapshots are taken, how far the log is compacted, and how a received snapshot is installed.
+//! Snapshot lifecycle: when snapshots are taken, how far the log is compacted, and how a received
+//! snapshot is installed.
 //!
-//! Unless the disk is full, the log extends back to the second newest snapshot. A corrupt newest snapshot then loses no data, and a slightly lagging follower receives entries instead of a snapshot. The log also keeps the entries that the state machine refers to. See [retention](super::retention).
+//! Unless the disk is full, the log extends back to the second newest snapshot. A corrupt newest
+//! snapshot then loses no data, and a slightly lagging follower receives entries instead of a
+//! snapshot. The log also keeps the entries that the state machine refers to. See
+//! [retention](super::retention).
 //!
-//! Pure: the driver handles the files. It performs [`FileWork`] immediately and [`Job`]s at any time. Invariant: the log drops only entries that are in a durable snapshot.
+//! Pure: the driver handles the files. It performs [`FileWork`] immediately and [`Job`]s at any
+//! time. Invariant: the log drops only entries that are in a durable snapshot.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -134,7 +139,8 @@ impl Snapshots {
 
     /// Drops log entries and files that are no longer needed.
     ///
-    /// A background job may have renamed a file without having reported it yet. A snapshot that is being written or received is therefore kept, whether or not its file exists.
+    /// A background job may have renamed a file without having reported it yet. A snapshot that is
+    /// being written or received is therefore kept, whether or not its file exists.
     fn prune(&mut self) {
         let mut keep: Vec<Point> = self.transfers.pinned().collect();
         let oldest = keep.iter().map(|point| point.index).min().unwrap_or(u64::MAX);
@@ -155,7 +161,8 @@ impl Snapshots {
             Err(error) => {
                 tracing::warn!(%error, "no snapshot was written; the log keeps its entries");
                 self.failed += 1;
-                // Any space that can be freed will be free by the next turn, so retry once immediately.
+                // Any space that can be freed will be free by the next turn, so retry once
+                // immediately.
                 let retry_now = error.is_full() && !std::mem::replace(&mut self.was_refused, true);
                 self.not_before = if retry_now { now } else { now + RETRY_DELAY };
                 return;
@@ -207,7 +214,8 @@ impl Snapshots {
         }
     }
 
-    /// Updates the state machine's low-water mark. Returns whether the snapshot to offer has changed.
+    /// Updates the state machine's low-water mark. Returns whether the snapshot to offer has
+    /// changed.
     fn update_low_water_mark(&mut self, low_water: Option<u64>) -> bool {
         self.low_water = low_water;
         self.retention.set_low_on_space(self.log_is_full || self.was_refused);
@@ -228,7 +236,9 @@ impl Snapshots {
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Takes the next snapshot file task, which must be performed immediately. Pass the result of a [read](FileWork::Read) to [`Self::part_read`], and the failure of a [write](FileWork::Write) to [`Self::receive_failed`].
+    /// Takes the next snapshot file task, which must be performed immediately. Pass the result of a
+    /// [read](FileWork::Read) to [`Self::part_read`], and the failure of a [write](FileWork::Write)
+    /// to [`Self::receive_failed`].
     pub fn take_file_work(&mut self) -> Option<FileWork> {
         self.snapshots.transfers.take_work()
     }
@@ -238,7 +248,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.snapshots.busy || self.failure.is_some() {
             return None;
         }
-        // A leader may apply entries that only its followers have persisted. A snapshot of that state must wait until the local log has them too, because the log must continue from there.
+        // A leader may apply entries that only its followers have persisted. A snapshot of that
+        // state must wait until the local log has them too, because the log must continue from
+        // there.
         let written = self.consensus.persisted_index();
         let may_begin =
             |job: &Job| !matches!(job, Job::Write { point, .. } if point.index > written);
@@ -291,7 +303,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.snapshots.transfers.abort(false);
     }
 
-    /// The received snapshot that is ready to be [installed](Self::install). Returns `None` while any other work is in progress.
+    /// The received snapshot that is ready to be [installed](Self::install). Returns `None` while
+    /// any other work is in progress.
     pub fn installable(&self) -> Option<&Snapshot> {
         let idle = self.failure.is_none()
             && self.has_space
@@ -302,7 +315,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.snapshots.transfers.ready().filter(|_| idle)
     }
 
-    /// Installs the snapshot returned by [`Self::installable`], if it is still needed. `body` is the output of its [`Image`](crate::replica::Image). `write` must durably reset the log to the snapshot's point and store the hard state.
+    /// Installs the snapshot returned by [`Self::installable`], if it is still needed. `body` is
+    /// the output of its [`Image`](crate::replica::Image). `write` must durably reset the log to
+    /// the snapshot's point and store the hard state.
     pub fn install(
         &mut self,
         body: &mut dyn Read,

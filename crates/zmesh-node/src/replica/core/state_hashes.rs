@@ -62,7 +62,8 @@ impl Marks {
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Stops the replica permanently because its state has diverged or its files are corrupt. See [`Self::is_condemned`].
+    /// Stops the replica permanently because its state has diverged or its files are corrupt. See
+    /// [`Self::is_condemned`].
     pub fn condemn(&mut self, reason: String) {
         if self.failure.is_none() {
             tracing::error!(%reason, "stopping this replica because it is damaged");

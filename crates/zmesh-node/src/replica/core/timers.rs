@@ -10,7 +10,8 @@ use bytes::Bytes;
 use crate::replica::machine::{Alarm, Effects};
 use crate::time::Time;
 
-/// The delay before a timer's command is proposed again if the timer was not cleared. The proposal may have been lost in a leader change, or rejected because too many were pending.
+/// The delay before a timer's command is proposed again if the timer was not cleared. The proposal
+/// may have been lost in a leader change, or rejected because too many were pending.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The active timers, while this replica is the leader.

@@ -1,6 +1,10 @@
 //! Transfers snapshot files between replicas.
 //!
-//! The receiver requests chunks a few at a time, and requests missing ones again. It is therefore never overloaded, a lost chunk costs only that chunk, and a transfer resumes after a lost connection or with a new leader that has the same file. The sender only tracks the receiver's progress. If the receiver stays silent, the sender aborts, and the leader offers a snapshot again.
+//! The receiver requests chunks a few at a time, and requests missing ones again. It is therefore
+//! never overloaded, a lost chunk costs only that chunk, and a transfer resumes after a lost
+//! connection or with a new leader that has the same file. The sender only tracks the receiver's
+//! progress. If the receiver stays silent, the sender aborts, and the leader offers a snapshot
+//! again.
 //!
 //! Pure: time enters as `now`, file operations leave as [`FileWork`].
 
@@ -20,7 +24,8 @@ use crate::wal::Point;
 
 /// Maximum number of outstanding chunk requests per receiver.
 const PARTS_ASKED_MAX: usize = 4;
-/// Maximum number of pending disk reads on a sender, across all receivers. Excess requests are dropped and must be repeated.
+/// Maximum number of pending disk reads on a sender, across all receivers. Excess requests are
+/// dropped and must be repeated.
 const READS_MAX: usize = 16;
 /// Maximum size of a chunk.
 const PART_BYTES_MAX: usize = 1024 * 1024;
@@ -183,7 +188,8 @@ impl Transfers {
             }
             None => known.cloned(),
         };
-        // A receiver with the right file only requests existing chunks. Other requests get no data, and do not mark the file as suspect.
+        // A receiver with the right file only requests existing chunks. Other requests get no data,
+        // and do not mark the file as suspect.
         let is_there = |snapshot: &Snapshot| offset < snapshot.bytes && bytes > 0;
         match snapshot.filter(is_there) {
             Some(snapshot) if self.reads < READS_MAX => {
@@ -239,7 +245,8 @@ impl Transfers {
         Some(&incoming.offer.snapshot)
     }
 
-    /// Takes the snapshot that [`Self::ready`] returned; its installation is to be [reported](Self::settled).
+    /// Takes the snapshot that [`Self::ready`] returned; its installation is to be
+    /// [reported](Self::settled).
     pub(crate) fn take_ready(&mut self) -> Option<Offer> {
         self.ready()?;
         self.incoming.take().map(|incoming| incoming.offer)
@@ -256,7 +263,8 @@ impl Transfers {
         self.check.take()
     }
 
-    /// Handles the result of verifying and persisting the snapshot. `Err(true)` means that it is corrupt.
+    /// Handles the result of verifying and persisting the snapshot. `Err(true)` means that it is
+    /// corrupt.
     pub(crate) fn checked(&mut self, point: Point, result: Result<(), bool>, now: Time) {
         let Some(incoming) = &mut self.incoming else { return };
         if incoming.stage != Stage::Checking || incoming.offer.snapshot.point != point {
@@ -329,7 +337,8 @@ impl Transfers {
 
     // ---- both ------------------------------------------------------------------------------
 
-    /// Handles a frame from an authenticated replica. `known` is the local snapshot that the frame refers to, if any.
+    /// Handles a frame from an authenticated replica. `known` is the local snapshot that the frame
+    /// refers to, if any.
     pub(crate) fn handle(&mut self, frame: Frame, known: Option<&Snapshot>, now: Time) {
         let Frame { from, point, content, .. } = frame;
         match content {

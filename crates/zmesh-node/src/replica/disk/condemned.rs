@@ -1,6 +1,7 @@
 //! Marks a directory as unusable because its replica was found to be corrupt.
 //!
-//! A restart would not help: the same files would produce the same state. The file `condemned` holds the reason, and `zmesh repair` quarantines the directory.
+//! A restart would not help: the same files would produce the same state. The file `condemned`
+//! holds the reason, and `zmesh repair` quarantines the directory.
 //!
 //! Pure except for disk access.
 
@@ -27,7 +28,8 @@ pub(crate) fn write(disk: &dyn Disk, dir: &Path, reason: &str) -> io::Result<()>
     disk.sync_dir(dir)
 }
 
-/// Returns the reason a directory is unusable, or `None` if it is not marked. An empty file counts as a marker, since the host may have crashed while writing it.
+/// Returns the reason a directory is unusable, or `None` if it is not marked. An empty file counts
+/// as a marker, since the host may have crashed while writing it.
 ///
 /// # Errors
 ///

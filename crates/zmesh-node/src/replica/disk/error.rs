@@ -33,7 +33,8 @@ pub enum StoreError {
         /// The underlying log error.
         reason: String,
     },
-    /// The directory was partially created and has no members yet. [`Store::create`](super::store::Store::create) with the same Raft id completes it.
+    /// The directory was partially created and has no members yet.
+    /// [`Store::create`](super::store::Store::create) with the same Raft id completes it.
     #[error("the directory was not completely created")]
     Incomplete {
         /// The identity in the directory.

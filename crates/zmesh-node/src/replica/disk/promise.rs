@@ -1,6 +1,9 @@
 //! Persists a replica's vote promise across restarts.
 //!
-//! After responding to a leader, a replica votes for no other candidate for half of its election timeout, and a read lease may rely on that. The promise must hold after a restart, even with a shorter election timeout. The file `promise` therefore stores the longest promise that may still be in force, in milliseconds.
+//! After responding to a leader, a replica votes for no other candidate for half of its election
+//! timeout, and a read lease may rely on that. The promise must hold after a restart, even with a
+//! shorter election timeout. The file `promise` therefore stores the longest promise that may still
+//! be in force, in milliseconds.
 //!
 //! Pure except for disk access.
 
@@ -53,7 +56,8 @@ mod tests {
     use super::*;
     use crate::wal::{Keep, MemoryDisk};
 
-    /// Restarts may follow each other so quickly that the first run's promise still holds in the third.
+    /// Restarts may follow each other so quickly that the first run's promise still holds in the
+    /// third.
     #[test]
     fn longest_promise_is_remembered_until_it_is_over() {
         let (disk, dir, ms) = (MemoryDisk::new(), Path::new("/data"), Duration::from_millis);

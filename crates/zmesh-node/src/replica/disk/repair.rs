@@ -1,6 +1,9 @@
 //! Plans and applies repairs to a corrupt directory.
 //!
-//! Nothing is ever deleted: obstructing files are renamed. Data that may have been acknowledged is discarded only with the caller's explicit consent. A replica that has lost such data must not vote under its old Raft id, so most corruption requires rejoining as a new member. A replica whose WAL was truncated rejoins automatically at startup.
+//! Nothing is ever deleted: obstructing files are renamed. Data that may have been acknowledged is
+//! discarded only with the caller's explicit consent. A replica that has lost such data must not
+//! vote under its old Raft id, so most corruption requires rejoining as a new member. A replica
+//! whose WAL was truncated rejoins automatically at startup.
 //!
 //! Pure except for disk access.
 
@@ -23,8 +26,8 @@ const NAMES_MAX: u32 = 10_000;
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase", tag = "action")]
 pub enum Action {
-    /// Overwrite the end of the last segment with zeros, after copying it. The entries there are lost; they
-    /// may have been acknowledged.
+    /// Overwrite the end of the last segment with zeros, after copying it. The entries there are
+    /// lost; they may have been acknowledged.
     Cut {
         /// The segment.
         file: PathBuf,
@@ -92,7 +95,8 @@ impl Action {
     }
 }
 
-/// Plans a repair of the corruption in `report`. If `may_cut` is true, the plan may discard entries that may have been acknowledged.
+/// Plans a repair of the corruption in `report`. If `may_cut` is true, the plan may discard entries
+/// that may have been acknowledged.
 ///
 /// # Errors
 ///
@@ -133,7 +137,8 @@ pub fn apply_repair(
         match action {
             Action::Cut { file, offset, copy, .. } => {
                 duplicate(disk.as_ref(), file, copy)?;
-                // Mark the directory before discarding data, so that the replica rejoins if there are other members.
+                // Mark the directory before discarding data, so that the replica rejoins if there
+                // are other members.
                 unsynced_mark::doubt(disk.as_ref(), dir).map_err(io_error("mark", dir))?;
                 zero(disk.as_ref(), file, *offset)?;
             }
@@ -148,7 +153,8 @@ pub fn apply_repair(
     Ok(verify(disk, dir)?)
 }
 
-/// An unused quarantine name in the same directory as `path`: `NAME.damaged-1`, `NAME.damaged-2` and so on.
+/// An unused quarantine name in the same directory as `path`: `NAME.damaged-1`, `NAME.damaged-2`
+/// and so on.
 pub fn name_aside(path: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
     let name = |number: u32| {
         let mut name = path.file_name().unwrap_or_default().to_os_string();
@@ -232,7 +238,8 @@ fn duplicate(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), RepairError>
     target.sync_data().map_err(io_error("sync", to))
 }
 
-/// Overwrites a file with zeros from `offset` on, back to front, so that after an interruption the remaining corruption is still detected at the same offset.
+/// Overwrites a file with zeros from `offset` on, back to front, so that after an interruption the
+/// remaining corruption is still detected at the same offset.
 fn zero(disk: &dyn Disk, path: &Path, offset: u64) -> Result<(), RepairError> {
     static ZEROS: [u8; COPY_BYTES] = [0; COPY_BYTES];
     let file = disk.open(path, OpenMode::Existing).map_err(io_error("open", path))?;

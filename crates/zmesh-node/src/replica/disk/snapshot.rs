@@ -8,7 +8,9 @@
 //! end     0 u32 | chunks u32 | body bytes u64 | CRC32C of the whole file before u32
 //! ```
 //!
-//! A file is written under a temporary name, synced, and renamed when complete; the rename is synced before the file is relied on. All data is verified before use: a whole file when it is loaded or received, each chunk during a restore, and each part when it is sent.
+//! A file is written under a temporary name, synced, and renamed when complete; the rename is
+//! synced before the file is relied on. All data is verified before use: a whole file when it is
+//! loaded or received, each chunk during a restore, and each part when it is sent.
 //!
 //! Touches the disk only through [`wal::Disk`](crate::wal::Disk), so a simulation runs this code.
 //! Memory: one chunk, and four bytes for each 64 KiB of a file.
@@ -158,7 +160,8 @@ impl SnapshotFiles {
         FileReader::new(file, path, self.shared.cluster)
     }
 
-    /// Finds the newest intact snapshot at or after the WAL's `compaction` index, and lists the older ones.
+    /// Finds the newest intact snapshot at or after the WAL's `compaction` index, and lists the
+    /// older ones.
     pub(crate) fn load(&self, compaction: u64) -> Result<Loaded, SnapshotError> {
         let mut points = self.points()?;
         let mut damaged = None;
@@ -185,7 +188,8 @@ impl SnapshotFiles {
         }
     }
 
-    /// Checks a whole snapshot file, and returns its size and checksum; after that, its parts can be sent.
+    /// Checks a whole snapshot file, and returns its size and checksum; after that, its parts can
+    /// be sent.
     ///
     /// # Errors
     ///
@@ -201,7 +205,8 @@ impl SnapshotFiles {
         Ok(found)
     }
 
-    /// Verifies a whole snapshot file, including that its name matches its content, and returns its metadata.
+    /// Verifies a whole snapshot file, including that its name matches its content, and returns its
+    /// metadata.
     pub(crate) fn verify(&self, path: &Path) -> Result<Snapshot, SnapshotError> {
         let (snapshot, _) = self.check(path)?;
         match point_of(path) {
@@ -258,7 +263,8 @@ impl SnapshotFiles {
         }
     }
 
-    /// Reads a part of a snapshot for sending, and checks it against the checksums recorded at verification.
+    /// Reads a part of a snapshot for sending, and checks it against the checksums recorded at
+    /// verification.
     pub(crate) fn read_part(
         &self,
         snapshot: &Snapshot,

@@ -1,6 +1,7 @@
 //! A replica's storage: the WAL, the metadata and the snapshots in one directory.
 //!
-//! Only [`Store::persist`] writes entries, term and vote, and the guarantees of the [`Core`] depend on its write order. The log is shared with the core, which reads old entries from it.
+//! Only [`Store::persist`] writes entries, term and vote, and the guarantees of the [`Core`] depend
+//! on its write order. The log is shared with the core, which reads old entries from it.
 //!
 //! Touches the disk only through [`wal::Disk`], so simulations run the same code.
 
@@ -66,8 +67,8 @@ impl Store {
         raft_id: u64,
         bootstrap: &Bootstrap,
     ) -> Result<Self, StoreError> {
-        // An interrupted attempt may have been for another cluster: the id depends on all initial members,
-        // and one of them may have lost its directory since.
+        // An interrupted attempt may have been for another cluster: the id depends on all initial
+        // members, and one of them may have lost its directory since.
         if let Some(existing) = Wal::identity(disk.as_ref(), dir)?
             && (&existing.node, existing.raft_id) == (&node, raft_id)
             && existing.cluster != bootstrap.cluster_id()
@@ -82,7 +83,8 @@ impl Store {
         Self::create_with((disk, dir), options, (node, raft_id), bootstrap, (point, nothing))
     }
 
-    /// Like [`Self::create`], but the log starts after `base` and is populated by `fill`, which returns the last entry. All entries count as committed.
+    /// Like [`Self::create`], but the log starts after `base` and is populated by `fill`, which
+    /// returns the last entry. All entries count as committed.
     pub(crate) fn create_with(
         (disk, dir): (Arc<dyn Disk>, &Path),
         options: wal::Options,
@@ -128,7 +130,9 @@ impl Store {
         self.confidence
     }
 
-    /// Sets when writes are synced [default: [`SyncMode::Always`]]. All earlier writes are already synced, since opening a WAL syncs it. Check [`Self::confidence`] first: this call overwrites the marker it is derived from.
+    /// Sets when writes are synced [default: [`SyncMode::Always`]]. All earlier writes are already
+    /// synced, since opening a WAL syncs it. Check [`Self::confidence`] first: this call overwrites
+    /// the marker it is derived from.
     ///
     /// # Errors
     ///
@@ -154,7 +158,8 @@ impl Store {
         marked.map_err(|source| StoreError::Mark { file: unsynced_mark::file(dir), source })
     }
 
-    /// Retries setting the requested sync mode once per second, if the disk was full. Returns whether [`Self::mode`] has changed.
+    /// Retries setting the requested sync mode once per second, if the disk was full. Returns
+    /// whether [`Self::mode`] has changed.
     pub(crate) fn retry_sync_mode(&mut self, now: Time) -> bool {
         let Some((mode, _)) = self.wanted.filter(|(_, due)| *due <= now) else { return false };
         if let Err(error) = self.begin(mode) {
@@ -186,8 +191,8 @@ impl Store {
         }
     }
 
-    /// Whether unsynced writes have to be synced now: the interval has passed since the first call that found
-    /// some. A driver calls this in every turn.
+    /// Whether unsynced writes have to be synced now: the interval has passed since the first call
+    /// that found some. A driver calls this in every turn.
     #[doc(hidden)]
     pub fn sync_due(&mut self, now: Time) -> bool {
         if !self.wal.lock().has_unsynced() {
@@ -202,7 +207,8 @@ impl Store {
         due
     }
 
-    /// Syncs everything and records a clean shutdown in the directory. Also stores the commit index, so that the next start can apply up to it immediately.
+    /// Syncs everything and records a clean shutdown in the directory. Also stores the commit
+    /// index, so that the next start can apply up to it immediately.
     ///
     /// # Errors
     ///
@@ -222,7 +228,8 @@ impl Store {
         self.mode
     }
 
-    /// Writes everything in `persist`, and syncs it unless [`Self::begin`] set another mode. Afterwards, [`Core::persisted`](crate::replica::Core::persisted) may be called.
+    /// Writes everything in `persist`, and syncs it unless [`Self::begin`] set another mode.
+    /// Afterwards, [`Core::persisted`](crate::replica::Core::persisted) may be called.
     ///
     /// # Errors
     ///
@@ -250,7 +257,9 @@ impl Store {
         Arc::clone(&self.syncs)
     }
 
-    /// Stores a commit index, at most [`Core::durable_commit`](crate::replica::Core::durable_commit), so that the next start can apply up to it immediately. A driver calls this at shutdown; it is not needed for safety.
+    /// Stores a commit index, at most
+    /// [`Core::durable_commit`](crate::replica::Core::durable_commit), so that the next start can
+    /// apply up to it immediately. A driver calls this at shutdown; it is not needed for safety.
     ///
     /// # Errors
     ///
@@ -295,7 +304,8 @@ impl Store {
         Ok(self.wal.lock().prepare_reset(point)?)
     }
 
-    /// Whether there is space for more entries. If the disk was full, this tries to allocate space again.
+    /// Whether there is space for more entries. If the disk was full, this tries to allocate space
+    /// again.
     ///
     /// # Errors
     ///
@@ -407,8 +417,8 @@ impl Store {
         if let Some(Snapshot { point, .. }) = loaded.newest
             && wal.term(point.index) != Some(point.term)
         {
-            // The snapshot was received, and the power failed before the log was updated. The entries in the
-            // log are older, or were never committed.
+            // The snapshot was received, and the power failed before the log was updated. The
+            // entries in the log are older, or were never committed.
             let hard_state = wal.hard_state();
             begin_after(&mut wal, point, hard_state)?;
         }

@@ -1,8 +1,17 @@
-//! The unsynced-writes marker, which reveals after a restart whether acknowledged writes may have been lost.
+//! The unsynced-writes marker, which reveals after a restart whether acknowledged writes may have
+//! been lost.
 //!
-//! A replica that does not sync every write acknowledges entries that it may lose in a host crash. If it then restarted and voted, a leader lacking committed entries could be elected, so it must detect possible loss. Before the first unsynced write, it creates a marker in its directory that identifies the system's [uptime](crate::wal::Uptime). A clean shutdown syncs everything and removes the marker, so finding one at startup means an unclean shutdown. Nothing is lost if the uptime is unchanged, because the operating system keeps written data while it runs and the file system stays mounted. The exception is a disk failure, so a replica that stops for that reason removes the uptime from its marker.
+//! A replica that does not sync every write acknowledges entries that it may lose in a host crash.
+//! If it then restarted and voted, a leader lacking committed entries could be elected, so it must
+//! detect possible loss. Before the first unsynced write, it creates a marker in its directory that
+//! identifies the system's [uptime](crate::wal::Uptime). A clean shutdown syncs everything and
+//! removes the marker, so finding one at startup means an unclean shutdown. Nothing is lost if the
+//! uptime is unchanged, because the operating system keeps written data while it runs and the file
+//! system stays mounted. The exception is a disk failure, so a replica that stops for that reason
+//! removes the uptime from its marker.
 //!
-//! Touches the disk only through [`Disk`]. Invariant: no unsynced write happens in a directory without a marker for the current uptime.
+//! Touches the disk only through [`Disk`]. Invariant: no unsynced write happens in a directory
+//! without a marker for the current uptime.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +23,8 @@ use crate::wal::{Disk, OpenMode, Uptime};
 pub enum Confidence {
     /// All acknowledged writes are still present.
     Whole,
-    /// The last shutdown was unclean, and the system has rebooted since or cannot rule that out. Some acknowledged writes may be lost.
+    /// The last shutdown was unclean, and the system has rebooted since or cannot rule that out.
+    /// Some acknowledged writes may be lost.
     Doubtful,
 }
 
@@ -36,7 +46,8 @@ pub(crate) fn mark(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     replace(disk, dir, FILE, encode(&disk.uptime(dir)).as_bytes())
 }
 
-/// Writes a marker without an uptime, so that acknowledged writes count as possibly lost even without a reboot.
+/// Writes a marker without an uptime, so that acknowledged writes count as possibly lost even
+/// without a reboot.
 pub(crate) fn doubt(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     replace(disk, dir, FILE, MAGIC.as_bytes())
 }

@@ -1,6 +1,8 @@
-//! Verifies a replica's directory without opening it: checks that every file is intact and that the files are consistent with each other.
+//! Verifies a replica's directory without opening it: checks that every file is intact and that the
+//! files are consistent with each other.
 //!
-//! Pure except for disk reads. It holds a shared lock on the directory, so no replica can start there meanwhile.
+//! Pure except for disk reads. It holds a shared lock on the directory, so no replica can start
+//! there meanwhile.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

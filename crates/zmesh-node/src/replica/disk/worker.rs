@@ -1,6 +1,7 @@
 //! Shell: Holds on to one thread of the runtime's blocking pool across consecutive writes.
 //!
-//! The pool wakes its threads round-robin, while holding a lock that they need. That costs each write two more context switches than passing it to a dedicated waiting thread.
+//! The pool wakes its threads round-robin, while holding a lock that they need. That costs each
+//! write two more context switches than passing it to a dedicated waiting thread.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -10,7 +11,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-/// The thread returns to the pool after this idle time, or after this many jobs, since other work may be waiting for it.
+/// The thread returns to the pool after this idle time, or after this many jobs, since other work
+/// may be waiting for it.
 const IDLE_MAX: Duration = Duration::from_millis(10);
 const JOBS_MAX: usize = 256;
 

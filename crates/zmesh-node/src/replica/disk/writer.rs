@@ -1,9 +1,9 @@
 //! Shell: Writes a replica's WAL without blocking anything but that replica.
 //!
 //! Any disk may hang, for example when a backup freezes it. Waiting on the replica's own thread
-//! would block everything else there, such as the application's handlers. So another thread writes. A wakeup
-//! takes as long as a write on a fast disk, so the replica briefly busy-polls for the result before
-//! it sleeps, and lets other tasks run in between.
+//! would block everything else there, such as the application's handlers. So another thread writes.
+//! A wakeup takes as long as a write on a fast disk, so the replica briefly busy-polls for the
+//! result before it sleeps, and lets other tasks run in between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,8 @@ const POLL_DURATION: Duration = Duration::from_micros(200);
 /// The average write latency at or above which a disk counts as slow.
 const SLOW_FROM: Duration = Duration::from_millis(5);
 
-/// A directory's format version is its agreed feature level, so a build that does not support the log's content rejects it with a clear error.
+/// A directory's format version is its agreed feature level, so a build that does not support the
+/// log's content rejects it with a clear error.
 const _: () = assert!(FEATURE_LEVEL == FORMAT_VERSION);
 
 /// The write handle to a replica's WAL.
@@ -42,8 +43,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// See [`Store::persist`](crate::replica::Store::persist). `readable` is called when only a sync is left,
-    /// which does not prevent reads of the log.
+    /// See [`Store::persist`](crate::replica::Store::persist). `readable` is called when only a
+    /// sync is left, which does not prevent reads of the log.
     pub(crate) fn persist(
         &self,
         persist: &Persist,
@@ -65,7 +66,9 @@ impl Writer {
             return Ok(self.wal.lock().synced(&unsynced, synced)?);
         };
         let replaced = persist.entries.first().map_or(u64::MAX, |first| first.index);
-        // Store the term and vote first, so that the log never has entries from a term that the replica could lose. The entries overwritten below were never committed, so the stored commit index must exclude them until they are gone.
+        // Store the term and vote first, so that the log never has entries from a term that the
+        // replica could lose. The entries overwritten below were never committed, so the stored
+        // commit index must exclude them until they are gone.
         let commit = hard_state.commit.min(replaced - 1);
         wal.sync()?;
         wal.store_hard_state(HardState { commit, ..hard_state })?;
@@ -74,7 +77,8 @@ impl Writer {
             wal.append(&persist.entries)?;
             wal.sync()?;
         }
-        // Store the commit index last if it covers new entries: a membership change that is about to be applied must not be lost.
+        // Store the commit index last if it covers new entries: a membership change that is about
+        // to be applied must not be lost.
         if hard_state.commit >= replaced {
             wal.store_hard_state(hard_state)?;
         }
@@ -221,7 +225,8 @@ impl Waiting {
         done
     }
 
-    /// Briefly busy-polls for the completion of `task`, which started at `began`, yielding to other tasks in between.
+    /// Briefly busy-polls for the completion of `task`, which started at `began`, yielding to other
+    /// tasks in between.
     async fn look_for_end<T>(&mut self, task: &Pending<T>, began: Time) {
         let clock = self.clock;
         let instant = |time| clock.instant(time).into_std();

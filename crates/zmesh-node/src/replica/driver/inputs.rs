@@ -13,7 +13,8 @@ use crate::replica::machine::Machine;
 use crate::replica::operation::Verb;
 use crate::replica::shared::Input;
 
-/// With at least this many inputs per turn, one shared read round is cheaper than parallel reads by clients.
+/// With at least this many inputs per turn, one shared read round is cheaper than parallel reads by
+/// clients.
 const BUSY_FROM: usize = 4;
 
 impl<M: Machine> Driver<M> {
@@ -24,7 +25,8 @@ impl<M: Machine> Driver<M> {
         let is_busy = inputs.len() >= BUSY_FROM;
         for input in inputs.drain(..) {
             match input {
-                // The caller has timed out, and the operation must not take effect after being reported as failed.
+                // The caller has timed out, and the operation must not take effect after being
+                // reported as failed.
                 Input::Inquire { deadline, reply, .. }
                 | Input::Member { deadline, reply, .. }
                 | Input::Propose { deadline, reply, .. }
@@ -76,7 +78,9 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// The sender's Raft id in a frame, if it belongs to `node`. A node may have two ids: that of an old directory, according to the locally applied log, and that of the directory that has since replaced it.
+    /// The sender's Raft id in a frame, if it belongs to `node`. A node may have two ids: that of
+    /// an old directory, according to the locally applied log, and that of the directory that has
+    /// since replaced it.
     fn sender(&mut self, node: &NodeId, frame: &Bytes) -> Option<u64> {
         let raft_id = wire::sender(frame)?;
         if self.names.get(&raft_id) != Some(node) {
@@ -88,7 +92,9 @@ impl<M: Machine> Driver<M> {
         (self.names.get(&raft_id) == Some(node)).then_some(raft_id)
     }
 
-    /// Admits frames from a replica that is not yet a member according to the locally applied log, because it has since joined or replaced its directory. Its handshake authenticates it. A member that has a leader does not need to admit other replicas.
+    /// Admits frames from a replica that is not yet a member according to the locally applied log,
+    /// because it has since joined or replaced its directory. Its handshake authenticates it. A
+    /// member that has a leader does not need to admit other replicas.
     fn admit(&mut self, node: &NodeId) {
         let consensus = self.core.consensus();
         let is_leaderless = consensus.leader().is_none();
@@ -101,8 +107,8 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// The Raft id of a linked node's directory, if that belongs to this cluster, and the newest feature
-    /// level that the node supports.
+    /// The Raft id of a linked node's directory, if that belongs to this cluster, and the newest
+    /// feature level that the node supports.
     fn announced(&self, node: &NodeId) -> Option<(u64, u32)> {
         let cluster = self.core.consensus().cluster().to_string();
         labels::announced_by(&self.node, self.name, node, &cluster)

@@ -1,4 +1,5 @@
-//! Shell: The leader's fast path for client operations: the driver responds directly, without spawning a task.
+//! Shell: The leader's fast path for client operations: the driver responds directly, without
+//! spawning a task.
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use crate::replica::shared::{HELD_BYTES_MAX, Held};
 use crate::replica::ticket::Ticket;
 use crate::time::Time;
 
-/// The minimum size charged for a fast-path operation, which also limits their number to `OPERATIONS_MAX`.
+/// The minimum size charged for a fast-path operation, which also limits their number to
+/// `OPERATIONS_MAX`.
 const HELD_BYTES_MIN: usize = HELD_BYTES_MAX / OPERATIONS_MAX;
 
 impl Service {
@@ -51,7 +53,8 @@ struct FastOperation {
 }
 
 impl FastOperation {
-    /// Responds to the client. If leadership was lost meanwhile, the operation is forwarded as on any follower.
+    /// Responds to the client. If leadership was lost meanwhile, the operation is forwarded as on
+    /// any follower.
     fn complete(self, reply: Reply) {
         let Self { service, direct, bytes, began, deadline, responder, held } = self;
         let Service { name, operation, .. } = *service;

@@ -1,6 +1,9 @@
-//! Named commands: deduplication without a session, so that a single write costs only one log entry.
+//! Named commands: deduplication without a session, so that a single write costs only one log
+//! entry.
 //!
-//! The most recent names are cached with their responses, up to the limits. A command with an unknown name was never applied, unless it may have been evicted. To rule that out, the client sends its start index: everything it submitted has a higher index.
+//! The most recent names are cached with their responses, up to the limits. A command with an
+//! unknown name was never applied, unless it may have been evicted. To rule that out, the client
+//! sends its start index: everything it submitted has a higher index.
 //!
 //! Pure and deterministic. Invariant: a name is applied at most once.
 
@@ -12,7 +15,8 @@ use super::SessionLimits;
 use crate::cow::Queue;
 use crate::replica::submission::{CommandId, SessionError};
 
-/// The number of names cached per allowed session, and the byte budget as a multiple of a session's: by default 65,536 names and 16 MiB.
+/// The number of names cached per allowed session, and the byte budget as a multiple of a
+/// session's: by default 65,536 names and 16 MiB.
 const NAMES_PER_SESSION: usize = 16;
 const RESULT_BYTES_FACTOR: usize = 64;
 /// The bytes charged for a name in addition to its response.
@@ -61,7 +65,8 @@ impl Names {
         self.kept.get(self.kept.partition_point(|named| named.index < *index))
     }
 
-    /// Looks up an earlier application of the command. Returns `None` if it was definitely not applied.
+    /// Looks up an earlier application of the command. Returns `None` if it was definitely not
+    /// applied.
     pub(super) fn recall(&self, id: CommandId, began: u64) -> Result<Option<&Named>, SessionError> {
         match self.find(id) {
             Some(named) if named.began == began => Ok(Some(named)),
@@ -85,7 +90,8 @@ impl Names {
         }
     }
 
-    /// Whether a client that started at `index` may soon be rejected, because later commands fill half of the cache.
+    /// Whether a client that started at `index` may soon be rejected, because later commands fill
+    /// half of the cache.
     pub(super) fn is_long_ago(&self, index: u64, limits: &SessionLimits) -> bool {
         let is_middle_later =
             || self.kept.get(self.kept.len() / 2).is_some_and(|middle| middle.index > index);

@@ -9,7 +9,9 @@
 //! kept      serial u64 | index u64 | body bytes u64 | body CRC32C u32 | response bytes u64 | response
 //! ```
 //!
-//! The writer uses the lowest version that can represent the state, so that equal states produce equal bytes in every build. Numbers are little endian. Pure; the input is validated, and memory use is bounded by its size.
+//! The writer uses the lowest version that can represent the state, so that equal states produce
+//! equal bytes in every build. Numbers are little endian. Pure; the input is validated, and memory
+//! use is bounded by its size.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -22,7 +24,8 @@ use super::{Fingerprint, Kept, Session, SessionLimits};
 use crate::cow::Queue;
 use crate::replica::submission::{CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
-/// The format versions: for a state whose numbers equal log indexes, for one with an offset, and for one that has had named commands.
+/// The format versions: for a state whose numbers equal log indexes, for one with an offset, and
+/// for one that has had named commands.
 const PLAIN: u8 = 1;
 const LIFTED: u8 = 2;
 const NAMED: u8 = 3;

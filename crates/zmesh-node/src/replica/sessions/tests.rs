@@ -222,7 +222,8 @@ fn ended_session_refuses_and_its_id_is_not_used_again() {
     assert_eq!(world.alarms.len(), 1, "an ended session left a timer");
 }
 
-/// A timer may fire late, twice, or after the session was used. Only one that refers to the session's last command ends it.
+/// A timer may fire late, twice, or after the session was used. Only one that refers to the
+/// session's last command ends it.
 #[test]
 fn session_expires_only_if_idle_since_the_timer_was_set() {
     let mut world = World::new(SessionLimits::default());
@@ -285,7 +286,8 @@ fn kept_results_are_limited_until_they_are_acknowledged() {
     assert_eq!(world.sessions.sessions[&session].kept_bytes, 3);
 }
 
-/// The inner state machine's timer ids must not collide with those of sessions, and its timer commands must reach it.
+/// The inner state machine's timer ids must not collide with those of sessions, and its timer
+/// commands must reach it.
 #[test]
 fn timers_of_the_inner_machine_pass_through() {
     let mut world = World::new(SessionLimits::default());
@@ -346,7 +348,8 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
     assert_eq!(world.sessions, before);
 }
 
-/// Numbers that clients hold from another cluster must not be reassigned, and the offset must survive a snapshot.
+/// Numbers that clients hold from another cluster must not be reassigned, and the offset must
+/// survive a snapshot.
 #[test]
 fn numbers_exceed_the_requested_minimum_and_never_decrease() {
     let mut world = World::new(SessionLimits::default());
@@ -372,7 +375,8 @@ fn numbers_exceed_the_requested_minimum_and_never_decrease() {
     assert!(world.alarms.contains_key(&session_timer_id(early)), "it was not idle");
 }
 
-/// An image captures the state when it was taken, regardless of commands applied before it is written.
+/// An image captures the state when it was taken, regardless of commands applied before it is
+/// written.
 #[test]
 fn image_is_not_changed_by_later_commands() {
     let mut world = World::new(SessionLimits::default());
@@ -407,7 +411,9 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Checks against a model with unbounded history: each sequence number is applied at most once, a retry gets the original response, limits hold, and a replica restored from a snapshot at any point reaches the same state with the same responses.
+    /// Checks against a model with unbounded history: each sequence number is applied at most once,
+    /// a retry gets the original response, limits hold, and a replica restored from a snapshot at
+    /// any point reaches the same state with the same responses.
     #[test]
     fn each_serial_is_applied_once_on_every_replica(
         steps in prop::collection::vec(step(), 1..80), cut in 0..80_usize,

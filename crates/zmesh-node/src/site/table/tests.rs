@@ -6,7 +6,8 @@ fn id(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-/// Simulated sites with real tables, counting their messages. A node is named after its site and its index.
+/// Simulated sites with real tables, counting their messages. A node is named after its site and
+/// its index.
 struct World {
     nodes: BTreeMap<NodeId, Simulated>,
     pages: usize,
@@ -47,7 +48,8 @@ impl World {
         }
     }
 
-    /// Lets all nodes poll their neighbours until the tables converge. Returns the number of rounds.
+    /// Lets all nodes poll their neighbours until the tables converge. Returns the number of
+    /// rounds.
     fn settle(&mut self) -> usize {
         let incarnations: BTreeMap<NodeId, Incarnation> =
             self.nodes.iter().map(|(name, node)| (name.clone(), node.incarnation)).collect();
@@ -66,7 +68,8 @@ impl World {
             let names: Vec<NodeId> = self.nodes.keys().cloned().collect();
             for requester in &names {
                 for (responder, side) in self.nodes[requester].linked.clone() {
-                    // A node that lost its last outside link must still be polled for the withdrawals.
+                    // A node that lost its last outside link must still be polled for the
+                    // withdrawals.
                     let incarnation = self.nodes[&responder].incarnation;
                     let was_asked =
                         self.nodes[requester].table.seen(&responder, incarnation).unwrap().revision
@@ -104,7 +107,8 @@ impl World {
         true
     }
 
-    /// The number of relays between two nodes; `None` if there is no route. Follows each relay's own table, so the tables must agree.
+    /// The number of relays between two nodes; `None` if there is no route. Follows each relay's
+    /// own table, so the tables must agree.
     fn hops(&self, from: &NodeId, to: &NodeId) -> Option<usize> {
         let mut at = from;
         for hops in 0..=usize::from(HOPS_MAX) {
@@ -210,7 +214,8 @@ fn name_stays_with_the_process_that_has_it() {
     assert_eq!(incarnation(hub), Some(Incarnation(8)));
 }
 
-/// Uplinks are added and cut at random, forming cycles too. Messages arrive exactly where a path exists.
+/// Uplinks are added and cut at random, forming cycles too. Messages arrive exactly where a path
+/// exists.
 #[test]
 fn routes_converge_for_any_tree_or_cycle() {
     for seed in 0..40 {
@@ -290,8 +295,8 @@ fn forgotten_changes_cause_a_new_list() {
     assert_eq!(catch_up(&hub), (1, 1_599), "only the difference");
 }
 
-/// Each node learns each name once, and a change costs the same in a mesh of any size. With `--nocapture` it prints the
-/// table of docs/bench.
+/// Each node learns each name once, and a change costs the same in a mesh of any size. With
+/// `--nocapture` it prints the table of docs/bench.
 #[test]
 fn cost_grows_with_names_only() {
     println!("sites,nodes,depth,rounds,kib_per_node,join_kib_per_node");

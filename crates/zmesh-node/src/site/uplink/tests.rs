@@ -79,7 +79,8 @@ fn refused_node_follows_referrals_and_backs_off_when_all_refuse() {
     assert_eq!(uplinks.step(secs(10), &World::default()), [Action::Dial(hub("a").0)]);
 }
 
-/// Of several nodes of a site with the same uplink, one connects, and another takes over when it fails.
+/// Of several nodes of a site with the same uplink, one connects, and another takes over when it
+/// fails.
 #[test]
 fn uplink_stands_by_while_another_route_exists() {
     let mut uplinks = uplinks(&["a"], None);

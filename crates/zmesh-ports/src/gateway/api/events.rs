@@ -1,6 +1,9 @@
 //! Shell: Server-sent event streams, as read by a browser's `EventSource`.
 //!
-//! An event's id is the position at which a client resumes after it; browsers send the last id back automatically. An idle stream periodically sends a heartbeat: an id without data, which applications do not see. It shows that both ends are alive, and advances the resume position so that it does not fall out of the retained history.
+//! An event's id is the position at which a client resumes after it; browsers send the last id back
+//! automatically. An idle stream periodically sends a heartbeat: an id without data, which
+//! applications do not see. It shows that both ends are alive, and advances the resume position so
+//! that it does not fall out of the retained history.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -24,7 +27,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Sets the browser's reconnection delay, in milliseconds.
 const RETRY: &str = "retry: 1000\n\n";
 
-/// The sending half of an event stream. It buffers one event, so a slow client applies backpressure.
+/// The sending half of an event stream. It buffers one event, so a slow client applies
+/// backpressure.
 #[derive(Debug)]
 pub(super) struct EventSender {
     to: mpsc::Sender<Bytes>,
@@ -66,7 +70,8 @@ pub(super) fn heartbeat(id: &str) -> String {
     format!("id: {id}\n\n")
 }
 
-/// Acquires one of `slots` and responds with an event stream. `write` fills it from a separate task, which ends when the client disconnects.
+/// Acquires one of `slots` and responds with an event stream. `write` fills it from a separate
+/// task, which ends when the client disconnects.
 pub(super) fn respond<F>(
     mesh: &Mesh,
     slots: &Arc<Semaphore>,
@@ -101,7 +106,8 @@ impl EventSender {
         self.put(heartbeat(id)).await
     }
 
-    /// Sends the error that ends the stream. On reconnecting, the client gets the same error as an HTTP status.
+    /// Sends the error that ends the stream. On reconnecting, the client gets the same error as an
+    /// HTTP status.
     pub(super) async fn fail(&self, problem: &Problem) {
         self.put(named("problem", &problem.to_json())).await;
     }
@@ -120,7 +126,8 @@ impl EventSender {
         let _gone = timeout(RETRY_DELAY, self.to.closed()).await;
     }
 
-    /// Sends formatted events. Returns whether the stream can continue. If the shared budget for unsent events is exhausted, this client must reconnect.
+    /// Sends formatted events. Returns whether the stream can continue. If the shared budget for
+    /// unsent events is exhausted, this client must reconnect.
     pub(super) async fn put(&self, text: String) -> bool {
         let bytes = u32::try_from(text.len()).unwrap_or(u32::MAX);
         let Ok(_permit) = Arc::clone(&self.unsent).try_acquire_many_owned(bytes) else {

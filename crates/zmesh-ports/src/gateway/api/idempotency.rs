@@ -1,6 +1,7 @@
 //! `Idempotency-Key`: a retried write is applied once, whichever node receives it.
 //!
-//! Replicas identify a write by a hash of the key and the client's token. They distinguish a retry from a different write by a hash of the request's content.
+//! Replicas identify a write by a hash of the key and the client's token. They distinguish a retry
+//! from a different write by a hash of the request's content.
 //!
 //! Pure.
 

@@ -180,7 +180,8 @@ async fn put(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body
     written(result)
 }
 
-/// Grants the lease that implements a key's TTL. A lease without its key has no effect, so a failure is reported as not applied.
+/// Grants the lease that implements a key's TTL. A lease without its key has no effect, so a
+/// failure is reported as not applied.
 async fn lease(kv: &Kv, ttl: Duration) -> Result<u64, Problem> {
     match kv.grant(ttl).await {
         Ok(lease) => Ok(lease.id),

@@ -40,7 +40,8 @@ pub(super) async fn one(
     })
 }
 
-/// Acquires or releases a lock, or returns its holder. All three are idempotent and need no `Idempotency-Key`.
+/// Acquires or releases a lock, or returns its holder. All three are idempotent and need no
+/// `Idempotency-Key`.
 pub(super) async fn lock(
     mesh: &Mesh,
     request: &Request,
@@ -78,7 +79,8 @@ pub(super) async fn lock(
     }
 }
 
-/// Converts a failed acquisition. If the store stopped responding, the lease may be queued and acquire the lock later.
+/// Converts a failed acquisition. If the store stopped responding, the lease may be queued and
+/// acquire the lock later.
 fn lock_error(error: Error) -> Problem {
     match error.is_retryable() {
         true => Problem::new(error.code(), Effect::Unknown, error.to_string())

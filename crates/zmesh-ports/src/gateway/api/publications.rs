@@ -15,7 +15,8 @@ use crate::gateway::response::{self, Body};
 use crate::log::Topic;
 use crate::publish::{History, Loss, Subscribe, SubscribeError, Subscription};
 
-/// The queue limit per client, in messages and in bytes. Beyond it, the oldest messages are dropped.
+/// The queue limit per client, in messages and in bytes. Beyond it, the oldest messages are
+/// dropped.
 const QUEUED_MAX: (usize, usize) = (1_000, 256 << 10);
 /// The id of events that are not stored. A client that reconnects with it may have missed messages.
 const LIVE: &str = "live";

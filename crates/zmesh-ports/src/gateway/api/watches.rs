@@ -54,7 +54,8 @@ impl Watch {
             out.wait(watcher.changed()).await;
             let mut changes = Vec::new();
             if let Some((backlog, seen)) = watcher.take() {
-                // If the feed follows a different cluster, one query shows which of the two is gone.
+                // If the feed follows a different cluster, one query shows which of the two is
+                // gone.
                 let is_ours = seen.cluster == self.kv.client().cluster();
                 if !self
                     .catch_up(if is_ours { backlog.from } else { self.next.revision }, &out)
@@ -72,7 +73,8 @@ impl Watch {
         }
     }
 
-    /// Sends changes in whole revisions, at least up to `revision`. Returns whether the stream can continue.
+    /// Sends changes in whole revisions, at least up to `revision`. Returns whether the stream can
+    /// continue.
     async fn catch_up(&mut self, revision: u64, out: &EventSender) -> bool {
         while self.next.revision <= revision || self.next.ordinal > 0 {
             let before = self.next;

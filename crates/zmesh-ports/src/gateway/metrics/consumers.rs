@@ -1,6 +1,7 @@
 //! Topic sizes and consumer lag, read from this node's replicas.
 //!
-//! A node reports only the topics that it leads, so each topic appears once in the whole mesh. No other node is queried.
+//! A node reports only the topics that it leads, so each topic appears once in the whole mesh. No
+//! other node is queried.
 
 use bytes::Bytes;
 
@@ -8,7 +9,8 @@ use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
 use crate::log::{Answer, PAGE_ROWS_MAX, Query, TopicView};
 use crate::replica::Replica;
 
-/// The maximum number of topics with their own series, and likewise of consumer groups and cursors. It bounds the cardinality.
+/// The maximum number of topics with their own series, and likewise of consumer groups and cursors.
+/// It bounds the cardinality.
 const ROWS_MAX: usize = 1_000;
 
 /// The topics, consumer groups and cursors to report.

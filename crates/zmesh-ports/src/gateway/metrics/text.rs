@@ -1,6 +1,7 @@
 //! Renders metrics in the Prometheus text format, or as OpenMetrics if the client requests it.
 //!
-//! The formats differ in counter names and in the terminator. Metrics crates own the counters that they render; these values are counted elsewhere and only formatted here.
+//! The formats differ in counter names and in the terminator. Metrics crates own the counters that
+//! they render; these values are counted elsewhere and only formatted here.
 //!
 //! Pure.
 
@@ -99,7 +100,8 @@ impl Metric<'_> {
         self.write("", labels, None, value.into());
     }
 
-    /// Writes one histogram. `limits` holds the buckets' upper bounds in seconds, and `counts` the count per bucket followed by the overflow count.
+    /// Writes one histogram. `limits` holds the buckets' upper bounds in seconds, and `counts` the
+    /// count per bucket followed by the overflow count.
     fn buckets(&mut self, labels: Labels<'_>, limits: &[f64], counts: &[u64], sum: f64) {
         let mut all = 0;
         let limits = limits.iter().map(|limit| format!("{limit:?}")).chain(["+Inf".to_owned()]);

@@ -7,7 +7,10 @@
 //! key, value, text                                                 length u32 | bytes
 //! ```
 //!
-//! Integers are big-endian. A request's header is ignored, and a response's is 0. The blog that defines the protocol reads 32-bit commands, writes some as 16-bit, and uses the statuses `'0'` and `'1'`; its published code uses 16-bit commands and the statuses 0 and 1. The command width is detected from the first bytes. The response style cannot be detected and must be configured.
+//! Integers are big-endian. A request's header is ignored, and a response's is 0. The blog that
+//! defines the protocol reads 32-bit commands, writes some as 16-bit, and uses the statuses `'0'`
+//! and `'1'`; its published code uses 16-bit commands and the statuses 0 and 1. The command width
+//! is detected from the first bytes. The response style cannot be detected and must be configured.
 //!
 //! Pure.
 
@@ -56,7 +59,8 @@ pub enum Replies {
     /// As in the blog's text: status `'0'` or `'1'`, and `OK` for commands without a result.
     #[default]
     Blog,
-    /// As in the blog's published code: status 0 or 1. SET returns the key, CLEAR the previous value.
+    /// As in the blog's published code: status 0 or 1. SET returns the key, CLEAR the previous
+    /// value.
     Code,
 }
 
@@ -108,7 +112,8 @@ impl Decode for Decoder {
 
 /// Detects the command width of the first request. Returns `None` if more input is needed.
 ///
-/// Commands are below 4 and keys are 1 to 4,096 bytes long, so one form has zeros where the other does not.
+/// Commands are below 4 and keys are 1 to 4,096 bytes long, so one form has zeros where the other
+/// does not.
 fn command_bytes(input: &[u8]) -> Option<usize> {
     let is_zero = |at: usize| Some(*input.get(at..at + 2)? == [0, 0]);
     // header | 0 n ...                 2 bytes, not GET

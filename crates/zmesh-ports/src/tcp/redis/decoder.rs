@@ -27,7 +27,8 @@ impl Decoder {
         self.bytes + self.words.len() * size_of::<Bytes>()
     }
 
-    /// Decodes the next command, which has at least one word. After an error, the connection must be closed.
+    /// Decodes the next command, which has at least one word. After an error, the connection must
+    /// be closed.
     pub(super) fn decode(&mut self, input: &mut BytesMut) -> Answer<Option<Vec<Bytes>>> {
         while self.missing > 0 || self.words.is_empty() {
             let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n')

@@ -17,7 +17,8 @@ use crate::tcp::connection::CONNECTIONS_MAX;
 
 /// The Redis version that the port reports. Client libraries select commands by it.
 const REDIS_VERSION: &str = "7.2.0";
-/// How long `INFO` waits for the store. Clients send it on connect, which must work without a quorum.
+/// How long `INFO` waits for the store. Clients send it on connect, which must work without a
+/// quorum.
 const STORE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Name fragments of settings that only affect how Redis lays out or frees memory.
 const LAYOUT: [&str; 7] =

@@ -92,7 +92,8 @@ impl Request {
         })
     }
 
-    /// Returns whether the command cannot be part of a transaction, for example because it changes the connection state.
+    /// Returns whether the command cannot be part of a transaction, for example because it changes
+    /// the connection state.
     pub(super) fn is_forbidden_in_transaction(&self) -> bool {
         self.executor == Executor::Log
             || self.name.ends_with("subscribe")

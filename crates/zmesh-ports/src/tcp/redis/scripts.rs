@@ -1,4 +1,5 @@
-//! The Lua scripts of lock libraries, recognized by SHA-1. No Lua runs: each maps to an equivalent store command.
+//! The Lua scripts of lock libraries, recognized by SHA-1. No Lua runs: each maps to an equivalent
+//! store command.
 //!
 //! Pure.
 

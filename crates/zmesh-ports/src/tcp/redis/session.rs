@@ -1,6 +1,7 @@
 //! Shell: One Redis connection: its ordered commands, its transaction and its subscriptions.
 //!
-//! Store commands that arrive together run as one batch. No later command starts before that batch completes.
+//! Store commands that arrive together run as one batch. No later command starts before that batch
+//! completes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +89,8 @@ struct Transaction {
 }
 
 impl Transaction {
-    /// Accounts for words retained until `EXEC`, and copies them so that they do not pin the input buffer.
+    /// Accounts for words retained until `EXEC`, and copies them so that they do not pin the input
+    /// buffer.
     fn keep(&mut self, words: &[Bytes]) -> Answer<Vec<Bytes>> {
         self.bytes += batch::size(words) + size_of_val(words);
         require(self.bytes <= COMMAND_BYTES_MAX, "ERR a transaction has at most 8 MiB")?;
@@ -211,7 +213,8 @@ impl Session<'_> {
                 if !is_queued || matches!(request.name, "exec" | "discard" | "quit" | "reset") =>
             {
                 let started = self.now();
-                // Box the future, or every idle connection would reserve memory for the largest command.
+                // Box the future, or every idle connection would reserve memory for the largest
+                // command.
                 let answer = Box::pin(self.run(&request)).await?;
                 self.reply(request.name, answer, self.now() - started);
             }
@@ -269,7 +272,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Retries a blocked command whenever its keys change. Returns `None` on timeout. An attempt is never cancelled.
+    /// Retries a blocked command whenever its keys change. Returns `None` on timeout. An attempt is
+    /// never cancelled.
     async fn wait(&mut self, blocked: &Blocked, is_write: bool) -> Result<Option<Answer>, Closed> {
         self.socket.flush().await?;
         let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
@@ -402,7 +406,8 @@ impl Session<'_> {
         Ok(introspection::hello(self.id, self.state.is_resp3))
     }
 
-    /// Subscribes or unsubscribes. Each name gets a reply: the last is returned, the others are written.
+    /// Subscribes or unsubscribes. Each name gets a reply: the last is returned, the others are
+    /// written.
     async fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Answer {
         let is_pattern = command.starts_with('p');
         let names =
@@ -437,7 +442,8 @@ impl Session<'_> {
         Ok(only_reply(outcome))
     }
 
-    /// Runs `EXEC`. The store commands run atomically; the others, such as `PUBLISH`, run afterwards.
+    /// Runs `EXEC`. The store commands run atomically; the others, such as `PUBLISH`, run
+    /// afterwards.
     async fn exec(&mut self) -> Answer {
         let queued = self.state.transaction.queued.take().ok_or("ERR EXEC without MULTI")?;
         let Transaction { watched, cluster, has_failed, .. } =

@@ -130,7 +130,8 @@ impl<'a> Socket<'a> {
         Ok(())
     }
 
-    /// Sends the buffered replies. Keeps reading, because some clients read nothing until their whole pipeline is sent.
+    /// Sends the buffered replies. Keeps reading, because some clients read nothing until their
+    /// whole pipeline is sent.
     pub(super) async fn flush(&mut self) -> Result<(), Closed> {
         let mut out = std::mem::take(&mut self.out);
         let held = take(

@@ -39,7 +39,8 @@ impl Store {
         }
     }
 
-    /// Runs at least the first command of a batch, or its transaction. If `cluster` is given, runs only on that cluster.
+    /// Runs at least the first command of a batch, or its transaction. If `cluster` is given, runs
+    /// only on that cluster.
     pub(super) async fn run(
         &self,
         batch: &mut Batch,

@@ -1,6 +1,7 @@
 //! Shell: Exposes topics as Redis streams. The key `zmesh:NAME` is the topic `NAME`.
 //!
-//! A record's id is `OFFSET-1`. Its fields are `key`, if it has one, and `value`. Any other set of fields is stored as a JSON array, marked by a header.
+//! A record's id is `OFFSET-1`. Its fields are `key`, if it has one, and `value`. Any other set of
+//! fields is stored as a JSON array, marked by a header.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -128,7 +129,8 @@ impl Topics {
         let fetched = group.fetch_as(&String::from_utf8_lossy(consumer), count, wait).await?;
         for one in &fetched {
             if !reading.needs_ack {
-                // Returning an error would lose the records already acknowledged. The rest are redelivered.
+                // Returning an error would lose the records already acknowledged. The rest are
+                // redelivered.
                 if group.settle(one.receipt, Verdict::Ack).await.is_err() {
                     break;
                 }

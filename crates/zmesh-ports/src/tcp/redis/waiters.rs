@@ -1,6 +1,8 @@
 //! Shell: Blocked clients, and the single watch that wakes them.
 //!
-//! Among clients blocked on the same command, only the first is woken, and the next when it leaves. A job for a hundred workers therefore costs a few attempts, and goes to the worker that has waited longest.
+//! Among clients blocked on the same command, only the first is woken, and the next when it leaves.
+//! A job for a hundred workers therefore costs a few attempts, and goes to the worker that has
+//! waited longest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};

@@ -63,7 +63,8 @@ fn server_left(reason: LeaveReason) -> Output {
     Output::Event(DialerEvent::ServerLeft { node, reason })
 }
 
-/// Lifecycle of an upstream peer: connect, handshake, pings, then connection loss, whose effects all occur at the same instant.
+/// Lifecycle of an upstream peer: connect, handshake, pings, then connection loss, whose effects
+/// all occur at the same instant.
 #[test]
 fn upstream_peer_lives_from_welcome_to_lost_connection() {
     let mut dialer = dialer();
@@ -117,7 +118,8 @@ fn server_leaves_once_however_often_its_end_is_reported() {
     }
 }
 
-/// The listener times out exactly at the limit. The dialer then sends `Hello` every ping interval until it is answered.
+/// The listener times out exactly at the limit. The dialer then sends `Hello` every ping interval
+/// until it is answered.
 #[test]
 fn silent_server_is_a_ghost_at_the_timeout_and_may_return() {
     let mut dialer = joined(0.0);
@@ -141,7 +143,8 @@ fn any_envelope_counts_as_activity() {
     assert_eq!(run(&mut dialer, 19.0)[0].1, Output::Left(LeaveReason::Ghost));
 }
 
-/// A process that was paused for a minute received nothing, which does not mean its listener is dead.
+/// A process that was paused for a minute received nothing, which does not mean its listener is
+/// dead.
 #[test]
 fn local_pause_does_not_time_out_the_server() {
     let mut dialer = joined(0.0);
@@ -167,7 +170,8 @@ fn unanswered_handshake_is_reported_and_repeated() {
     assert!(matches!(feed(&mut dialer, 301.0, welcome(2))[0], Output::Joined(_)));
 }
 
-/// Refusals that waiting cannot resolve are final. Others are retried, an id conflict within one ping interval.
+/// Refusals that waiting cannot resolve are final. Others are retried, an id conflict within one
+/// ping interval.
 #[test]
 fn refusals_are_final_or_retried_by_their_reason() {
     use RefuseReason as R;
@@ -232,7 +236,8 @@ fn second_welcome_is_harmless_and_a_restart_is_not() {
     assert_eq!(dialer.listener().map(|listener| listener.incarnation), Some(Incarnation(3)));
 }
 
-/// `HelloAgain` repeats the handshake without leaving, at a limited rate. A listener that never welcomes us still times out.
+/// `HelloAgain` repeats the handshake without leaving, at a limited rate. A listener that never
+/// welcomes us still times out.
 #[test]
 fn hello_again_is_answered_but_does_not_count_as_activity() {
     let mut dialer = joined(0.0);

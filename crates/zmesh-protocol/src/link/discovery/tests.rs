@@ -169,7 +169,8 @@ fn chain_of_ten_becomes_a_full_mesh() {
     }
 }
 
-/// A seed is dialed immediately and forever. A gossiped address is dialed after a delay, and dropped once it has not been mentioned for a minute.
+/// A seed is dialed immediately and forever. A gossiped address is dialed after a delay, and
+/// dropped once it has not been mentioned for a minute.
 #[test]
 fn gossiped_addresses_expire_and_seeds_do_not() {
     let mut node = discovery();
@@ -183,7 +184,8 @@ fn gossiped_addresses_expire_and_seeds_do_not() {
     assert_eq!(node.dialed().collect::<Vec<_>>(), [&address("seed")]);
 }
 
-/// A link that is up is kept even if its node is never mentioned. Its address is kept for a minute after the link goes down.
+/// A link that is up is kept even if its node is never mentioned. Its address is kept for a minute
+/// after the link goes down.
 #[test]
 fn gossiped_address_is_kept_for_a_minute_after_its_link_ends() {
     let mut node = discovery();
@@ -292,7 +294,8 @@ fn gossiped_addresses_are_bounded() {
     assert_eq!(feed(&mut node, 0.0, add), ["dial inproc://seed"]);
 }
 
-/// With many peers, changes go to all of them and unchanged gossip to one part at a time. Each part gets it before its entries would expire.
+/// With many peers, changes go to all of them and unchanged gossip to one part at a time. Each part
+/// gets it before its entries would expire.
 #[test]
 fn unchanged_gossip_is_sent_in_parts() {
     let mut node = discovery();

@@ -97,7 +97,8 @@ fn silent_client_leaves_at_the_timeout_and_once() {
     assert_eq!(listener.poll_timeout(), None, "no peer is left to check");
 }
 
-/// `ClientJoined` precedes the welcome, so that an observer of the join can answer the peer's first message.
+/// `ClientJoined` precedes the welcome, so that an observer of the join can answer the peer's first
+/// message.
 #[test]
 fn downstream_peer_joins_before_its_welcome_and_leaves_by_goodbye() {
     let mut listener = listener();
@@ -127,7 +128,8 @@ fn downstream_peer_joins_before_its_welcome_and_leaves_by_goodbye() {
     assert_eq!(receive(&mut listener, 3.0, route, System::Goodbye), []);
 }
 
-/// A peer times out exactly one timeout after its last activity, even with a long check interval: the check runs at the earliest expiry.
+/// A peer times out exactly one timeout after its last activity, even with a long check interval:
+/// the check runs at the earliest expiry.
 #[test]
 fn detection_takes_the_timeout_and_not_an_interval_more() {
     let heartbeat = Heartbeat::efficient();
@@ -202,7 +204,9 @@ fn replaced_incarnation_is_not_readmitted() {
     assert_eq!(changes(&outputs), ["+beta"]);
 }
 
-/// Dialer and listener together: a node that is killed just after a ping and restarts immediately gets its name on the first retry after its previous incarnation has been silent for 1.5 ping intervals.
+/// Dialer and listener together: a node that is killed just after a ping and restarts immediately
+/// gets its name on the first retry after its previous incarnation has been silent for 1.5 ping
+/// intervals.
 #[test]
 fn restarted_node_has_its_name_back_within_five_seconds() {
     use crate::link::dialer;
@@ -365,7 +369,8 @@ fn peers_leave_with_their_route_and_by_denial() {
     assert_eq!(listener.expiries.len(), 0, "no timer is left behind");
 }
 
-/// Any sequence of inputs keeps the tables consistent, and `Joined` and `Left` of each node alternate. Routing and all observers rely on this.
+/// Any sequence of inputs keeps the tables consistent, and `Joined` and `Left` of each node
+/// alternate. Routing and all observers rely on this.
 #[test]
 fn joined_and_left_alternate_for_any_sequence() {
     for seed in 0..200 {

@@ -1,6 +1,7 @@
 //! Subjects: the names that requests and ticks are addressed to.
 //!
-//! The syntax is strict, so that a subject can be a metric label, a log field or part of a pattern without escaping.
+//! The syntax is strict, so that a subject can be a metric label, a log field or part of a pattern
+//! without escaping.
 //!
 //! Pure. Invariant: a subject is empty or has passed [`Subject::check`].
 

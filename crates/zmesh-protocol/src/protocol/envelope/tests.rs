@@ -92,7 +92,8 @@ proptest! {
         prop_assert!(Envelope::decode(&bytes.into(), &LIMITS).is_err());
     }
 
-    /// Random bytes rarely pass the magic check, so this supplies a valid magic, version, lengths and checksum. Anything accepted must be a canonical encoding.
+    /// Random bytes rarely pass the magic check, so this supplies a valid magic, version, lengths
+    /// and checksum. Anything accepted must be a canonical encoding.
     #[test]
     fn well_framed_bytes_are_refused_or_are_canonical(
         mut header: [u8; HEADER_BYTES],

@@ -111,7 +111,8 @@ fn tick_handlers_are_found_in_order_of_registration() {
     assert_eq!(found(&handlers, "a.b"), ["a.>", "regex:^a", "a.b", "*.b", "a.b", ">"]);
 }
 
-/// Two handlers for one request pattern would be ambiguous. Request and tick handlers do not conflict.
+/// Two handlers for one request pattern would be ambiguous. Request and tick handlers do not
+/// conflict.
 #[test]
 fn second_request_handler_with_the_same_pattern_is_refused() {
     for text in ["a.b", "a.*", "regex:a.b"] {

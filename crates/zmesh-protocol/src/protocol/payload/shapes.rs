@@ -347,7 +347,8 @@ fn a_some_without_content_is_refused_by_the_sender() {
     round_trip(&Some(Unit));
 }
 
-/// serde buffers flattened fields before it knows their types, and that buffer cannot hold 128-bit numbers.
+/// serde buffers flattened fields before it knows their types, and that buffer cannot hold 128-bit
+/// numbers.
 #[test]
 fn wide_numbers_of_flattened_fields_are_refused_by_the_sender() {
     #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]

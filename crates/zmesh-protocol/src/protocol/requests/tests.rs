@@ -91,7 +91,8 @@ fn limit_holds_and_gives_the_ticket_back() {
     assert!(requests.insert(at(5), A, 3).is_ok());
 }
 
-/// 300,000 requests per second with a five-second timeout must not keep 1.5 million stale deadlines, even behind one long-lived request.
+/// 300,000 requests per second with a five-second timeout must not keep 1.5 million stale
+/// deadlines, even behind one long-lived request.
 #[test]
 fn answered_requests_do_not_pile_up_in_the_heap() {
     let mut requests = Requests::new(1_000, 1);
@@ -145,7 +146,8 @@ fn route(is_a: bool) -> Route {
 }
 
 proptest! {
-    /// Checks against an ordered map: every ticket is returned once, for the right reason, and the deadlines are those of the in-flight requests.
+    /// Checks against an ordered map: every ticket is returned once, for the right reason, and the
+    /// deadlines are those of the in-flight requests.
     #[test]
     fn behaves_like_an_ordered_map(steps in steps()) {
         let mut requests = Requests::new(40, 7);

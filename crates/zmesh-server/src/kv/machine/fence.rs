@@ -1,6 +1,7 @@
 //! Fencing: a fenced write is rejected once another client may hold the lock.
 //!
-//! Pure. The fencing token is the creation revision of the lock's key, so it is never reused. The check is atomic with the write, so the lock cannot change hands in between.
+//! Pure. The fencing token is the creation revision of the lock's key, so it is never reused. The
+//! check is atomic with the write, so the lock cannot change hands in between.
 
 use super::version::Version;
 

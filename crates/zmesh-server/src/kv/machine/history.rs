@@ -1,11 +1,14 @@
 //! The store's change history, in order, with the version that each change replaced.
 //!
-//! Each change records the distance to the previous change of the same key. A key's versions thus form a backward chain from the current one, and the oldest change can simply be dropped. A chain may be as long as the history. To speed up lookups, a key's first change in each [`BLOCK`] is marked and links to its previous marked change.
+//! Each change records the distance to the previous change of the same key. A key's versions thus
+//! form a backward chain from the current one, and the oldest change can simply be dropped. A chain
+//! may be as long as the history. To speed up lookups, a key's first change in each [`BLOCK`] is
+//! marked and links to its previous marked change.
 //!
 //! Snapshots in progress share the history, as they share the keys.
 //!
-//! Pure. Invariants: changes are sorted by revision, and those of one revision by key; a key has at most one
-//! change in each revision.
+//! Pure. Invariants: changes are sorted by revision, and those of one revision by key; a key has at
+//! most one change in each revision.
 
 use std::hint::black_box;
 use std::iter::{once, successors};
@@ -162,7 +165,8 @@ impl History {
         Chains { links: links.collect(), forgotten: self.forgotten }
     }
 
-    /// The retained versions after a revision, oldest first. Lazy: it visits only the blocks from which versions are consumed.
+    /// The retained versions after a revision, oldest first. Lazy: it visits only the blocks from
+    /// which versions are consumed.
     pub(super) fn versions<'a>(
         &'a self,
         latest: &'a Latest,
@@ -190,7 +194,8 @@ impl History {
         once(latest.number).chain(marks).take_while(is_after)
     }
 
-    /// Follows a key's chain backwards from change `number`, yielding the changes after a revision with their numbers.
+    /// Follows a key's chain backwards from change `number`, yielding the changes after a revision
+    /// with their numbers.
     fn back_from(&self, number: u64, after: u64) -> impl Iterator<Item = (u64, &Event)> {
         let find = move |number: u64| {
             let event = self.numbered(number).filter(|event| event.revision() > after)?;
@@ -207,7 +212,8 @@ impl History {
     }
 }
 
-/// A compact copy of the chain links. Chains jump across the whole history, so following them through the changes themselves would be several times slower.
+/// A compact copy of the chain links. Chains jump across the whole history, so following them
+/// through the changes themselves would be several times slower.
 pub(super) struct Chains<'a> {
     /// For each change, the distance to the key's previous change and the replaced version.
     links: Vec<(u32, Option<&'a Version>)>,

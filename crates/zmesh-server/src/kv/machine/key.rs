@@ -1,4 +1,6 @@
-//! The in-memory key representation. Short keys are stored inline in the map node, so comparisons need no pointer chasing. Long keys are reference-counted, so copying a node for a snapshot copies no key.
+//! The in-memory key representation. Short keys are stored inline in the map node, so comparisons
+//! need no pointer chasing. Long keys are reference-counted, so copying a node for a snapshot
+//! copies no key.
 //!
 //! Pure. Invariant: keys are ordered by their bytes, and equal keys are stored the same way.
 
@@ -65,7 +67,8 @@ impl Ord for Key {
     }
 }
 
-/// The leading and trailing bytes of a zero-padded short key as integers, which compare without a function call.
+/// The leading and trailing bytes of a zero-padded short key as integers, which compare without a
+/// function call.
 #[inline]
 fn numbers(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
     let first = bytes.first_chunk().copied().map_or(0, u128::from_be_bytes);

@@ -1,6 +1,9 @@
 //! Write protection for keys that mirror another cluster.
 //!
-//! The key `_mirror/keys/PREFIX` marks all keys that start with `PREFIX`. Its value records the mirror's position in the source cluster, so every mirror write updates it. A write that changes marked keys without their mark comes from another client and is rejected. System keys are never marked.
+//! The key `_mirror/keys/PREFIX` marks all keys that start with `PREFIX`. Its value records the
+//! mirror's position in the source cluster, so every mirror write updates it. A write that changes
+//! marked keys without their mark comes from another client and is rejected. System keys are never
+//! marked.
 //!
 //! Pure and deterministic.
 
@@ -41,7 +44,8 @@ fn mark<'a>(store: &'a Store, key: &[u8]) -> Option<&'a [u8]> {
     }
     let mut longest = key;
     loop {
-        // The last mark up to `longest` either matches, or shares a shorter prefix with the key that bounds the next search.
+        // The last mark up to `longest` either matches, or shares a shorter prefix with the key
+        // that bounds the next search.
         let end = [MARKS, longest, &[0][..]].concat();
         let before = store.range(&KeyRange::between(MARKS, end)).next_back()?.key();
         let prefix = &before[MARKS.len()..];

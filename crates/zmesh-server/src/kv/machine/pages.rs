@@ -1,4 +1,5 @@
-//! Pagination of keys and changes. Both the size of each response and the work to produce it are bounded.
+//! Pagination of keys and changes. Both the size of each response and the work to produce it are
+//! bounded.
 //!
 //! Pure.
 
@@ -11,7 +12,8 @@ use super::super::command::{
 use super::store::Store;
 use super::version::Version;
 
-/// Maximum keys scanned for a page at a past revision, and maximum changes scanned for a page of events.
+/// Maximum keys scanned for a page at a past revision, and maximum changes scanned for a page of
+/// events.
 const SCANNED_MAX: usize = 4_096;
 /// Maximum keys counted per page.
 const COUNTED_MAX: usize = 65_536;
@@ -94,13 +96,15 @@ impl Store {
         Ok(found)
     }
 
-    /// Whether an events response is worth sending: something matched, or so many other changes occurred that the client should advance its position.
+    /// Whether an events response is worth sending: something matched, or so many other changes
+    /// occurred that the client should advance its position.
     pub(super) fn is_answered(&self, query: &EventQuery, found: &Events) -> bool {
         let passed = self.events.len().saturating_sub(self.event_number(query.from));
         !found.events.is_empty() || passed >= self.progress_interval()
     }
 
-    /// Whether an events query that had no answer at revision `since` may have one now. This runs for every waiting query, so it examines only new changes.
+    /// Whether an events query that had no answer at revision `since` may have one now. This runs
+    /// for every waiting query, so it examines only new changes.
     pub(super) fn may_answer(&self, query: &EventQuery, since: u64) -> bool {
         let from = query.from.revision;
         let passed = self.events.len().checked_sub(self.progress_interval());
@@ -119,7 +123,8 @@ impl Store {
         self.first > 0 && from < Position::after(self.first)
     }
 
-    /// The number of non-matching changes after which a waiting query gets a progress response, well before they are compacted.
+    /// The number of non-matching changes after which a waiting query gets a progress response,
+    /// well before they are compacted.
     fn progress_interval(&self) -> usize {
         let half = usize::try_from(self.limits.history_changes_max / 2).unwrap_or(SCANNED_MAX);
         half.clamp(1, SCANNED_MAX)
@@ -197,7 +202,8 @@ impl<'a> PageBuilder<'a> {
         self.page
     }
 
-    /// Adds the next key. If the page is full, records the key as the start of the next page and returns false.
+    /// Adds the next key. If the page is full, records the key as the start of the next page and
+    /// returns false.
     fn take(&mut self, version: &Version) -> bool {
         let page = &mut self.page;
         let size = match self.selection.keys_only {

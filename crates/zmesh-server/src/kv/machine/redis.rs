@@ -1,8 +1,11 @@
 //! Redis commands, implemented as store commands and queries.
 //!
-//! Every replica runs a [`Batch`] on a [`draft`] of the store and commits the draft in one revision. All data is stored in ordinary keys (see [`keyspace`] for the layout), so snapshots, dumps, limits and history need no special handling.
+//! Every replica runs a [`Batch`] on a [`draft`] of the store and commits the draft in one
+//! revision. All data is stored in ordinary keys (see [`keyspace`] for the layout), so snapshots,
+//! dumps, limits and history need no special handling.
 //!
-//! Pure and deterministic: the batch supplies the time and a random seed. Any change to a command's effect, reply or limits requires a new feature level.
+//! Pure and deterministic: the batch supplies the time and a random seed. Any change to a command's
+//! effect, reply or limits requires a new feature level.
 
 #[doc(hidden)]
 pub mod args;
@@ -86,7 +89,8 @@ fn pipeline(
     std::mem::take(&mut db.end)
 }
 
-/// Runs a transaction. As in Redis, one command's error does not stop the others. Reaching a limit rolls them all back.
+/// Runs a transaction. As in Redis, one command's error does not stop the others. Reaching a limit
+/// rolls them all back.
 fn transaction(
     db: &mut Db<'_>,
     watched: &[(u64, Bytes)],
@@ -107,7 +111,8 @@ fn transaction(
     }
 }
 
-/// Runs one command. Returns its reply, which may be an error reply, or `Err` if it reached a limit.
+/// Runs one command. Returns its reply, which may be an error reply, or `Err` if it reached a
+/// limit.
 fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
     let mark = db.draft.mark();
     db.end = End::Done;

@@ -1,4 +1,5 @@
-//! The store's snapshot format. Equal stores produce equal bytes, and non-canonical input is rejected.
+//! The store's snapshot format. Equal stores produce equal bytes, and non-canonical input is
+//! rejected.
 //!
 //! ```text
 //! snapshot  version u8 | revision u64 | first u64 | limits u64, three times
@@ -8,7 +9,8 @@
 //!           | key | value
 //! ```
 //!
-//! Versions are sorted by key and revision. A key's last version is its current value, or a tombstone if its `version` is 0. The versions after `first` are the events.
+//! Versions are sorted by key and revision. A key's last version is its current value, or a
+//! tombstone if its `version` is 0. The versions after `first` are the events.
 //!
 //! Pure. Allocations while reading are bounded by the input size.
 

@@ -1,10 +1,14 @@
 //! The multi-version key store.
 //!
-//! Every change creates a [`Version`]. A key's newest version is in `live`, or in `cleared` if it is a tombstone that is still in the history. Older versions are in the [`History`]. All of these share their nodes with snapshots in progress, so taking a snapshot costs nothing.
+//! Every change creates a [`Version`]. A key's newest version is in `live`, or in `cleared` if it
+//! is a tombstone that is still in the history. Older versions are in the [`History`]. All of these
+//! share their nodes with snapshots in progress, so taking a snapshot costs nothing.
 //!
-//! Compacting to a revision drops the changes up to it and all versions that they replaced. Every state from that revision on, and every change after it, remains readable.
+//! Compacting to a revision drops the changes up to it and all versions that they replaced. Every
+//! state from that revision on, and every change after it, remains readable.
 //!
-//! Pure. Invariants: an old version is retained exactly as long as the change that replaced it, and a tombstone as long as its own change. A key is in at most one of the two maps.
+//! Pure. Invariants: an old version is retained exactly as long as the change that replaced it, and
+//! a tombstone as long as its own change. A key is in at most one of the two maps.
 
 use std::ops::Bound;
 
@@ -16,7 +20,8 @@ use super::key::Key;
 use super::version::{Numbers, Version};
 use crate::cow::Map;
 
-/// Bounds the changes that one command drops, so that lowering the limits does not stall other commands.
+/// Bounds the changes that one command drops, so that lowering the limits does not stall other
+/// commands.
 const FORGET_MAX: usize = 10_000;
 
 /// The key count from which prefetching pays off. Smaller stores mostly fit in the CPU cache.
@@ -69,7 +74,8 @@ impl Store {
         found.into_iter().flatten().for_each(|latest| latest.version.prefetch());
     }
 
-    /// Resolves a requested revision, where 0 means the current one, and checks that it is readable.
+    /// Resolves a requested revision, where 0 means the current one, and checks that it is
+    /// readable.
     pub(super) fn readable(&self, revision: u64) -> Result<u64, Failure> {
         match revision {
             0 => Ok(self.revision),
@@ -118,7 +124,8 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a version is retained. A tombstone is dropped with its change, although the key's next change still refers to it.
+    /// Whether a version is retained. A tombstone is dropped with its change, although the key's
+    /// next change still refers to it.
     fn retains(&self, version: &Version) -> bool {
         !version.is_clear() || version.revision > self.first
     }
@@ -144,7 +151,8 @@ impl Store {
         }
     }
 
-    /// Commits one command's changes, which must be in key order with at most one per key. Passes each key's old and new version to `replaced`.
+    /// Commits one command's changes, which must be in key order with at most one per key. Passes
+    /// each key's old and new version to `replaced`.
     pub(super) fn commit(
         &mut self,
         revision: u64,
@@ -245,7 +253,8 @@ impl Store {
             || self.past_bytes > self.limits.history_bytes_max
     }
 
-    /// Whether adding and removing these byte counts stays within the quota or does not grow the store.
+    /// Whether adding and removing these byte counts stays within the quota or does not grow the
+    /// store.
     pub(super) fn fits_quota(&self, added: u64, removed: u64) -> bool {
         let after = (self.live_bytes + added).saturating_sub(removed);
         added <= removed || after <= self.limits.bytes_max
@@ -268,13 +277,15 @@ impl Store {
         self.live.len() as u64 + self.past_count
     }
 
-    /// Restores a snapshot version whose change is no longer in the history. Must be called before any changes are replayed.
+    /// Restores a snapshot version whose change is no longer in the history. Must be called before
+    /// any changes are replayed.
     pub(super) fn restore_base(&mut self, version: Version) {
         self.live_bytes += version.cost();
         self.live.insert(version.key.clone(), Latest::given(version));
     }
 
-    /// Replays the next change from a snapshot. Returns false if it deletes a key that does not exist.
+    /// Replays the next change from a snapshot. Returns false if it deletes a key that does not
+    /// exist.
     pub(super) fn replay(&mut self, version: Version) -> bool {
         let made = version.clone();
         let event = match version.is_clear() {

@@ -1,4 +1,5 @@
-//! Checks the store against a reference model with unlimited history, and tests its limits separately.
+//! Checks the store against a reference model with unlimited history, and tests its limits
+//! separately.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -220,7 +221,9 @@ impl Pair {
 }
 
 proptest! {
-    /// After any command sequence, every uncompacted state is readable page by page in both directions, a watch from any revision sees every later change, and a snapshot restores the same state.
+    /// After any command sequence, every uncompacted state is readable page by page in both
+    /// directions, a watch from any revision sees every later change, and a snapshot restores the
+    /// same state.
     #[test]
     fn store_matches_the_model(
         before in prop::collection::vec(step(), 0..20),
@@ -244,7 +247,8 @@ proptest! {
         pair.check(&range, limit, is_reverse);
     }
 
-    /// After a command, only queries selected by `may_answer` are polled. It must select every query that has an answer, or that query would stall.
+    /// After a command, only queries selected by `may_answer` are polled. It must select every
+    /// query that has an answer, or that query would stall.
     #[test]
     fn may_answer_misses_no_waiting_query(
         steps in prop::collection::vec(step(), 1..40),
@@ -364,7 +368,8 @@ fn full_store_rejects_growth_and_accepts_shrinking() {
     assert_eq!(state(&machine).bytes, 2 * 102);
 }
 
-/// The history is bounded by count and size, but always keeps the newest change so that watches work.
+/// The history is bounded by count and size, but always keeps the newest change so that watches
+/// work.
 #[test]
 fn history_is_bounded_and_keeps_the_newest() {
     let mut machine = KvMachine::new();

@@ -244,7 +244,8 @@ impl Draft<'_> {
     }
 }
 
-/// Parses a counter. Accepts what `add` writes and hand-written forms, up to the length of the longest canonical number.
+/// Parses a counter. Accepts what `add` writes and hand-written forms, up to the length of the
+/// longest canonical number.
 fn counter(value: &[u8]) -> Result<i64, Failure> {
     let text = std::str::from_utf8(value).ok().filter(|text| text.len() <= COUNTER_BYTES_MAX);
     text.and_then(|text| text.parse().ok()).ok_or(Failure::NotNumber)

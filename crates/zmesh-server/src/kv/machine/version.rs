@@ -14,7 +14,9 @@ use super::key::Key;
 /// The bytes charged per version in addition to its key and value; roughly its memory overhead.
 const OVERHEAD: u64 = 100;
 
-/// A key's value at one revision, or a tombstone. Metadata, key and value share one reference-counted allocation, so clones are cheap. The value is copied, because a slice of the command would keep a whole frame alive.
+/// A key's value at one revision, or a tombstone. Metadata, key and value share one
+/// reference-counted allocation, so clones are cheap. The value is copied, because a slice of the
+/// command would keep a whole frame alive.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Version(ThinArc<Change, u8>);
 

@@ -1,8 +1,12 @@
 //! The state of one consumer group: record assignments and pending redeliveries.
 //!
-//! Pure and deterministic. Time enters as ticks of two [timer wheels](Wheel), which are replicated commands like any other.
+//! Pure and deterministic. Time enters as ticks of two [timer wheels](Wheel), which are replicated
+//! commands like any other.
 //!
-//! Invariant: every offset from the start position up to `next` is either done or in exactly one of `in_flight`, `available`, `delayed` and `dead`, so completed records use no memory. [`GroupOptions::pending_max`] bounds the first three plus any dead letters in excess of [`GroupOptions::dead_max`].
+//! Invariant: every offset from the start position up to `next` is either done or in exactly one of
+//! `in_flight`, `available`, `delayed` and `dead`, so completed records use no memory.
+//! [`GroupOptions::pending_max`] bounds the first three plus any dead letters in excess of
+//! [`GroupOptions::dead_max`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -162,7 +166,8 @@ impl State {
         Ok(self.capacity_of(member) > 0 && (is_available || self.has_new(bounds)))
     }
 
-    /// Settles deliveries. A consumer that has left may still acknowledge a record that has not been redelivered since.
+    /// Settles deliveries. A consumer that has left may still acknowledge a record that has not
+    /// been redelivered since.
     pub(super) fn settle(
         &mut self,
         member: u64,
@@ -366,7 +371,8 @@ impl State {
         Outcome::Done
     }
 
-    /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used up.
+    /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used
+    /// up.
     fn put_back(&mut self, offset: u64, tried: Tried, after: Duration) {
         if tried.tries >= self.options.tries_max {
             self.bury(offset, tried);

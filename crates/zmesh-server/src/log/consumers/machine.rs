@@ -13,17 +13,20 @@ use super::{
     Refusal, Start, WheelKind, snapshot,
 };
 
-/// The consumer groups of one topic. Cheap to clone, so that taking a snapshot does not block commands.
+/// The consumer groups of one topic. Cheap to clone, so that taking a snapshot does not block
+/// commands.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Groups {
     /// Copy-on-write between clones.
     pub(super) groups: GroupMap,
 }
 
-/// A timer requested by a consumer group. The state machine converts it to an [`Alarm`](crate::replica::Alarm).
+/// A timer requested by a consumer group. The state machine converts it to an
+/// [`Alarm`](crate::replica::Alarm).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupAlarm {
-    /// Unique within the Raft group: twice the log index that created the consumer group, plus one for its second timer.
+    /// Unique within the Raft group: twice the log index that created the consumer group, plus one
+    /// for its second timer.
     pub id: u64,
     /// The delay until the timer fires.
     pub after: Duration,
@@ -41,7 +44,8 @@ pub enum AlarmChange {
 }
 
 impl Groups {
-    /// The first [feature level](crate::replica::FEATURE_LEVEL) that rejects consumers of [deleted consumer groups](Self::refuse_former).
+    /// The first [feature level](crate::replica::FEATURE_LEVEL) that rejects consumers of [deleted
+    /// consumer groups](Self::refuse_former).
     pub(in crate::log) const LEVEL: u32 = 2;
 
     /// Creates an empty set of consumer groups.
@@ -59,7 +63,8 @@ impl Groups {
         self.groups.is_empty()
     }
 
-    /// Applies the command at log index `index` to a topic whose offsets are `bounds`. Timer changes are appended to `alarms`.
+    /// Applies the command at log index `index` to a topic whose offsets are `bounds`. Timer
+    /// changes are appended to `alarms`.
     pub fn apply(
         &mut self,
         index: u64,
@@ -73,7 +78,10 @@ impl Groups {
         response.into()
     }
 
-    /// Returns the rejection if the command comes from a consumer of a deleted consumer group of the same name. Delivery numbers restart in each consumer group and could collide. Consumer ids cannot: an id is the log index of the join, so it is lower than the id of any consumer group created later.
+    /// Returns the rejection if the command comes from a consumer of a deleted consumer group of
+    /// the same name. Delivery numbers restart in each consumer group and could collide. Consumer
+    /// ids cannot: an id is the log index of the join, so it is lower than the id of any consumer
+    /// group created later.
     pub(in crate::log) fn refuse_former(&self, command: &GroupCommand) -> Option<GroupResponse> {
         let GroupCommand::Settle { group, member, deliveries, .. } = command else { return None };
         let is_former = self.groups.get(group).is_some_and(|group| *member < group.id);
@@ -85,7 +93,8 @@ impl Groups {
         self.answer(bounds, query).into()
     }
 
-    /// Answers a waiting query, or returns `None` if it must keep waiting. That includes an unknown consumer, because this replica may be lagging.
+    /// Answers a waiting query, or returns `None` if it must keep waiting. That includes an unknown
+    /// consumer, because this replica may be lagging.
     pub fn poll_query(&self, bounds: Bounds, query: &GroupQuery) -> Option<GroupResponse> {
         let response = self.query(bounds, query);
         let waits = matches!(query, GroupQuery::Ready { .. })
@@ -102,7 +111,8 @@ impl Groups {
         self.groups.contains_key(name)
     }
 
-    /// Drops the state of records below `first`. Commands and queries also receive the topic's bounds, so this only frees memory sooner.
+    /// Drops the state of records below `first`. Commands and queries also receive the topic's
+    /// bounds, so this only frees memory sooner.
     pub fn trim(&mut self, first: u64, alarms: &mut Vec<AlarmChange>) {
         for (name, group) in &mut self.groups {
             let before = alarms_of(name, group);

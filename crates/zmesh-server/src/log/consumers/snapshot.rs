@@ -13,7 +13,8 @@
 //! list       count u32 | items, sorted by their first field
 //! ```
 //!
-//! Pure. Decoding validates the input, because an inconsistent state would go unnoticed later. Equal states produce equal bytes.
+//! Pure. Decoding validates the input, because an inconsistent state would go unnoticed later.
+//! Equal states produce equal bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -125,7 +125,8 @@ fn rejoin_replaces_previous_incarnation() {
     assert_eq!(topic.apply(alive), GroupResponse::Refused(Refusal::NotMember));
 }
 
-/// A late acknowledgement counts while the record has not been reassigned. A superseded delivery never does.
+/// A late acknowledgement counts while the record has not been reassigned. A superseded delivery
+/// never does.
 #[test]
 fn late_acknowledgement_counts_until_redelivery() {
     let mut topic = Topic::new(2, options());

@@ -48,7 +48,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// After any sequence of changes, the minimum reflects the current topics, and removed topics use no memory.
+        /// After any sequence of changes, the minimum reflects the current topics, and removed
+        /// topics use no memory.
         #[test]
         fn shortest_is_known_after_every_change(
             steps in prop::collection::vec((0_u8..6, prop::option::of(1_u32..5)), 1..60),

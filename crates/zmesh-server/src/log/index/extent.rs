@@ -1,6 +1,8 @@
 //! Estimates the size of the Raft log from a given entry to its end.
 //!
-//! The state machine sees commands rather than the log, so it sums their sizes and periodically records the running total. That is precise enough to detect a log that is much larger than the retained data. Pure.
+//! The state machine sees commands rather than the log, so it sums their sizes and periodically
+//! records the running total. That is precise enough to detect a log that is much larger than the
+//! retained data. Pure.
 
 use std::collections::VecDeque;
 
@@ -27,7 +29,8 @@ impl Extent {
         self.position
     }
 
-    /// Counts a command of `bytes` bytes at `index`. Discards the marks that are not needed from the low-water mark `floor` onwards.
+    /// Counts a command of `bytes` bytes at `index`. Discards the marks that are not needed from
+    /// the low-water mark `floor` onwards.
     pub(crate) fn add(&mut self, index: u64, bytes: usize, floor: Option<u64>) {
         let last = self.marks.back().map(|(_, position)| *position);
         if last.is_none_or(|last| self.position - last >= MARK_BYTES) {

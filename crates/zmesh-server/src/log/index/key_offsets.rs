@@ -1,6 +1,9 @@
 //! Finds the records that are superseded by a later record with the same key.
 //!
-//! Before a compaction round, the part of the topic appended since the last round is scanned to record the latest offset of each key. Keys are represented by 16-byte hashes, so that a million of them need little memory. The hash is seeded randomly for every round; with a million keys, a collision occurs in one of 10^26 rounds. Kafka's log cleaner works the same way.
+//! Before a compaction round, the part of the topic appended since the last round is scanned to
+//! record the latest offset of each key. Keys are represented by 16-byte hashes, so that a million
+//! of them need little memory. The hash is seeded randomly for every round; with a million keys, a
+//! collision occurs in one of 10^26 rounds. Kafka's log cleaner works the same way.
 //!
 //! Pure: the caller supplies the hashers, and with them the randomness.
 
@@ -12,7 +15,8 @@ use bytes::{Bytes, BytesMut};
 use crate::log::batch::Batch;
 use crate::log::record::{self, HEADERS_LEVEL, InvalidRecord, Record};
 
-/// Maximum keys tracked per round: 1 million, or about 64 MiB. With more keys the round ends early, and the next one continues from there.
+/// Maximum keys tracked per round: 1 million, or about 64 MiB. With more keys the round ends early,
+/// and the next one continues from there.
 pub(crate) const KEYS_MAX: usize = 1 << 20;
 
 /// The latest offset of each key.
@@ -28,7 +32,8 @@ impl<S: BuildHasher> Latest<S> {
         Self { hashes, keys: HashMap::new(), keys_max }
     }
 
-    /// Records the keys of the next batch. Returns false, and records none of them, if they do not fit.
+    /// Records the keys of the next batch. Returns false, and records none of them, if they do not
+    /// fit.
     pub(crate) fn record_keys(&mut self, batch: &Batch) -> Result<bool, InvalidRecord> {
         let mut offset = batch.base;
         let mut keys = Vec::new();
@@ -50,7 +55,8 @@ impl<S: BuildHasher> Latest<S> {
         high << 64 | low
     }
 
-    /// Writes the surviving records of a batch to `out`. Also drops tombstones below the offset `tombstones`.
+    /// Writes the surviving records of a batch to `out`. Also drops tombstones below the offset
+    /// `tombstones`.
     pub(crate) fn put_survivors(
         &self,
         batch: &Batch,
@@ -137,7 +143,8 @@ mod tests {
     }
 
     proptest! {
-        /// The latest record of each key survives at its offset, except for tombstones below the given offset.
+        /// The latest record of each key survives at its offset, except for tombstones below the
+        /// given offset.
         #[test]
         fn last_record_of_each_key_survives(
             batches in prop::collection::vec(prop::collection::vec(some_record(), 1..9), 1..6),

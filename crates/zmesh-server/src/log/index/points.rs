@@ -1,8 +1,11 @@
 //! The sparse index of a topic, which maps offsets to Raft log entries.
 //!
-//! Each index point covers a few records that are close together in the log. Finding a record takes a binary search and a short sequential read. This follows Kafka's index files, but over a log shared by several topics.
+//! Each index point covers a few records that are close together in the log. Finding a record takes
+//! a binary search and a short sequential read. This follows Kafka's index files, but over a log
+//! shared by several topics.
 //!
-//! Pure. Clones share storage, so snapshotting a large index is cheap, and a later change copies only one chunk.
+//! Pure. Clones share storage, so snapshotting a large index is cheap, and a later change copies
+//! only one chunk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,9 +37,12 @@ pub(crate) struct Point {
     pub(crate) checksum: u32,
 }
 
-/// Index points in offset order. A prefix of them may have been swept, that is, rewritten in order at the end of the log, either unchanged or compacted.
+/// Index points in offset order. A prefix of them may have been swept, that is, rewritten in order
+/// at the end of the log, either unchanged or compacted.
 ///
-/// The swept points are in log order, and so are the unswept ones. Once all points are swept, the sweep ends and they all count as unswept again. A non-empty index therefore always has an unswept point.
+/// The swept points are in log order, and so are the unswept ones. Once all points are swept, the
+/// sweep ends and they all count as unswept again. A non-empty index therefore always has an
+/// unswept point.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Points {
     swept: Queue,
@@ -53,7 +59,9 @@ struct Queue {
     len: usize,
 }
 
-/// Extends the checksum `before` with one batch: the CRC32C of its base offset, timestamp, record count, byte length and records. A copy with the same checksum thus has the same batches at the same offsets.
+/// Extends the checksum `before` with one batch: the CRC32C of its base offset, timestamp, record
+/// count, byte length and records. A copy with the same checksum thus has the same batches at the
+/// same offsets.
 pub(crate) fn checksum(before: u32, batch: &Batch) -> u32 {
     let Batch { base, timestamp, count, records } = batch;
     let mut sum = crc32c::crc32c_append(before, &base.to_le_bytes());

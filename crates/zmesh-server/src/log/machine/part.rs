@@ -4,7 +4,8 @@
 //! part      topic | id u64 | index u64 | bytes u32 | batch...
 //! ```
 //!
-//! `index` is the entry that previously held the point. Pure; decoding never panics and copies nothing.
+//! `index` is the entry that previously held the point. Pure; decoding never panics and copies
+//! nothing.
 
 use bytes::{Buf, Bytes};
 
@@ -39,7 +40,8 @@ impl Part {
         is_there.then(|| Self { topic, id, index, batches: input.split_to(bytes) })
     }
 
-    /// Returns the batches if they match `point`, which ends before `end`. A part may be forged, so this is checked both on relocation and on read.
+    /// Returns the batches if they match `point`, which ends before `end`. A part may be forged, so
+    /// this is checked both on relocation and on read.
     pub(crate) fn batches_of(&self, point: &Point, end: u64) -> Option<Vec<Batch>> {
         let batches = Batch::take_all(&mut self.batches.clone()).ok()?;
         match_point(&batches, point, end).then_some(batches)

@@ -1,13 +1,19 @@
 //! Relocation: rewrites old records at the end of the Raft log so that its prefix can be truncated.
 //!
-//! The Raft log holds the only copy of the records and can be truncated only up to the oldest retained one. An idle topic would therefore pin the space of everything that other topics have dropped since. When the log is much larger than the retained data, the oldest records are rewritten at its end: the same batches at the same offsets, verified against the checksums in the topic's index. This is invisible to readers.
+//! The Raft log holds the only copy of the records and can be truncated only up to the oldest
+//! retained one. An idle topic would therefore pin the space of everything that other topics have
+//! dropped since. When the log is much larger than the retained data, the oldest records are
+//! rewritten at its end: the same batches at the same offsets, verified against the checksums in
+//! the topic's index. This is invisible to readers.
 //!
 //! ```text
 //! carry     part...                                     follows the command number
 //! part      topic | id u64 | index u64 | bytes u32 | batch...
 //! ```
 //!
-//! Each part holds the records of one index point, previously stored in entry `index`. Numbers are little endian; batches are encoded as in responses. Pure; decoding never panics and copies nothing.
+//! Each part holds the records of one index point, previously stored in entry `index`. Numbers are
+//! little endian; batches are encoded as in responses. Pure; decoding never panics and copies
+//! nothing.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -36,7 +42,8 @@ impl<'a> Relocation<'a> {
         Self { out: BytesMut::new(), parts: 0, scan: Scan::new(&[], past), is_full: false }
     }
 
-    /// Adds the next points of a topic's sweep until the command is full. Add topics in log order, so that the log is read only once.
+    /// Adds the next points of a topic's sweep until the command is full. Add topics in log order,
+    /// so that the log is read only once.
     pub(crate) fn add(&mut self, name: &'a Bytes, topic: &Topic) -> Result<(), Refusal> {
         self.add_until(name, topic, u64::MAX)
     }

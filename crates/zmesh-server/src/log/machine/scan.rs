@@ -1,6 +1,7 @@
 //! Reads a topic's records from the Raft log.
 //!
-//! Pure, except that the [`AppliedLog`] may read from disk. Points that are adjacent in the log are read together.
+//! Pure, except that the [`AppliedLog`] may read from disk. Points that are adjacent in the log are
+//! read together.
 
 use std::collections::VecDeque;
 
@@ -20,7 +21,8 @@ use crate::replica::{AppliedLog, AppliedLogError};
 
 /// Bytes per log read.
 const FETCH_BYTES: u64 = 64 * 1024;
-/// Maximum log reads per query, because the replica is blocked meanwhile. A single point always needs fewer.
+/// Maximum log reads per query, because the replica is blocked meanwhile. A single point always
+/// needs fewer.
 const FETCHES_MAX: u32 = 64;
 /// Maximum bytes per page, regardless of the requested limit.
 pub(crate) const PAGE_BYTES_MAX: u32 = 4 * 1024 * 1024;
@@ -31,7 +33,8 @@ pub(crate) struct Scan<'a> {
     name: &'a [u8],
     past: &'a dyn AppliedLog,
     commands: VecDeque<(u64, Bytes)>,
-    /// The log index and unread remainder of the last command with moved records. The remainder may contain further points, in order.
+    /// The log index and unread remainder of the last command with moved records. The remainder may
+    /// contain further points, in order.
     moved: Option<(u64, Moved)>,
     /// `commands` holds every command from this index up to `next`.
     begin: u64,
@@ -91,7 +94,8 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
     Ok(page)
 }
 
-/// The offset of the first record whose timestamp, or that of an earlier record, is at least `timestamp`.
+/// The offset of the first record whose timestamp, or that of an earlier record, is at least
+/// `timestamp`.
 ///
 /// # Errors
 ///
@@ -121,7 +125,8 @@ pub(crate) fn find(
     }
 }
 
-/// Takes a point's batches from the remainder of a compaction step, skipping those of earlier points.
+/// Takes a point's batches from the remainder of a compaction step, skipping those of earlier
+/// points.
 fn compacted((point, end): (&Point, u64), left: &mut Bytes) -> Option<Vec<Batch>> {
     let mut batches = Vec::new();
     while let Some((batch, rest)) = Batch::peek(left).filter(|(batch, _)| batch.base < end) {
@@ -170,7 +175,8 @@ impl<'a> Scan<'a> {
                 self.begin = index + 1;
                 if let Some(mut append) = Append::peek(&command).filter(|of| of.topic == self.name)
                 {
-                    // The append was applied, so its records were valid at the feature level of that time.
+                    // The append was applied, so its records were valid at the feature level of
+                    // that time.
                     append.take_id(HEADERS_LEVEL);
                     let Append { timestamp, count, records, .. } = append;
                     visit(Batch { base, timestamp, count, records });
@@ -192,7 +198,9 @@ impl<'a> Scan<'a> {
         if base == end { Ok(()) } else { Err(damaged) }
     }
 
-    /// Passes the records of the point that ends before `end` to `visit`, if `moved` contains it, and consumes that part and all earlier ones. Returns the offset reached. Parts that were rejected when applied are skipped here too.
+    /// Passes the records of the point that ends before `end` to `visit`, if `moved` contains it,
+    /// and consumes that part and all earlier ones. Returns the offset reached. Parts that were
+    /// rejected when applied are skipped here too.
     fn visit_moved(
         &self,
         topic: &Topic,
@@ -228,7 +236,8 @@ impl<'a> Scan<'a> {
             .find_map(|part| if is_of(&part) { part.batches_of(point, end) } else { None })
     }
 
-    /// Like [`Self::point`], but returns false if the read limit was reached before the end of the point.
+    /// Like [`Self::point`], but returns false if the read limit was reached before the end of the
+    /// point.
     pub(crate) fn whole_point(
         &mut self,
         topic: &Topic,

@@ -12,7 +12,10 @@
 //!           | checksum u32
 //! ```
 //!
-//! Numbers are little endian. Consumer groups have their own format. Topics, cursors and points are sorted. `began` is 0 if `open` is 0, and `until` is 0 if `round` is 0. Pure. Equal states produce equal bytes. Reading validates every invariant that the state machine relies on, and its allocations are bounded by the input size.
+//! Numbers are little endian. Consumer groups have their own format. Topics, cursors and points are
+//! sorted. `began` is 0 if `open` is 0, and `until` is 0 if `round` is 0. Pure. Equal states
+//! produce equal bytes. Reading validates every invariant that the state machine relies on, and its
+//! allocations are bounded by the input size.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Read, Write};
@@ -199,7 +202,8 @@ fn read_round(input: &mut Input<'_>) -> Result<Option<Round>, InvalidSnapshot> {
     Ok((id > 0).then_some(Round { id, until }))
 }
 
-/// Reads a point that must follow `last` in offset order and `before` in log order. The two differ at the sweep boundary, because swept points are later in the log than unswept ones.
+/// Reads a point that must follow `last` in offset order and `before` in log order. The two differ
+/// at the sweep boundary, because swept points are later in the log than unswept ones.
 fn read_point(
     input: &mut Input<'_>,
     topic: &mut Topic,

@@ -198,13 +198,15 @@ fn recreated_topic_has_a_new_id() {
     assert_eq!(world.ask(&Query::Read(read(old))), Answer::Refused(Refusal::TopicUnknown));
     let Answer::Records(page) = world.ask(&Query::Read(read(world.view("a").id))) else { panic!() };
     assert_eq!(records(&page, 0), [(0, name("z"))]);
-    // A lagging replica waits for the requested incarnation; one that is ahead reports it as deleted.
+    // A lagging replica waits for the requested incarnation; one that is ahead reports it as
+    // deleted.
     let poll = |id| world.machine.poll_query(&Query::Read(read(id)).encode().unwrap(), &world.log);
     assert!(poll(world.view("a").id + 1).is_none());
     assert!(poll(old).is_some());
 }
 
-/// Older releases reject records with headers, so all members must while one of those is a voter. Readers on older releases receive the records without headers.
+/// Older releases reject records with headers, so all members must while one of those is a voter.
+/// Readers on older releases receive the records without headers.
 #[test]
 fn headers_require_support_from_all_members() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
@@ -293,7 +295,8 @@ fn retention_by_count_is_exact_and_by_bytes_keeps_enough() {
     assert!(!records(&world.page("b", view.first, 9_999, 999), view.first).is_empty());
 }
 
-/// A record is retained for its full age regardless of clock step alignment, and removed soon after. A duplicate clock command has no effect.
+/// A record is retained for its full age regardless of clock step alignment, and removed soon
+/// after. A duplicate clock command has no effect.
 #[test]
 fn record_expires_soon_after_its_age() {
     for age in [1_u64, 5, 80, 1_000] {

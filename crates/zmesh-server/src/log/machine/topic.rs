@@ -1,6 +1,9 @@
 //! The state of one topic: its offset range, its index into the Raft log, and its retention.
 //!
-//! Pure and deterministic. Invariants: the records from `first` to `next` are in the entries that the index points cover, and every append to the topic between a point's first and last entry was applied. Reading those entries in order therefore yields the offset of every record. The last point is never compacted, so a record exists at or after every offset below `next`.
+//! Pure and deterministic. Invariants: the records from `first` to `next` are in the entries that
+//! the index points cover, and every append to the topic between a point's first and last entry was
+//! applied. Reading those entries in order therefore yields the offset of every record. The last
+//! point is never compacted, so a record exists at or after every offset below `next`.
 
 mod retention;
 
@@ -16,7 +19,8 @@ use crate::log::copy;
 use crate::log::index::points::{POINT_BYTES, Point, Points, checksum};
 use crate::log::options::{Compaction, TopicOptions, seconds};
 
-/// Maximum log entries that one point spans. This bounds the entries of other topics that a read must skip.
+/// Maximum log entries that one point spans. This bounds the entries of other topics that a read
+/// must skip.
 pub(crate) const SPAN_ENTRIES: u64 = 64;
 /// Maximum log bytes that one point spans, for the same reason.
 const SPAN_BYTES: u64 = 64 * 1024;
@@ -111,7 +115,8 @@ impl Topic {
         self.trim_to_size();
     }
 
-    /// Indexes batches from another cluster. They get a separate point, because appends cannot express gaps.
+    /// Indexes batches from another cluster. They get a separate point, because appends cannot
+    /// express gaps.
     pub(crate) fn copy(&mut self, place: Location, batches: &[Batch]) {
         let (Some(first), Some(end)) = (batches.first(), batches.last().and_then(Batch::end))
         else {
@@ -123,7 +128,8 @@ impl Topic {
         }
         let count: u64 = batches.iter().map(|batch| u64::from(batch.count)).sum();
         if end - self.next > count {
-            // A nonzero value makes readers expect gaps. 1 is safe, because a single record has no duplicate keys.
+            // A nonzero value makes readers expect gaps. 1 is safe, because a single record has no
+            // duplicate keys.
             self.cleaned = self.cleaned.max(1);
         }
         let bytes = batches.iter().map(|batch| batch.records.len()).sum::<usize>();
@@ -193,7 +199,8 @@ impl Topic {
             id: self.id,
             from,
             until,
-            // A round starts at the oldest record, so older values are dropped before their tombstones.
+            // A round starts at the oldest record, so older values are dropped before their
+            // tombstones.
             tombstones: self.older_than(tombstones_for, clock),
         })
     }
@@ -212,7 +219,8 @@ impl Topic {
         self.points.at(old.min(last)).map_or(self.first, |point| point.offset)
     }
 
-    /// Starts a round with id `index` that ends at the last point starting at or before `until`. Returns the end offset, or `None` if no round can start.
+    /// Starts a round with id `index` that ends at the last point starting at or before `until`.
+    /// Returns the end offset, or `None` if no round can start.
     pub(crate) fn begin_round(&mut self, index: u64, until: u64) -> Option<u64> {
         let begun = self.points.partition(|point| point.offset <= until);
         let until = self.points.at(begun.checked_sub(1)?)?.offset;
@@ -223,7 +231,8 @@ impl Topic {
         Some(until)
     }
 
-    /// Replaces points with their surviving records. Returns false if the step does not match the round.
+    /// Replaces points with their surviving records. Returns false if the step does not match the
+    /// round.
     pub(crate) fn compact(&mut self, index: u64, step: &Compact, level: u32) -> bool {
         let is_of_round = self.round.is_some_and(|round| round.id == step.round);
         let sources = if is_of_round { self.sources(step) } else { None };

@@ -1,6 +1,9 @@
 //! The leader's side of a compaction round.
 //!
-//! The cleaner scans the records appended since the last round, starts the round, replaces the topic's points one command at a time, and relocates the remaining points unchanged to finish the sweep. A round is not resumed after a leader change: completed steps persist, the rest of the sweep is relocated unchanged, and a new round starts from the beginning.
+//! The cleaner scans the records appended since the last round, starts the round, replaces the
+//! topic's points one command at a time, and relocates the remaining points unchanged to finish the
+//! sweep. A round is not resumed after a leader change: completed steps persist, the rest of the
+//! sweep is relocated unchanged, and a new round starts from the beginning.
 //!
 //! Pure: it returns the next query or proposal, and the caller passes back the result.
 

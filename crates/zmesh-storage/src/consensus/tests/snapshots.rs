@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// A late member receives compacted entries as a snapshot. Once its arrival is reported, the leader resumes sending entries.
+/// A late member receives compacted entries as a snapshot. Once its arrival is reported, the leader
+/// resumes sending entries.
 #[test]
 fn late_member_catches_up_by_snapshot_then_entries() {
     let mut group = Group::new(4, 3);
@@ -25,7 +26,9 @@ fn late_member_catches_up_by_snapshot_then_entries() {
     assert_eq!(group.at(4).applied.last().unwrap().data.as_ref(), b"after");
 }
 
-/// The `raft` crate rejects a snapshot that omits the receiver, but an old snapshot is offered anyway. The new member finds the later changes, including its own addition, in the log. It can then vote, lead and be removed.
+/// The `raft` crate rejects a snapshot that omits the receiver, but an old snapshot is offered
+/// anyway. The new member finds the later changes, including its own addition, in the log. It can
+/// then vote, lead and be removed.
 #[test]
 fn member_installs_a_snapshot_that_predates_its_addition() {
     let mut group = Group::new(5, 3);
@@ -113,7 +116,8 @@ fn member_installs_a_joint_membership_that_omits_it() {
     assert_eq!(gone, members(&[(2, true), (3, false)]));
 }
 
-/// The leader sends a follower nothing until the snapshot's outcome is reported. A failed snapshot is offered again.
+/// The leader sends a follower nothing until the snapshot's outcome is reported. A failed snapshot
+/// is offered again.
 #[test]
 fn failed_snapshot_is_offered_again() {
     let mut group = Group::new(3, 3);
@@ -148,7 +152,8 @@ fn failed_snapshot_is_offered_again() {
     assert!(group.at(leader).consensus.take_offered().len() >= 2);
 }
 
-/// The `raft` crate must not be used between accepting and applying a snapshot: an election in that window would be fatal. Here the election follows immediately afterwards.
+/// The `raft` crate must not be used between accepting and applying a snapshot: an election in that
+/// window would be fatal. Here the election follows immediately afterwards.
 #[test]
 fn election_right_after_a_snapshot_does_no_harm() {
     let mut replica = replica(1, 3, 1);

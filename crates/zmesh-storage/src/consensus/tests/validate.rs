@@ -131,7 +131,8 @@ fn hostile() -> impl Strategy<Value = Hostile> {
 }
 
 proptest! {
-    /// A faulty or malicious member can depose a replica, waste its time and inflate its term, but cannot crash it.
+    /// A faulty or malicious member can depose a replica, waste its time and inflate its term, but
+    /// cannot crash it.
     #[test]
     fn hostile_member_cannot_crash_a_replica(inputs in prop::collection::vec(hostile(), 1..80)) {
         let mut replica = replica(1, 3, 1);

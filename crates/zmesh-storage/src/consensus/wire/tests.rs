@@ -86,7 +86,8 @@ fn snapshot_message_has_these_bytes() {
     }
 }
 
-/// The flag that lets a transfer depose a live leader round-trips, and nothing else is mistaken for it.
+/// The flag that lets a transfer depose a live leader round-trips, and nothing else is mistaken for
+/// it.
 #[test]
 fn transfer_survives_the_round_trip() {
     let mut message = Message::default();

@@ -78,7 +78,8 @@ fn every_flipped_bit_is_classified_as_corrupt() {
     }
 }
 
-/// A crash leaves a prefix of the write: complete records survive and the rest is classified as torn.
+/// A crash leaves a prefix of the write: complete records survive and the rest is classified as
+/// torn.
 #[test]
 fn every_prefix_of_the_last_write_is_torn_or_ends() {
     let (bytes, ends) = segment([10, 700, 1_100]);
@@ -97,7 +98,8 @@ fn every_prefix_of_the_last_write_is_torn_or_ends() {
     }
 }
 
-/// Whether the record that ends at `at` is still intact after the bytes from `end` onwards are zeroed.
+/// Whether the record that ends at `at` is still intact after the bytes from `end` onwards are
+/// zeroed.
 fn whole(bytes: &[u8], at: usize, end: usize) -> bool {
     at <= end || is_zero(&bytes[end..at])
 }
@@ -141,7 +143,8 @@ proptest! {
         }
     }
 
-    /// Losing any subset of the sectors of the last write is either invisible or classified as torn.
+    /// Losing any subset of the sectors of the last write is either invisible or classified as
+    /// torn.
     #[test]
     fn any_lost_sectors_of_the_last_write_are_torn(
         sizes in proptest::array::uniform3(0_usize..3_000),

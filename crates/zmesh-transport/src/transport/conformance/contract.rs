@@ -43,7 +43,8 @@ pub(super) async fn messages_are_whole_at_every_size(fixture: &impl Fixture) {
     assert!(received == messages, "down");
 }
 
-/// The sender gets an error from its own limit; the receiver's limit applies regardless of the sender's.
+/// The sender gets an error from its own limit; the receiver's limit applies regardless of the
+/// sender's.
 pub(super) async fn oversized_messages_never_arrive(fixture: &impl Fixture) {
     let small = Options { message_bytes_max: 1_000, ..Options::default() };
     let mut listener = fixture.transport(small);

@@ -1,6 +1,9 @@
 //! A test wrapper that polls a transport in the background, as a node's driver does.
 //!
-//! The tests poll one transport at a time, but a transport without threads moves bytes only while it is polled, so a task polls it here. The task pauses while a message is waiting to be consumed, so that a receiver that does not read still causes backpressure. Other events are queued and block nothing.
+//! The tests poll one transport at a time, but a transport without threads moves bytes only while
+//! it is polled, so a task polls it here. The task pauses while a message is waiting to be
+//! consumed, so that a receiver that does not read still causes backpressure. Other events are
+//! queued and block nothing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,6 +1,9 @@
-//! The stall test: detects lost wake-ups, which occur only intermittently, between bursts and idle periods.
+//! The stall test: detects lost wake-ups, which occur only intermittently, between bursts and idle
+//! periods.
 //!
-//! Two transports dial each other. Each sends bursts of requests over its link, with a bounded window in flight, and responds to the other's. After a lost wake-up both wait forever. `ZMESH_STALL_ROUNDS` turns it into a soak test.
+//! Two transports dial each other. Each sends bursts of requests over its link, with a bounded
+//! window in flight, and responds to the other's. After a lost wake-up both wait forever.
+//! `ZMESH_STALL_ROUNDS` turns it into a soak test.
 
 use std::sync::Arc;
 

@@ -1,12 +1,15 @@
 //! Shell: Allocates sockets to libzmq contexts, and terminates the contexts on a separate thread.
 //!
-//! A context holds at most 1,023 sockets, and the `zmq` crate cannot raise that limit; a link uses three (its DEALER and both ends of its monitor). Terminating a context blocks until its I/O thread has closed every socket, so it never happens on a runtime thread.
+//! A context holds at most 1,023 sockets, and the `zmq` crate cannot raise that limit; a link uses
+//! three (its DEALER and both ends of its monitor). Terminating a context blocks until its I/O
+//! thread has closed every socket, so it never happens on a runtime thread.
 
 use std::sync::Arc;
 
 use super::readiness::Watched;
 
-/// Connections per context. This leaves headroom, because closed sockets count until libzmq reaps them.
+/// Connections per context. This leaves headroom, because closed sockets count until libzmq reaps
+/// them.
 const CONNECTIONS_MAX: usize = 250;
 
 /// The monitor events that this transport subscribes to.
@@ -46,7 +49,8 @@ impl Contexts {
         }
     }
 
-    /// A dedicated context for a listener that authenticates peers. The ZAP socket has a fixed name, so there is only one per context, and closing it is not immediate.
+    /// A dedicated context for a listener that authenticates peers. The ZAP socket has a fixed
+    /// name, so there is only one per context, and closing it is not immediate.
     pub(super) fn own(&mut self) -> (::zmq::Context, Lease) {
         self.add(false)
     }
@@ -95,9 +99,12 @@ impl Drop for Contexts {
     }
 }
 
-/// Stops the monitoring of `socket`. Call this before closing the monitor: libzmq's I/O thread sends events with a blocking call, and without a receiver it would hang forever, stalling every connection in its context.
+/// Stops the monitoring of `socket`. Call this before closing the monitor: libzmq's I/O thread
+/// sends events with a blocking call, and without a receiver it would hang forever, stalling every
+/// connection in its context.
 pub(super) fn stop_monitor(socket: &::zmq::Socket) {
-    // The `zmq` crate cannot remove a monitor, but it can set one with no events. If the name is in use, libzmq rejects the new monitor, but only after removing the old one.
+    // The `zmq` crate cannot remove a monitor, but it can set one with no events. If the name is in
+    // use, libzmq rejects the new monitor, but only after removing the old one.
     let _ = socket.monitor("inproc://zmesh-no-monitor", 0);
 }
 

@@ -1,8 +1,10 @@
 //! Shell: `inproc://` support: one process-wide context and a registry of bound names.
 //!
-//! libzmq neither reports inproc connects and disconnects nor reconnects, so names are tracked here. A link connects only while its name is bound, and is woken when that changes.
+//! libzmq neither reports inproc connects and disconnects nor reconnects, so names are tracked
+//! here. A link connects only while its name is bound, and is woken when that changes.
 //!
-//! Invariant: binding, unbinding and connecting share one lock, so no link connects to an unbound name.
+//! Invariant: binding, unbinding and connecting share one lock, so no link connects to an unbound
+//! name.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +16,8 @@ use parking_lot::Mutex;
 use super::readiness::Key;
 use crate::transport::wakers::KeyWaker;
 
-/// Shared by all transports in the process, because inproc addresses are per context. Never terminated.
+/// Shared by all transports in the process, because inproc addresses are per context. Never
+/// terminated.
 static CONTEXT: LazyLock<::zmq::Context> = LazyLock::new(::zmq::Context::new);
 
 static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(Mutex::default);

@@ -6,9 +6,12 @@
 //!    +------ failed -------+-------------------------- NotReady ----------------------------+
 //! ```
 //!
-//! libzmq retries until the first connection is established. When that connection is lost, its sockets are closed: all queued messages are discarded, and the next connection gets a routing id that the listener has never seen.
+//! libzmq retries until the first connection is established. When that connection is lost, its
+//! sockets are closed: all queued messages are discarded, and the next connection gets a routing id
+//! that the listener has never seen.
 //!
-//! Host names are resolved here, because libzmq would resolve them on the shared I/O thread, where a dead resolver blocks all sockets for many seconds.
+//! Host names are resolved here, because libzmq would resolve them on the shared I/O thread, where
+//! a dead resolver blocks all sockets for many seconds.
 //!
 //! Invariant: messages are received only between the `Ready` and the `NotReady` event.
 
@@ -37,7 +40,9 @@ use crate::transport::{
     Address, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Route, RoutingId, SendError, resolving,
 };
 
-/// How long a monitor check stays valid. libzmq waits at least [`RECONNECT_MS`] before reconnecting, so within half that time no message can be sent on a newer connection than the caller expects.
+/// How long a monitor check stays valid. libzmq waits at least [`RECONNECT_MS`] before
+/// reconnecting, so within half that time no message can be sent on a newer connection than the
+/// caller expects.
 const MONITOR_FRESH: Duration = Duration::from_millis(RECONNECT_MS as u64 / 2);
 /// A connection that lasted this long resets the backoff.
 const STABLE: Duration = Duration::from_secs(5);
@@ -158,7 +163,8 @@ impl Link {
         }
     }
 
-    /// Starts connecting if no lookup is needed, so that descriptor exhaustion is reported immediately.
+    /// Starts connecting if no lookup is needed, so that descriptor exhaustion is reported
+    /// immediately.
     pub(super) fn start(
         &mut self,
         contexts: &mut Contexts,
@@ -295,7 +301,8 @@ impl Link {
         }
     }
 
-    /// Creates the sockets and connects them to `endpoint`, or to the inproc name if that is `None`.
+    /// Creates the sockets and connects them to `endpoint`, or to the inproc name if that is
+    /// `None`.
     fn connect(
         &mut self,
         endpoint: Option<String>,
@@ -443,7 +450,9 @@ impl Link {
         }
     }
 
-    /// Handles a connection that the listener closed during the handshake. A listener does this if it does not own the key in the address and cannot decrypt the first message, or if it requires a key. One occurrence proves neither: the listener may have crashed.
+    /// Handles a connection that the listener closed during the handshake. A listener does this if
+    /// it does not own the key in the address and cannot decrypt the first message, or if it
+    /// requires a key. One occurrence proves neither: the listener may have crashed.
     fn handshake_closed(&mut self) -> Step {
         self.failure = Some("the peer closed the connection during the handshake".to_owned());
         if !self.has_untried_address() {

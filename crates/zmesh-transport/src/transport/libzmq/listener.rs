@@ -149,7 +149,8 @@ impl Listener {
             Err(::zmq::Error::EAGAIN) => return Err(SendError::Full),
             Err(_) => return Err(SendError::NotConnected),
         }
-        // Once the routing id is accepted, the body cannot block: the ROUTER queues it, or drops it if the peer disconnected in between.
+        // Once the routing id is accepted, the body cannot block: the ROUTER queues it, or drops it
+        // if the peer disconnected in between.
         retry_on_intr(|| socket.send(&message[..], ::zmq::DONTWAIT))
             .map_err(|_| SendError::NotConnected)
     }
@@ -168,7 +169,8 @@ impl Drop for Listener {
 
 /// The libzmq endpoint for `address`, after a trial bind has succeeded.
 ///
-/// The trial is needed because the `zmq` crate panics on unknown error numbers, and because libzmq would delete any file at the path of an ipc socket.
+/// The trial is needed because the `zmq` crate panics on unknown error numbers, and because libzmq
+/// would delete any file at the path of an ipc socket.
 fn endpoint(address: &Address) -> Result<String, String> {
     match address {
         Address::Inproc { .. } => Ok(address.to_string()),

@@ -1,8 +1,11 @@
 //! Shell: All libzmq socket options, in one place.
 //!
-//! libzmq's defaults do not suit a mesh: it lingers forever, queues for disconnected peers, does not limit message size, waits thirty seconds for a handshake, sends no heartbeats and does not back off.
+//! libzmq's defaults do not suit a mesh: it lingers forever, queues for disconnected peers, does
+//! not limit message size, waits thirty seconds for a handshake, sends no heartbeats and does not
+//! back off.
 //!
-//! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no setter for it. Heartbeats close such a connection after [`HEARTBEAT_TIMEOUT_MS`].
+//! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no
+//! setter for it. Heartbeats close such a connection after [`HEARTBEAT_TIMEOUT_MS`].
 
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::{Options, RoutingId};
@@ -15,7 +18,9 @@ const CONNECT_TIMEOUT_MS: i32 = 3_000;
 const HANDSHAKE_MS: i32 = 3_000;
 /// Time between ZMTP pings, which detect a broken network path but not a stuck peer.
 const HEARTBEAT_MS: i32 = 1_000;
-/// How long a ZMTP ping may stay unanswered; equal to the default timeout for a silent peer. libzmq does not count a partly received message as activity, so this also limits how long one message may take to arrive.
+/// How long a ZMTP ping may stay unanswered; equal to the default timeout for a silent peer. libzmq
+/// does not count a partly received message as activity, so this also limits how long one message
+/// may take to arrive.
 const HEARTBEAT_TIMEOUT_MS: i32 = 10_000;
 /// The initial reconnect delay.
 pub(super) const RECONNECT_MS: i32 = 100;

@@ -1,6 +1,8 @@
 //! Shell: Probes whether the server at an address sends any data.
 //!
-//! libzmq reports two cases identically: a listener that could not read the first message, which is permanent, and a connection closed without any data. A proxy causes the latter while its backend starts.
+//! libzmq reports two cases identically: a listener that could not read the first message, which is
+//! permanent, and a connection closed without any data. A proxy causes the latter while its backend
+//! starts.
 
 use std::io;
 use std::time::Duration;

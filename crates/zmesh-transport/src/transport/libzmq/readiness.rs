@@ -1,6 +1,8 @@
 //! Shell: Tracks whether a socket may be ready and must be checked again.
 //!
-//! A socket's descriptor is edge-triggered and any call on the socket may consume the edge, so the order in [`Watched::arm`] and its callers matters: first clear and register, then receive until empty. An edge in between causes a spurious wake-up, never a lost one.
+//! A socket's descriptor is edge-triggered and any call on the socket may consume the edge, so the
+//! order in [`Watched::arm`] and its callers matters: first clear and register, then receive until
+//! empty. An edge in between causes a spurious wake-up, never a lost one.
 
 use std::task::{Context, Poll, Waker};
 
@@ -22,12 +24,13 @@ pub(in crate::transport) enum Key {
 
 /// A socket whose descriptor the runtime watches.
 ///
-/// Invariant: while `dirty` is unset, the last check found nothing, and the waker given to [`Watched::arm`]
-/// is woken when that may have changed. The exception is a call on the socket itself: the caller has to set
-/// `dirty` then.
+/// Invariant: while `dirty` is unset, the last check found nothing, and the waker given to
+/// [`Watched::arm`] is woken when that may have changed. The exception is a call on the socket
+/// itself: the caller has to set `dirty` then.
 #[derive(Debug)]
 pub(super) struct Watched {
-    // The descriptor must be deregistered before the socket closes it; `AsyncFd` drops in that order.
+    // The descriptor must be deregistered before the socket closes it; `AsyncFd` drops in that
+    // order.
     socket: AsyncFd<Socket>,
     /// Whether there may be something to receive.
     pub(super) dirty: bool,
@@ -82,8 +85,8 @@ impl Watched {
         }
     }
 
-    /// Whether a message could be sent. This call also processes events of libzmq's I/O thread, so `dirty` is
-    /// set if something can be received.
+    /// Whether a message could be sent. This call also processes events of libzmq's I/O thread, so
+    /// `dirty` is set if something can be received.
     pub(super) fn is_writable(&mut self) -> bool {
         let events = retry_on_intr(|| self.socket().get_events());
         let events = events.unwrap_or(::zmq::PollEvents::empty());

@@ -1,6 +1,9 @@
 //! Shell: Receives frames from sockets and assembles them into messages, dropping malformed ones.
 //!
-//! A DEALER receives one frame per message, and a ROUTER two: the routing id and the body. Anything else is not from a node: libzmq forwards whatever parses as frames, whether by chance or from an old protocol version. The rest of such a message is dropped frame by frame, which bounds the time per step and needs no memory.
+//! A DEALER receives one frame per message, and a ROUTER two: the routing id and the body. Anything
+//! else is not from a node: libzmq forwards whatever parses as frames, whether by chance or from an
+//! old protocol version. The rest of such a message is dropped frame by frame, which bounds the
+//! time per step and needs no memory.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +14,8 @@ use super::readiness::{Watched, retry_on_intr};
 use crate::keys::PublicKey;
 use crate::transport::{Counters, RoutingId};
 
-/// Bodies of at least this size are passed on without copying. A smaller one would keep libzmq's whole 8 KiB receive buffer alive, and is cheaper to copy.
+/// Bodies of at least this size are passed on without copying. A smaller one would keep libzmq's
+/// whole 8 KiB receive buffer alive, and is cheaper to copy.
 const ZERO_COPY_BYTES: usize = 4096;
 /// Minimum interval between warnings about dropped messages.
 const WARN_INTERVAL: Duration = Duration::from_secs(1);

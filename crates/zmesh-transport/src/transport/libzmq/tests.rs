@@ -24,7 +24,8 @@ async fn next(transport: &mut ZmqTransport) -> Event {
     tokio::time::timeout(DEADLINE, event).await.expect("an event within the deadline")
 }
 
-/// The transport resolves names itself; `localhost` may resolve to `::1` first, where nothing is listening.
+/// The transport resolves names itself; `localhost` may resolve to `::1` first, where nothing is
+/// listening.
 #[tokio::test]
 async fn host_names_are_resolved_and_every_address_is_tried() {
     let (_listener, address) = bound("tcp://127.0.0.1:0");
@@ -174,7 +175,8 @@ fn block_the_runtime() {
     }
 }
 
-/// A send processes the notifications from libzmq's I/O thread, which consumes the only signal that a message has arrived: the descriptor does not fire again.
+/// A send processes the notifications from libzmq's I/O thread, which consumes the only signal that
+/// a message has arrived: the descriptor does not fire again.
 #[tokio::test]
 async fn sending_does_not_lose_the_wake_up_of_an_arrived_message() {
     let (mut listener, address) = bound("tcp://127.0.0.1:0");
@@ -202,7 +204,8 @@ async fn sending_does_not_lose_the_wake_up_of_an_arrived_message() {
     }
 }
 
-/// libzmq's I/O thread sends connection events to the monitor, and blocks forever if the monitor is closed. That would stall all of the node's links and its listener.
+/// libzmq's I/O thread sends connection events to the monitor, and blocks forever if the monitor is
+/// closed. That would stall all of the node's links and its listener.
 #[tokio::test]
 async fn closing_a_link_while_its_connection_breaks_leaves_the_others_alive() {
     // With little free CPU, the I/O thread is more often preempted while sending an event.

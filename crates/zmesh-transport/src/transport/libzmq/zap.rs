@@ -1,6 +1,9 @@
 //! Shell: The ZAP handler, which decides for libzmq whether a peer may connect (ZeroMQ RFC 27/ZAP).
 //!
-//! libzmq sends one request per connection, after the dialer has proved its key, to a socket with a well-known name in the listener's context. Without that socket it would accept every peer, so the socket is bound before the listener and closed after it. The reply contains the key, which libzmq attaches to every message on the connection.
+//! libzmq sends one request per connection, after the dialer has proved its key, to a socket with a
+//! well-known name in the listener's context. Without that socket it would accept every peer, so
+//! the socket is bound before the listener and closed after it. The reply contains the key, which
+//! libzmq attaches to every message on the connection.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -62,7 +65,8 @@ impl Zap {
         true
     }
 
-    /// Checks a request, whose frames are version, request id, domain, address, routing id, mechanism and key.
+    /// Checks a request, whose frames are version, request id, domain, address, routing id,
+    /// mechanism and key.
     fn admit(&mut self, request: &[Vec<u8>]) -> Result<PublicKey, &'static str> {
         let [version, _, _, address, _, mechanism, key] = request else {
             return Err("malformed request");

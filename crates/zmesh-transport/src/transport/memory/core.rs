@@ -1,9 +1,10 @@
 //! The network between memory transports: connections, messages in transit, and faults.
 //!
-//! Pure: time is passed in as `now` and randomness derives from a seed, so the same calls produce the same events. The caller must call [`Core::handle`] no later than [`Core::next_deadline`].
+//! Pure: time is passed in as `now` and randomness derives from a seed, so the same calls produce
+//! the same events. The caller must call [`Core::handle`] no later than [`Core::next_deadline`].
 //!
-//! Invariant: a link has a connection exactly between its `Ready` and its `NotReady` event, and messages in
-//! transit on a connection are lost with it.
+//! Invariant: a link has a connection exactly between its `Ready` and its `NotReady` event, and
+//! messages in transit on a connection are lost with it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,9 +1,11 @@
 //! One connection: its socket, its input buffer and its output queue.
 //!
-//! The messages of one turn are written with one system call, and one call reads whatever has arrived. Small bodies are copied into a shared buffer; large ones are not copied.
+//! The messages of one turn are written with one system call, and one call reads whatever has
+//! arrived. Small bodies are copied into a shared buffer; large ones are not copied.
 //!
-//! Shell: reads and writes a socket; time is passed in as `now`.
-//! Invariants: buffers grow with the bytes received, not with the lengths a peer declares; a peer that does not read costs at most its queue limits.
+//! Shell: reads and writes a socket; time is passed in as `now`. Invariants: buffers grow with the
+//! bytes received, not with the lengths a peer declares; a peer that does not read costs at most
+//! its queue limits.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -21,11 +23,15 @@ use crate::transport::{LinkId, Options, RoutingId, SendError};
 
 /// Handshake timeout, so that idle connections do not pile up.
 const HANDSHAKE: Duration = Duration::from_secs(3);
-/// The peer is pinged after this much idle time in either direction. This detects a broken connection, not a stuck peer. Nodes exchange messages every second, so they normally need no pings.
+/// The peer is pinged after this much idle time in either direction. This detects a broken
+/// connection, not a stuck peer. Nodes exchange messages every second, so they normally need no
+/// pings.
 const PING: Duration = Duration::from_secs(2);
-/// Idle timeout for a peer that was pinged. It must be at least the default ghost timeout; otherwise a runtime blocked by a handler would lose its connections before its peers timed out.
+/// Idle timeout for a peer that was pinged. It must be at least the default ghost timeout;
+/// otherwise a runtime blocked by a handler would lose its connections before its peers timed out.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Buffer size for one read. It grows with the size of past reads, so that thousands of idle peers use little memory.
+/// Buffer size for one read. It grows with the size of past reads, so that thousands of idle peers
+/// use little memory.
 const READ_BYTES_MIN: usize = 2 * 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// Buffer size for one read before the handshake completes.
@@ -92,7 +98,8 @@ pub(super) struct Connection {
     last_received: Instant,
     /// The value of `last_received` at the last call to `is_arriving`.
     reported: Instant,
-    /// Whether the idle or handshake timeout had passed at the last check. The peer's data may simply not have been read yet.
+    /// Whether the idle or handshake timeout had passed at the last check. The peer's data may
+    /// simply not have been read yet.
     suspect: bool,
     /// The idle timeout, as requested by the peer's ping TTL.
     idle_timeout: Duration,
@@ -258,7 +265,8 @@ impl Connection {
         self.has_received
     }
 
-    /// Sends an ERROR command to a permanently incompatible peer. A libzmq peer that is merely disconnected would reconnect forever.
+    /// Sends an ERROR command to a permanently incompatible peer. A libzmq peer that is merely
+    /// disconnected would reconnect forever.
     pub(super) fn send_error(&mut self, loss: &Loss) {
         if let Loss::Wire(error) = loss
             && let Some(rejection_reason) = error.rejection_reason()
@@ -281,7 +289,8 @@ impl Connection {
         }
     }
 
-    /// Writes until the queue is empty or the socket would block, in which case the waker is registered.
+    /// Writes until the queue is empty or the socket would block, in which case the waker is
+    /// registered.
     pub(super) fn flush(&mut self) {
         self.seal();
         while self.broken.is_none() && !self.output.is_empty() {
@@ -341,7 +350,8 @@ impl Connection {
         }
     }
 
-    /// Reserves buffer space for one read: the missing bytes, but no more than have already arrived.
+    /// Reserves buffer space for one read: the missing bytes, but no more than have already
+    /// arrived.
     fn reserve_input(&mut self) {
         let least = if self.established { self.read_bytes } else { READ_BYTES_EARLY };
         let missing = self.codec.wanted().saturating_sub(self.input.len());
@@ -351,7 +361,8 @@ impl Connection {
         }
     }
 
-    /// Replies to a ping, unless output is backlogged, in which case the queued messages serve as the heartbeat. `ttl` is the idle timeout that the peer requests; zero means unspecified.
+    /// Replies to a ping, unless output is backlogged, in which case the queued messages serve as
+    /// the heartbeat. `ttl` is the idle timeout that the peer requests; zero means unspecified.
     pub(super) fn pong(&mut self, ttl: Duration, context: &[u8]) {
         self.idle_timeout = if ttl.is_zero() { IDLE_TIMEOUT } else { ttl.min(IDLE_TIMEOUT) };
         if self.output.is_empty() {
@@ -367,7 +378,8 @@ impl Connection {
         self.queued += (self.tail.len() - before) as u64;
     }
 
-    /// Checks timeouts and sends a ping if one is due. Returns whether the connection needs to read or write before the next check.
+    /// Checks timeouts and sends a ping if one is due. Returns whether the connection needs to read
+    /// or write before the next check.
     pub(super) fn tick(&mut self, now: Instant) -> Result<bool, Loss> {
         let limit = if self.established { self.idle_timeout } else { HANDSHAKE };
         let from = if self.established { self.last_received } else { self.since };
@@ -378,7 +390,8 @@ impl Connection {
         if self.last_write.1 != self.written {
             self.last_write = (now, self.written);
         }
-        // A pinged peer closes the connection if it receives nothing within the TTL, so also ping when only our side is idle.
+        // A pinged peer closes the connection if it receives nothing within the TTL, so also ping
+        // when only our side is idle.
         let silent_since = self.last_received.min(self.last_write.0);
         let is_due = self.established
             && now.duration_since(silent_since) >= PING

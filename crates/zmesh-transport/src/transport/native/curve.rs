@@ -9,11 +9,14 @@
 //!   MESSAGE   both ways: an increasing nonce, and a box
 //! ```
 //!
-//! The protocol is specified in <https://rfc.zeromq.org/spec/26/>; it uses NaCl boxes (Curve25519, XSalsa20, Poly1305). In its terms, the `client` dials and the `server` listens.
+//! The protocol is specified in <https://rfc.zeromq.org/spec/26/>; it uses NaCl boxes (Curve25519,
+//! XSalsa20, Poly1305). In its terms, the `client` dials and the `server` listens.
 //!
-//! This listener keeps state for each incomplete handshake, so its cookie is just random bytes. The transport limits the number of incomplete handshakes.
+//! This listener keeps state for each incomplete handshake, so its cookie is just random bytes. The
+//! transport limits the number of incomplete handshakes.
 //!
-//! Pure, except for generating random keys and nonces. Invariant: each nonce is used once per direction, and a nonce that is not greater than the last is rejected.
+//! Pure, except for generating random keys and nonces. Invariant: each nonce is used once per
+//! direction, and a nonce that is not greater than the last is rejected.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crypto_box::aead::AeadInPlace;
@@ -406,7 +409,8 @@ mod tests {
         assert_eq!(server.open(frame), Err(Broken), "replayed");
     }
 
-    /// The HELLO proves knowledge of the listener's public key. With a weak key anyone could forge it.
+    /// The HELLO proves knowledge of the listener's public key. With a weak key anyone could forge
+    /// it.
     #[test]
     fn weak_keys_are_refused() {
         let mut weak = [0; KEY_BYTES];

@@ -1,6 +1,8 @@
-//! Rate-limits failed handshakes per IP address. Each costs cryptographic work, so after too many failures new connections from that address are temporarily rejected.
+//! Rate-limits failed handshakes per IP address. Each costs cryptographic work, so after too many
+//! failures new connections from that address are temporarily rejected.
 //!
-//! Pure: time is passed in as `now`. Successful handshakes do not count. A peer that shares its address with an attacker may need several attempts.
+//! Pure: time is passed in as `now`. Successful handshakes do not count. A peer that shares its
+//! address with an attacker may need several attempts.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -47,7 +49,8 @@ impl Failures {
     }
 }
 
-/// The bucket key of an address. An IPv6 host usually controls a whole /64, so that shares one bucket.
+/// The bucket key of an address. An IPv6 host usually controls a whole /64, so that shares one
+/// bucket.
 fn bucket_key(from: IpAddr) -> IpAddr {
     match from {
         IpAddr::V4(_) => from,
@@ -68,7 +71,8 @@ mod tests {
         Instant::now()
     }
 
-    /// A burst of forty and then twenty per second are accepted, and other addresses are unaffected.
+    /// A burst of forty and then twenty per second are accepted, and other addresses are
+    /// unaffected.
     #[test]
     fn address_that_fails_too_often_is_rejected_temporarily() {
         let (mut failures, start) = (Failures::default(), start());
@@ -91,7 +95,8 @@ mod tests {
         assert!(failures.may_try(at(start, 14_000), one));
     }
 
-    /// When the table is full, the worst offenders are evicted last. An IPv6 /64 counts as one address.
+    /// When the table is full, the worst offenders are evicted last. An IPv6 /64 counts as one
+    /// address.
     #[test]
     fn tracked_addresses_are_bounded() {
         let (mut failures, start) = (Failures::default(), start());

@@ -17,7 +17,8 @@ use crate::transport::{Address, RoutingId, resolving};
 
 /// The initial reconnect delay.
 const RECONNECT_MS: u64 = 100;
-/// After this many failures, wait for the listener to send first. If libzmq can read a HELLO with the wrong key immediately, it disconnects without sending anything.
+/// After this many failures, wait for the listener to send first. If libzmq can read a HELLO with
+/// the wrong key immediately, it disconnects without sending anything.
 const SEND_FIRST_FAILURES_MAX: u32 = 2;
 /// The maximum reconnect delay.
 const RECONNECT_MAX_MS: u64 = 5_000;
@@ -44,7 +45,8 @@ pub(super) struct Link {
     candidates: Candidates,
     attempts: u16,
     failures: u32,
-    /// Consecutive connections on which the listener sent data but disconnected during the handshake.
+    /// Consecutive connections on which the listener sent data but disconnected during the
+    /// handshake.
     handshake_closes: u32,
     /// Whether the listener sent data first on the last connection.
     speaks: bool,
@@ -109,7 +111,8 @@ impl Link {
         keys.map(|(ours, theirs)| Curve::client(ours.clone(), *theirs)).transpose()
     }
 
-    /// A connected socket and the routing id to announce on it; `None` if pending, with the waker registered.
+    /// A connected socket and the routing id to announce on it; `None` if pending, with the waker
+    /// registered.
     pub(super) fn poll(&mut self) -> Option<(Stream, RoutingId)> {
         loop {
             let dialing = self.dialing.as_mut()?;
@@ -138,7 +141,9 @@ impl Link {
         !self.candidates.is_empty()
     }
 
-    /// Counts consecutive connections that closed during the handshake after the listener had sent data. A listener that sent nothing resets the count: it may be a proxy waiting for its backend.
+    /// Counts consecutive connections that closed during the handshake after the listener had sent
+    /// data. A listener that sent nothing resets the count: it may be a proxy waiting for its
+    /// backend.
     pub(super) fn handshake_closed(&mut self, has_received: bool) -> u32 {
         let has_received = has_received || self.speaks;
         self.handshake_closes =

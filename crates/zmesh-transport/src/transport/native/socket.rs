@@ -91,7 +91,8 @@ impl Stream {
         }
     }
 
-    /// Performs one read; 0 bytes means end of stream. This bypasses tokio's cooperative budget, which would make the socket seem empty; the transport's owner yields explicitly.
+    /// Performs one read; 0 bytes means end of stream. This bypasses tokio's cooperative budget,
+    /// which would make the socket seem empty; the transport's owner yields explicitly.
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -125,7 +126,8 @@ pub(super) enum Acceptor {
 }
 
 impl Acceptor {
-    /// Listens on `address`. Returns the socket and the address with the actual port, or the reason for failure.
+    /// Listens on `address`. Returns the socket and the address with the actual port, or the reason
+    /// for failure.
     pub(super) fn bind(address: &Address) -> Result<(Self, Address), String> {
         match address {
             Address::Inproc { .. } => Err(NO_INPROC.to_owned()),

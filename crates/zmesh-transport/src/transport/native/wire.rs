@@ -1,8 +1,12 @@
-//! The subset of the ZMTP 3.1 wire format that a ROUTER and a DEALER need, unencrypted (NULL) or encrypted (CURVE, see [`curve`](super::curve)).
+//! The subset of the ZMTP 3.1 wire format that a ROUTER and a DEALER need, unencrypted (NULL) or
+//! encrypted (CURVE, see [`curve`](super::curve)).
 //!
-//! All peer input is untrusted: lengths are checked against their limits before any body is buffered, and multi-frame messages are dropped as they arrive. The protocol is specified in <https://rfc.zeromq.org/spec/37/>.
+//! All peer input is untrusted: lengths are checked against their limits before any body is
+//! buffered, and multi-frame messages are dropped as they arrive. The protocol is specified in
+//! <https://rfc.zeromq.org/spec/37/>.
 //!
-//! Pure: decodes items from a byte buffer. Invariant: no message is returned before the handshake completes.
+//! Pure: decodes items from a byte buffer. Invariant: no message is returned before the handshake
+//! completes.
 
 use std::time::Duration;
 
@@ -14,11 +18,13 @@ use crate::transport::RoutingId;
 
 /// The size of a ZMTP greeting.
 pub(super) const GREETING_BYTES: usize = 64;
-/// Maximum size of a command. Those of zmesh and libzmq are under 100 bytes, but applications may add handshake properties.
+/// Maximum size of a command. Those of zmesh and libzmq are under 100 bytes, but applications may
+/// add handshake properties.
 pub(super) const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a ping's context, per the specification.
 const CONTEXT_BYTES_MAX: usize = 16;
-/// Received bodies of at least this size are not copied. A smaller one would keep a whole buffer alive.
+/// Received bodies of at least this size are not copied. A smaller one would keep a whole buffer
+/// alive.
 const ZERO_COPY_BYTES: usize = 4096;
 
 const MORE: u8 = 1;
@@ -61,9 +67,11 @@ pub(super) enum Item {
     Malformed,
     /// A message.
     Message(Bytes),
-    /// A ping, with the idle timeout that its sender requests (zero if unspecified) and the context to echo in the pong.
+    /// A ping, with the idle timeout that its sender requests (zero if unspecified) and the context
+    /// to echo in the pong.
     Ping(Duration, Bytes),
-    /// A dialer with this routing id has proved this key, and is waiting to be [admitted](Codec::admit).
+    /// A dialer with this routing id has proved this key, and is waiting to be
+    /// [admitted](Codec::admit).
     Proved(PublicKey, RoutingId),
     /// Handshake bytes to send to the peer.
     Handshake(Bytes),
@@ -345,7 +353,8 @@ impl Codec {
                 curve.hello(&mut hello)?;
                 output.put_slice(&command(&hello));
             }
-            // Wait for the dialer's metadata first; otherwise a libzmq client could not be rejected permanently.
+            // Wait for the dialer's metadata first; otherwise a libzmq client could not be rejected
+            // permanently.
             (_, Role::Listener) => {}
         }
         Ok(())
@@ -367,7 +376,8 @@ impl Codec {
         self.put_box(0, &[message], out)
     }
 
-    /// Writes a ping. The peer may close the connection if it then receives nothing for `ttl` tenths of a second.
+    /// Writes a ping. The peer may close the connection if it then receives nothing for `ttl`
+    /// tenths of a second.
     pub(super) fn put_ping(&mut self, ttl: u16, output: &mut BytesMut) -> Result<(), WireError> {
         self.put_control(b"PING", &ttl.to_be_bytes(), output)
     }

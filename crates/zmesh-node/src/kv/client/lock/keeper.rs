@@ -1,6 +1,8 @@
 //! Shell: Renews a lock's lease in the background and detects when the lock is lost.
 //!
-//! A lock is held until `ttl` after the last acknowledged renewal was sent. It is also lost when its key is deleted, which a watch reports immediately. A lost lock stays lost: a late renewal response does not restore it.
+//! A lock is held until `ttl` after the last acknowledged renewal was sent. It is also lost when
+//! its key is deleted, which a watch reports immediately. A lost lock stays lost: a late renewal
+//! response does not restore it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +18,8 @@ use crate::time::{Clock, Time};
 
 /// Renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
-/// An unanswered renewal is also sent to the next replica after the TTL divided by this, capped at [`HEDGE_DELAY_MAX`].
+/// An unanswered renewal is also sent to the next replica after the TTL divided by this, capped at
+/// [`HEDGE_DELAY_MAX`].
 const HEDGE_DELAY_DIVISOR: u32 = 12;
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The maximum timeout of one renewal request.
@@ -133,7 +136,8 @@ impl Held {
 
 /// Renews a lease until it has expired or may have.
 ///
-/// Renewals are idempotent, so a slow request is hedged with another to the next replica. Otherwise a hung leader could use up all the time in which a new leader could renew the lease.
+/// Renewals are idempotent, so a slow request is hedged with another to the next replica. Otherwise
+/// a hung leader could use up all the time in which a new leader could renew the lease.
 async fn keep(kv: Kv, lease: Lease, clock: Clock, requested_at: Time, held: Arc<Held>) {
     let pause = lease.ttl / RENEWALS_PER_TTL;
     let hedge_delay = (lease.ttl / HEDGE_DELAY_DIVISOR).min(HEDGE_DELAY_MAX);
@@ -192,7 +196,8 @@ async fn key_gone(kv: &Kv, fence: &Fence) {
 ///
 /// # Errors
 ///
-/// [`Failure::Compacted`] if the deletion may have been missed; any other [`Error`] if the watch failed permanently.
+/// [`Failure::Compacted`] if the deletion may have been missed; any other [`Error`] if the watch
+/// failed permanently.
 pub(super) async fn cleared(watch: &mut Watch) -> Result<(), Error> {
     loop {
         match watch.next().await {

@@ -14,7 +14,8 @@ use crate::kv::error::Error;
 use crate::time::Clock;
 
 impl Kv {
-    /// Acquires a lock for the lifetime of a lease. If another client still holds it after `wait`, leaves the queue and returns `None`.
+    /// Acquires a lock for the lifetime of a lease. If another client still holds it after `wait`,
+    /// leaves the queue and returns `None`.
     #[doc(hidden)]
     pub async fn lock_by(
         &self,
@@ -43,7 +44,8 @@ impl Kv {
                 Ok(Err(error)) => return Err(error),
                 Err(_late) => {}
             }
-            // Leave only if the predecessor is unchanged. Otherwise a retry of this call may already have reported the lock as acquired.
+            // Leave only if the predecessor is unchanged. Otherwise a retry of this call may
+            // already have reported the lock as acquired.
             match kv.clear(key.clone()).when(Condition::revision(before.key, before.revision)).await
             {
                 Err(Error::Conflict { .. }) => {}

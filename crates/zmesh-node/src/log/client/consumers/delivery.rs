@@ -1,6 +1,7 @@
 //! Shell: Records delivered to a consumer, and their settlement.
 //!
-//! One task sends all of a consumer's acknowledgements, and batches them when they arrive faster than they can be replicated.
+//! One task sends all of a consumer's acknowledgements, and batches them when they arrive faster
+//! than they can be replicated.
 //!
 //! Invariant: every delivery is settled exactly once, either explicitly or on drop.
 
@@ -19,7 +20,8 @@ use crate::time::Time;
 
 /// A record delivered to this consumer for processing.
 ///
-/// Dropping it counts as a failure: the record is immediately available for redelivery to the next consumer that fetches, unless it has used up its attempts.
+/// Dropping it counts as a failure: the record is immediately available for redelivery to the next
+/// consumer that fetches, unless it has used up its attempts.
 #[derive(Debug)]
 pub struct Delivery {
     /// The record.
@@ -48,7 +50,8 @@ pub(crate) struct Ticket {
     expires: Time,
 }
 
-/// The settlement queue. It can be unbounded because deliveries are bounded and each has one settlement at a time.
+/// The settlement queue. It can be unbounded because deliveries are bounded and each has one
+/// settlement at a time.
 pub(crate) type Settler = mpsc::UnboundedSender<SettleRequest>;
 
 /// A queued verdict for one delivery.
@@ -71,11 +74,14 @@ impl Delivery {
         &self.headers
     }
 
-    /// Acknowledges the record. Returns once this is durable on a quorum; the record is then never redelivered.
+    /// Acknowledges the record. Returns once this is durable on a quorum; the record is then never
+    /// redelivered.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`GroupError::Stale`] if this consumer was too slow and the record was reassigned. With [`Effect::Unknown`](crate::error::Effect::Unknown) the acknowledgement may or may not have been applied; if not, the record is redelivered after the ack timeout.
+    /// [`GroupError`]; [`GroupError::Stale`] if this consumer was too slow and the record was
+    /// reassigned. With [`Effect::Unknown`](crate::error::Effect::Unknown) the acknowledgement may
+    /// or may not have been applied; if not, the record is redelivered after the ack timeout.
     ///
     /// # Cancel safety
     ///
@@ -84,7 +90,8 @@ impl Delivery {
         self.ticket.settle(Verdict::Ack).await
     }
 
-    /// Reports a failure and requests redelivery after the delay `after`, which may be zero. If the record has used up the attempts that the consumer group allows, it becomes a dead letter.
+    /// Reports a failure and requests redelivery after the delay `after`, which may be zero. If the
+    /// record has used up the attempts that the consumer group allows, it becomes a dead letter.
     ///
     /// # Errors
     ///
@@ -128,7 +135,8 @@ impl Delivery {
         self.ticket.member
     }
 
-    /// The time until which the record is guaranteed to be assigned to the consumer, unless [extended](Self::extend).
+    /// The time until which the record is guaranteed to be assigned to the consumer, unless
+    /// [extended](Self::extend).
     pub(crate) fn expires(&self) -> Time {
         self.ticket.expires
     }
@@ -141,7 +149,8 @@ impl Delivery {
 }
 
 impl Ticket {
-    /// Creates a ticket for a record that the application has not yet received. Dropping it does not count as an attempt.
+    /// Creates a ticket for a record that the application has not yet received. Dropping it does
+    /// not count as an attempt.
     pub(crate) fn new(
         settlement: Settlement,
         member: u64,

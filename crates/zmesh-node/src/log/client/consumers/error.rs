@@ -5,7 +5,8 @@ use crate::log::Error;
 use crate::log::consumers::Refusal;
 use crate::node::HandlerError;
 
-/// Why a consumer group operation failed. [`Self::effect`] reports whether it may have taken effect.
+/// Why a consumer group operation failed. [`Self::effect`] reports whether it may have taken
+/// effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
@@ -24,13 +25,15 @@ pub enum GroupError {
         /// The consumer name.
         name: String,
     },
-    /// The record was reassigned, is already settled, or is no longer retained. The verdict was ignored.
+    /// The record was reassigned, is already settled, or is no longer retained. The verdict was
+    /// ignored.
     #[error("the delivery of record {offset} is no longer valid")]
     Stale {
         /// The offset of the record.
         offset: u64,
     },
-    /// The topic was deleted, together with its consumer groups, and recreated. The consumer can join a consumer group of the new topic.
+    /// The topic was deleted, together with its consumer groups, and recreated. The consumer can
+    /// join a consumer group of the new topic.
     #[error("topic {topic} was deleted and recreated without its consumer groups: join again")]
     TopicRemade {
         /// The name of the topic.

@@ -22,7 +22,8 @@ pub struct Group {
 }
 
 impl Topic {
-    /// Returns a handle to a consumer group of this topic, which need not exist. If the name is invalid, every operation fails.
+    /// Returns a handle to a consumer group of this topic, which need not exist. If the name is
+    /// invalid, every operation fails.
     pub fn group(&self, name: impl Into<String>) -> Group {
         Group::new(self.clone(), name.into())
     }
@@ -67,11 +68,13 @@ impl Group {
         &self.name
     }
 
-    /// Creates the consumer group, and the topic if it does not exist. If the consumer group already exists with the same options, this succeeds and leaves its position unchanged.
+    /// Creates the consumer group, and the topic if it does not exist. If the consumer group
+    /// already exists with the same options, this succeeds and leaves its position unchanged.
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`Refusal::Differs`](crate::log::consumers::Refusal::Differs) if it exists with different options.
+    /// [`GroupError`]; [`Refusal::Differs`](crate::log::consumers::Refusal::Differs) if it exists
+    /// with different options.
     ///
     /// # Cancel safety
     ///
@@ -81,7 +84,8 @@ impl Group {
         self.done(&GroupCommand::Create { group, start, options }).await
     }
 
-    /// Deletes the consumer group and its state, but not the records. Succeeds if it does not exist.
+    /// Deletes the consumer group and its state, but not the records. Succeeds if it does not
+    /// exist.
     ///
     /// # Errors
     ///
@@ -132,7 +136,8 @@ impl Group {
         }
     }
 
-    /// Lists up to [`BATCH_MAX`] dead letters, starting at offset `from`. The records themselves remain in the topic.
+    /// Lists up to [`BATCH_MAX`] dead letters, starting at offset `from`. The records themselves
+    /// remain in the topic.
     ///
     /// # Errors
     ///
@@ -149,7 +154,8 @@ impl Group {
         }
     }
 
-    /// Requeues up to [`BATCH_MAX`] dead letters for delivery and resets their attempt counts. Returns one outcome per offset.
+    /// Requeues up to [`BATCH_MAX`] dead letters for delivery and resets their attempt counts.
+    /// Returns one outcome per offset.
     ///
     /// # Errors
     ///
@@ -163,7 +169,8 @@ impl Group {
         self.settled(&GroupCommand::Requeue { group, offsets }).await
     }
 
-    /// Discards up to [`BATCH_MAX`] dead letters; the records remain in the topic. Returns one outcome per offset.
+    /// Discards up to [`BATCH_MAX`] dead letters; the records remain in the topic. Returns one
+    /// outcome per offset.
     ///
     /// # Errors
     ///

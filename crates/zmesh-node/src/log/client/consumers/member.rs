@@ -1,8 +1,10 @@
 //! Shell: A consumer: fetches records, sends heartbeats and leaves its consumer group gracefully.
 //!
-//! Fetching runs in a background task, so that cancelling a call loses no record. A second task sends the heartbeats. Both stop with the consumer.
+//! Fetching runs in a background task, so that cancelling a call loses no record. A second task
+//! sends the heartbeats. Both stop with the consumer.
 //!
-//! Invariant: every fetched record is either returned to the caller or released to the consumer group.
+//! Invariant: every fetched record is either returned to the caller or released to the consumer
+//! group.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -75,7 +77,8 @@ pub struct Member {
     has_ended: bool,
 }
 
-/// State shared between the handle and its tasks: the demand for records and the current consumer id.
+/// State shared between the handle and its tasks: the demand for records and the current consumer
+/// id.
 #[derive(Debug)]
 struct Demand {
     /// The number of records that the application is waiting for.
@@ -89,7 +92,9 @@ struct Demand {
 }
 
 impl Group {
-    /// Prepares to join under `name`, which consists of letters, digits, `.`, `_` and `-`. Joining creates a missing consumer group with default options, and replaces any consumer of the same name.
+    /// Prepares to join under `name`, which consists of letters, digits, `.`, `_` and `-`. Joining
+    /// creates a missing consumer group with default options, and replaces any consumer of the same
+    /// name.
     pub fn member(&self, name: impl Into<String>) -> MemberBuilder {
         MemberBuilder::new(self.clone(), name.into())
     }
@@ -100,7 +105,10 @@ impl MemberBuilder {
         Self { group, name, prefetch: 0 }
     }
 
-    /// Sets the number of records to prefetch [default: 0; at most 1,024]. Prefetching improves throughput for small records. However, prefetched records are reserved for this consumer while others may be idle, and their [ack timeout](GroupOptions::ack_timeout) is already running; they are released when it expires.
+    /// Sets the number of records to prefetch [default: 0; at most 1,024]. Prefetching improves
+    /// throughput for small records. However, prefetched records are reserved for this consumer
+    /// while others may be idle, and their [ack timeout](GroupOptions::ack_timeout) is already
+    /// running; they are released when it expires.
     pub fn prefetch(mut self, records: u32) -> Self {
         self.prefetch = records.min(u32::try_from(BATCH_MAX).unwrap_or(u32::MAX));
         self
@@ -110,11 +118,13 @@ impl MemberBuilder {
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) an orphaned consumer may remain in the consumer group until its session times out.
+    /// [`GroupError`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) an orphaned consumer
+    /// may remain in the consumer group until its session times out.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel the join: an orphaned consumer may remain in the consumer group until its session times out.
+    /// Dropping the future does not cancel the join: an orphaned consumer may remain in the
+    /// consumer group until its session times out.
     pub async fn join(self) -> Result<Member, GroupError> {
         let Self { group, name, prefetch } = self;
         // Consumer ids are valid in one cluster only; another cluster requires a new join.
@@ -160,7 +170,11 @@ impl Member {
     ///
     /// # Errors
     ///
-    /// [`GroupError`]. After a [retryable](GroupError::is_retryable) error, call this again. After any other error the consumer has left and must join again to continue. Examples are [`Refusal::NoGroup`] (the consumer group was deleted), [`GroupError::TopicRemade`] (the topic was deleted and recreated) and [`OtherCluster`](crate::replica::ClientError::OtherCluster) (the cluster was replaced).
+    /// [`GroupError`]. After a [retryable](GroupError::is_retryable) error, call this again. After
+    /// any other error the consumer has left and must join again to continue. Examples are
+    /// [`Refusal::NoGroup`] (the consumer group was deleted), [`GroupError::TopicRemade`] (the
+    /// topic was deleted and recreated) and
+    /// [`OtherCluster`](crate::replica::ClientError::OtherCluster) (the cluster was replaced).
     ///
     /// # Cancel safety
     ///
@@ -172,7 +186,8 @@ impl Member {
         poll_fn(|cx| poll_receive(records, demand, cx)).await
     }
 
-    /// DemandGuard for one record, then returns as many as are available, up to `max` (at most 1,024).
+    /// DemandGuard for one record, then returns as many as are available, up to `max` (at most
+    /// 1,024).
     ///
     /// # Errors
     ///
@@ -197,7 +212,9 @@ impl Member {
         Ok(fetched)
     }
 
-    /// Leaves the consumer group gracefully. Stops fetching and releases the records that the application has not received, without counting an attempt. Then waits up to the [ack timeout](GroupOptions::ack_timeout) for the remaining deliveries to be settled or dropped.
+    /// Leaves the consumer group gracefully. Stops fetching and releases the records that the
+    /// application has not received, without counting an attempt. Then waits up to the [ack
+    /// timeout](GroupOptions::ack_timeout) for the remaining deliveries to be settled or dropped.
     ///
     /// # Errors
     ///
@@ -221,7 +238,8 @@ impl Demand {
         DemandGuard(Arc::clone(self))
     }
 
-    /// Whether a delivery belongs to the current consumer id and has not expired. Otherwise another consumer may already hold the record or have processed it.
+    /// Whether a delivery belongs to the current consumer id and has not expired. Otherwise another
+    /// consumer may already hold the record or have processed it.
     fn is_current(&self, delivery: &Delivery) -> bool {
         delivery.member() == self.member() && self.clock.now() < delivery.expires()
     }
@@ -282,7 +300,8 @@ pub(super) async fn join(group: &Group, name: &str) -> Result<(u64, GroupOptions
     }
 }
 
-/// Sends heartbeats, and notifies the fetch task if the consumer group no longer knows the consumer. Continues after a failed heartbeat.
+/// Sends heartbeats, and notifies the fetch task if the consumer group no longer knows the
+/// consumer. Continues after a failed heartbeat.
 async fn keep_alive(group: Group, demand: Arc<Demand>, options: GroupOptions) {
     loop {
         tokio::time::sleep(options.session_timeout / HEARTBEATS_PER_TIMEOUT).await;
@@ -344,7 +363,8 @@ impl Task {
         self.leave(ended).await
     }
 
-    /// DemandGuard until there is demand and records are available, which is assumed right after a non-empty fetch. Returns false if the long poll times out.
+    /// DemandGuard until there is demand and records are available, which is assumed right after a
+    /// non-empty fetch. Returns false if the long poll times out.
     async fn wait(&self, is_likely: bool) -> Result<bool, GroupError> {
         loop {
             let changed = self.demand.changed.notified();
@@ -404,7 +424,8 @@ impl Task {
             let limits = ReadLimits { records, ..ReadLimits::default() };
             let (records, headers, gaps) =
                 match self.group.topic().read_of(None, from, limits).await {
-                    // The topic, and so the consumer group, was recreated after this consumer joined.
+                    // The topic, and so the consumer group, was recreated after this consumer
+                    // joined.
                     Ok((origin, ..)) if origin.id > member => return Err(Refusal::NotMember.into()),
                     Ok((_, found, headers)) => (found.records, headers, found.gaps),
                     Err(Error::Refused(log::Refusal::OffsetTooOld { first })) if first > from => {
@@ -459,7 +480,8 @@ impl Task {
         Ok(false)
     }
 
-    /// Recovers when a replica does not know the consumer: the replica may be lagging, or the consumer may have timed out or been replaced.
+    /// Recovers when a replica does not know the consumer: the replica may be lagging, or the
+    /// consumer may have timed out or been replaced.
     async fn rejoin(&self) -> Result<(), GroupError> {
         let (group, member) = (self.group.name().to_owned(), self.demand.member());
         match self.group.done(&GroupCommand::KeepAlive { group, member }).await {
@@ -477,7 +499,8 @@ impl Task {
         Ok(())
     }
 
-    /// Determines why the consumer group is missing: it may have been deleted with its topic, which may since have been recreated.
+    /// Determines why the consumer group is missing: it may have been deleted with its topic, which
+    /// may since have been recreated.
     async fn why_gone(&self, member: u64) -> GroupError {
         let topic = self.group.topic();
         match topic.lookup(topic.clock().now()).await {
@@ -516,7 +539,8 @@ fn is_unknown(error: &GroupError) -> bool {
     )
 }
 
-/// The number of records that one read should cover, from the first offset up to the first large gap.
+/// The number of records that one read should cover, from the first offset up to the first large
+/// gap.
 fn read_span(mut offsets: impl Iterator<Item = u64>) -> u32 {
     let Some(first) = offsets.next() else { return 0 };
     let mut last = first;

@@ -1,4 +1,5 @@
-//! Shell: Stateless consumers: there is no background task, and each call may run on a different node.
+//! Shell: Stateless consumers: there is no background task, and each call may run on a different
+//! node.
 //!
 //! A consumer is identified by its name, and a delivery by its [`Receipt`].
 
@@ -46,7 +47,8 @@ pub struct Fetched {
 }
 
 impl Group {
-    /// Fetches up to `max` records as the consumer `name`, joining if necessary. Waits up to `wait` if none are available.
+    /// Fetches up to `max` records as the consumer `name`, joining if necessary. Waits up to `wait`
+    /// if none are available.
     #[doc(hidden)]
     pub async fn fetch_as(
         &self,
@@ -101,7 +103,8 @@ impl Group {
         self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
     }
 
-    /// Looks up the consumer's id and joins only if it is absent, because rejoining releases its records.
+    /// Looks up the consumer's id and joins only if it is absent, because rejoining releases its
+    /// records.
     async fn member_named(&self, name: &str) -> Result<u64, GroupError> {
         let members = match self.members().await {
             Err(GroupError::Refused(Refusal::NoGroup)) => Vec::new(),

@@ -45,7 +45,8 @@ fn headers_are_sent_only_to_peers_that_understand_them() {
         let greeting = Identity::new("test", node.parse().unwrap(), Incarnation(666)).greeting();
         let (_, mut payload) = System::Hello(greeting).encode();
         if is_released {
-            // The last element holds the sender's features, and the first byte the number of elements.
+            // The last element holds the sender's features, and the first byte the number of
+            // elements.
             payload.pop();
             payload[0] -= 1;
         }
@@ -129,7 +130,8 @@ fn request_times_out_at_its_deadline() {
     assert_eq!(world.nodes[0].resolved.len(), 1);
 }
 
-/// The receiver is paused for longer than the caller waits. Running the handler then would do unwanted work, possibly for the second time.
+/// The receiver is paused for longer than the caller waits. Running the handler then would do
+/// unwanted work, possibly for the second time.
 #[test]
 fn requests_that_arrive_too_late_are_not_executed() {
     let mut world = World::pair();
@@ -182,7 +184,8 @@ fn expired_request_is_refused_as_such() {
     assert_eq!((answer.kind, answer.code), (Kind::Error, ErrorCode::Expired.number()));
 }
 
-/// A full queue is reported to the caller: nothing is dropped silently, and nothing is queued without a limit.
+/// A full queue is reported to the caller: nothing is dropped silently, and nothing is queued
+/// without a limit.
 #[test]
 fn full_queue_refuses_requests_and_ticks() {
     let mut world = World::pair();
@@ -222,7 +225,8 @@ fn table_of_requests_in_flight_has_a_limit() {
     assert_eq!(views[0].in_flight, 2);
 }
 
-/// Over the rate limit, requests are refused and ticks are dropped and counted. Other peers are served, and so is the limited peer a second later.
+/// Over the rate limit, requests are refused and ticks are dropped and counted. Other peers are
+/// served, and so is the limited peer a second later.
 #[test]
 fn peer_over_the_rate_limit_is_refused_and_others_are_served() {
     let mut world = World::default();
@@ -262,7 +266,8 @@ fn peer_over_the_rate_limit_is_refused_and_others_are_served() {
     assert_eq!(refused(&world), 5, "the peer is served a second later");
 }
 
-/// A peer sends ten thousand requests and reads no reply: the replies are dropped and counted, its queue stays within the limit, and other peers are served.
+/// A peer sends ten thousand requests and reads no reply: the replies are dropped and counted, its
+/// queue stays within the limit, and other peers are served.
 #[test]
 fn replies_to_a_requester_that_does_not_read_are_dropped() {
     let mut world = World::pair();

@@ -101,7 +101,8 @@ fn request_for_another_incarnation_is_refused() {
     assert_eq!(rejected(&world, 1, "not_joined"), 1);
 }
 
-/// A repeated handshake is answered again and changes nothing. A conflicting handshake gets only a refusal with the reason.
+/// A repeated handshake is answered again and changes nothing. A conflicting handshake gets only a
+/// refusal with the reason.
 #[test]
 fn conflicting_handshakes_are_refused() {
     let mut world = World::pair();

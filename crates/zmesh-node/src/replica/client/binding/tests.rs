@@ -70,7 +70,8 @@ fn client_leaves_a_cluster_that_stays_away_and_never_returns() {
     }
 }
 
-/// An idle client has not observed the peers, so its idle time does not count towards the grace period.
+/// An idle client has not observed the peers, so its idle time does not count towards the grace
+/// period.
 #[test]
 fn idle_time_does_not_count_towards_the_grace_period() {
     let (old, new) = (of(OLD), of(NEW));
@@ -127,7 +128,8 @@ fn replica_without_a_cluster_is_asked_while_there_is_no_other() {
     assert_eq!(client.binding.route(3).unwrap().choose().unwrap().as_str(), "b");
 }
 
-/// Requests alternate between replicas that claim leadership, because one of them may be partitioned.
+/// Requests alternate between replicas that claim leadership, because one of them may be
+/// partitioned.
 #[test]
 fn leaders_are_chosen_round_robin() {
     let follower = of(OLD);

@@ -27,7 +27,8 @@ fn answer(node: &Node, subject: &str, bytes: Option<Bytes>) {
     node.on_system(subject, Role::Client).concurrent(8).request_raw(handler).unwrap();
 }
 
-/// Returns the result of a read when the leader answers a parallel read at `level` and the follower reports the given Raft id and term.
+/// Returns the result of a read when the leader answers a parallel read at `level` and the follower
+/// reports the given Raft id and term.
 async fn read(level: Option<AckLevel>, follower_reply: Option<(u64, u64)>) -> (Bytes, AckLevel) {
     let (leader, follower) = (replica("leader", 1), replica("follower", 2));
     leader.set_system_label(&labels::role_label("s"), Some("leader".to_owned()));

@@ -27,7 +27,8 @@ fn in_sync(tracker: &Tracker) -> Vec<u64> {
     followers.filter(|(_, it)| it.is_in_sync).map(|(raft_id, _)| *raft_id).collect()
 }
 
-/// A new leader initially assumes that all followers are in sync, but only briefly: `all` writes must not wait for the failed previous leader.
+/// A new leader initially assumes that all followers are in sync, but only briefly: `all` writes
+/// must not wait for the failed previous leader.
 #[test]
 fn new_leader_trusts_the_others_for_the_grace_and_no_longer() {
     let mut tracker = tracker();
@@ -40,7 +41,8 @@ fn new_leader_trusts_the_others_for_the_grace_and_no_longer() {
     assert_eq!(tracker.under_replicated_since, Some(at(1_001)));
 }
 
-/// The rule is based on time: a follower with a small constant delay stays in sync at any write rate.
+/// The rule is based on time: a follower with a small constant delay stays in sync at any write
+/// rate.
 #[test]
 fn follower_that_is_always_behind_by_less_than_the_limit_stays_in_sync() {
     let mut tracker = tracker();
@@ -53,7 +55,8 @@ fn follower_that_is_always_behind_by_less_than_the_limit_stays_in_sync() {
     }
 }
 
-/// A stalled follower leaves the set when its last checkpoint is as old as the limit, and rejoins when it has caught up.
+/// A stalled follower leaves the set when its last checkpoint is as old as the limit, and rejoins
+/// when it has caught up.
 #[test]
 fn stalled_follower_leaves_at_the_limit_and_rejoins_when_caught_up() {
     let mut tracker = tracker();
@@ -76,7 +79,8 @@ fn stalled_follower_leaves_at_the_limit_and_rejoins_when_caught_up() {
     assert_eq!(tracker.under_replicated_since, None);
 }
 
-/// A dead follower of an idle leader appears caught up, but must not stay in sync: it could not accept the next write.
+/// A dead follower of an idle leader appears caught up, but must not stay in sync: it could not
+/// accept the next write.
 #[test]
 fn silent_follower_of_an_idle_leader_leaves_too() {
     let mut tracker = tracker();
@@ -124,7 +128,8 @@ fn added_and_removed_voters_change_the_set() {
 }
 
 proptest! {
-    /// For any follower behaviour, an in-sync follower was fully caught up at some point within the limit.
+    /// For any follower behaviour, an in-sync follower was fully caught up at some point within the
+    /// limit.
     #[test]
     fn in_sync_follower_was_caught_up_within_the_limit(
         steps in proptest::collection::vec((1_u64..4_000, 0_u64..5, 0_u64..8, any::<bool>()), 1..60),

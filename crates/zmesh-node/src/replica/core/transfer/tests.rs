@@ -1,4 +1,5 @@
-//! Snapshot transfer tests: in order, with loss, duplication and interruption, and from two leaders.
+//! Snapshot transfer tests: in order, with loss, duplication and interruption, and from two
+//! leaders.
 
 use super::*;
 use crate::consensus::membership::{Bootstrap, Member, Membership};
@@ -62,7 +63,8 @@ fn written(receiver: &mut Transfers) -> Vec<u64> {
     offsets
 }
 
-/// Only a few chunks are in flight at a time, each is written once, and the sender is notified at the end.
+/// Only a few chunks are in flight at a time, each is written once, and the sender is notified at
+/// the end.
 #[test]
 fn body_arrives_in_chunks_with_few_in_flight() {
     let (mut sender, mut receiver) = (side(1), side(2));
@@ -133,7 +135,8 @@ fn same_file_from_a_new_leader_resumes_and_another_file_restarts() {
     assert_eq!(receiver.take_work(), Some(FileWork::Begin));
 }
 
-/// The leader must learn that a transfer ended, whatever happens to the receiver, or it would never send again.
+/// The leader must learn that a transfer ended, whatever happens to the receiver, or it would never
+/// send again.
 #[test]
 fn sender_times_out_a_silent_receiver_but_not_a_verifying_one() {
     let (mut sender, mut receiver) = (side(1), side(2));
@@ -190,7 +193,8 @@ fn missing_snapshot_ends_the_transfer() {
     assert_eq!(receiver.receiving(), None);
 }
 
-/// An out-of-range request does not mark the file as corrupt: nothing is read, rewritten or reported to the leader.
+/// An out-of-range request does not mark the file as corrupt: nothing is read, rewritten or
+/// reported to the leader.
 #[test]
 fn out_of_range_request_is_answered_without_reporting_corruption() {
     let (mut sender, mut receiver) = (side(1), side(2));

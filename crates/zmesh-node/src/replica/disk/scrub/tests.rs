@@ -60,7 +60,8 @@ fn pass_reads_everything_once_and_finds_it_sound() {
     }
 }
 
-/// Each file is corrupted in turn. The report names the file, and the pass continues with the others.
+/// Each file is corrupted in turn. The report names the file, and the pass continues with the
+/// others.
 #[test]
 fn damage_anywhere_is_found_and_named() {
     let (disk, store) = filled();

@@ -22,7 +22,8 @@ const HEAD_BYTES: usize = 4 + 2 + 2 + 16 + 8 + 8 + 4;
 const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of data in one chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// A file being written is synced after this many chunks, so that a WAL sync never waits for the whole file.
+/// A file being written is synced after this many chunks, so that a WAL sync never waits for the
+/// whole file.
 const CHUNKS_UNSYNCED_MAX: u32 = 64;
 /// The size of the blocks that are checked when a file is sent.
 pub(crate) const BLOCK_BYTES: usize = 64 * 1024;

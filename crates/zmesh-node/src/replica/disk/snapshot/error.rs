@@ -39,7 +39,8 @@ pub enum SnapshotError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The log is compacted, and no snapshot covers the dropped entries. Nothing was changed on disk.
+    /// The log is compacted, and no snapshot covers the dropped entries. Nothing was changed on
+    /// disk.
     #[error(
         "{} has no snapshot, and the log begins after entry {compaction}; restore the directory, or \
          remove this member and add it again",
@@ -79,7 +80,8 @@ impl SnapshotError {
         Self::Corrupt { file: file.to_path_buf(), offset, reason: reason.into() }
     }
 
-    /// Whether the file will stay unusable: it is damaged, missing, or of another cluster or version.
+    /// Whether the file will stay unusable: it is damaged, missing, or of another cluster or
+    /// version.
     pub(in crate::replica) fn is_lasting(&self) -> bool {
         match self {
             Self::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,

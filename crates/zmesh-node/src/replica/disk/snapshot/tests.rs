@@ -1,4 +1,5 @@
-//! Snapshot file tests on an in-memory disk: intact, corrupted at every byte, truncated and interrupted.
+//! Snapshot file tests on an in-memory disk: intact, corrupted at every byte, truncated and
+//! interrupted.
 
 use super::*;
 use crate::consensus::membership::{Bootstrap, Member};
@@ -76,7 +77,8 @@ fn bodies_of_every_size_round_trip() {
     }
 }
 
-/// A file with any corrupt byte is not used. The previous snapshot is loaded if the log extends back to it; otherwise loading fails with the file and offset.
+/// A file with any corrupt byte is not used. The previous snapshot is loaded if the log extends
+/// back to it; otherwise loading fails with the file and offset.
 #[test]
 fn damaged_newest_falls_back_to_the_one_before_or_refuses() {
     let disk = MemoryDisk::new();
@@ -130,7 +132,8 @@ fn compacted_log_without_a_snapshot_is_refused_and_a_whole_log_needs_none() {
     assert!(matches!(files.load(7), Err(SnapshotError::Missing { compaction: 7, .. })));
 }
 
-/// A power failure between any two steps leaves the old snapshot or the new one, never a partial one.
+/// A power failure between any two steps leaves the old snapshot or the new one, never a partial
+/// one.
 #[test]
 fn interrupted_write_leaves_the_old_snapshot() {
     for operation in [Operation::Write, Operation::Sync, Operation::Rename, Operation::SyncDir] {
@@ -188,7 +191,8 @@ fn received_file_that_is_not_the_offered_one_is_refused() {
     assert!(matches!(foreign.load(40), Err(SnapshotError::Foreign { .. })));
 }
 
-/// Unrelated files must not count as snapshots. A copy with a similar name, or for the same entry, must not prevent startup.
+/// Unrelated files must not count as snapshots. A copy with a similar name, or for the same entry,
+/// must not prevent startup.
 #[test]
 fn files_with_other_names_are_ignored() {
     let disk = MemoryDisk::new();

@@ -16,7 +16,8 @@ fn options() -> wal::Options {
     wal::Options { segment_bytes: 1 << 14, reserve_bytes: 0, ..wal::Options::default() }
 }
 
-/// A deposed leader's entries are overwritten by a write that also carries the commit index. If only part of that write survives, the old entries must not count as committed.
+/// A deposed leader's entries are overwritten by a write that also carries the commit index. If
+/// only part of that write survives, the old entries must not count as committed.
 #[test]
 fn commit_index_never_covers_entries_that_are_about_to_be_replaced() {
     let member = Member { raft_id: 7, node: "a".parse().unwrap(), voter: true };
@@ -71,7 +72,8 @@ fn pair(raft_id: u64) -> Bootstrap {
     Bootstrap::new(vec![member(7, "a"), member(raft_id, "b")]).unwrap()
 }
 
-/// While a cluster forms, `a` fails to create its directory and `b` returns with an empty one, twice. Only a completed directory stays bound to its cluster.
+/// While a cluster forms, `a` fails to create its directory and `b` returns with an empty one,
+/// twice. Only a completed directory stays bound to its cluster.
 #[test]
 fn interrupted_creation_is_redone_for_another_cluster() {
     let dir = Path::new("/data");
@@ -104,7 +106,8 @@ fn interrupted_creation_is_redone_for_another_cluster() {
     assert!(incomplete > 0, "no creation was interrupted after the log was there");
 }
 
-/// If any part of a write hits a full disk, retrying the write gives the same result as if it had succeeded.
+/// If any part of a write hits a full disk, retrying the write gives the same result as if it had
+/// succeeded.
 #[test]
 fn write_to_a_full_disk_can_be_retried() {
     let mut refused = 0;

@@ -42,7 +42,8 @@ fn named_command_is_applied_once_without_a_session() {
     assert!(world.sessions.is_empty() && world.alarms.is_empty());
 }
 
-/// Builds without named commands reject them as an unknown session, and all members must behave alike.
+/// Builds without named commands reject them as an unknown session, and all members must behave
+/// alike.
 #[test]
 fn name_is_an_unknown_session_below_its_feature_level() {
     for level in [1, NAMES_LEVEL - 1] {
@@ -54,7 +55,8 @@ fn name_is_an_unknown_session_below_its_feature_level() {
     }
 }
 
-/// A command that may have been applied and evicted is rejected; one that definitely was not applied is accepted.
+/// A command that may have been applied and evicted is rejected; one that definitely was not
+/// applied is accepted.
 #[test]
 fn command_is_refused_only_if_it_may_have_been_forgotten() {
     let mut world = World::of_level(NAMES_LEVEL);

@@ -163,7 +163,8 @@ pub(super) fn float(word: &[u8]) -> Answer<f64> {
         .ok_or_else(|| "ERR value is not a valid float".into())
 }
 
-/// Converts the inclusive indexes `first` and `last` to a range within `length` items. Negative indexes count from the end.
+/// Converts the inclusive indexes `first` and `last` to a range within `length` items. Negative
+/// indexes count from the end.
 pub(super) fn positions(first: i64, last: i64, length: usize) -> Range<usize> {
     let place = |at: i64, beyond: i128| {
         let at = i128::from(at) + beyond + if at < 0 { length as i128 } else { 0 };

@@ -1,6 +1,7 @@
 //! A view of the store overlaid with a batch's uncommitted changes, and the batch's limits.
 //!
-//! Every access counts as work. Once a limit is reached, reads find nothing and writes are ignored, so the command ends quickly. [`Draft::check`] then reports why it must be rolled back.
+//! Every access counts as work. Once a limit is reached, reads find nothing and writes are ignored,
+//! so the command ends quickly. [`Draft::check`] then reports why it must be rolled back.
 //!
 //! Pure.
 

@@ -55,7 +55,8 @@ impl Glob {
     }
 }
 
-/// Matches the pattern's first element against a byte. Returns the result and the rest of the pattern.
+/// Matches the pattern's first element against a byte. Returns the result and the rest of the
+/// pattern.
 fn first(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     match pattern {
         [] => (false, pattern),

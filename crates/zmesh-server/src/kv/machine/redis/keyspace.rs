@@ -10,9 +10,12 @@
 //! t | expiry | key        the index of keys by expiry time
 //! ```
 //!
-//! Numbers in keys are big endian, so that they sort numerically. A restore writes keys in order, and therefore writes each header after its elements. Any store client can write these keys: corrupt ones may cause wrong replies, but never a panic or extra work.
+//! Numbers in keys are big endian, so that they sort numerically. A restore writes keys in order,
+//! and therefore writes each header after its elements. Any store client can write these keys:
+//! corrupt ones may cause wrong replies, but never a panic or extra work.
 //!
-//! Pure. Invariant: every change to a collection, except a delivery to a consumer group, rewrites its header, which is what `WATCH` and blocked clients observe.
+//! Pure. Invariant: every change to a collection, except a delivery to a consumer group, rewrites
+//! its header, which is what `WATCH` and blocked clients observe.
 
 use bytes::{BufMut, Bytes};
 
@@ -119,7 +122,8 @@ impl<'a> Db<'a> {
         Self { draft, now, seed, numbered: Vec::new(), end: End::Done }
     }
 
-    /// SplitMix64, implemented here because a library's generator may change and all releases must produce the same sequence.
+    /// SplitMix64, implemented here because a library's generator may change and all releases must
+    /// produce the same sequence.
     pub(super) fn random(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mixed(self.seed)
@@ -144,7 +148,8 @@ impl<'a> Db<'a> {
         self.end = End::Blocked(Blocked { millis, keys: keys.to_vec(), words: words.to_vec() });
     }
 
-    /// Reads a key's header. An expired key is deleted here, so that a client with a slower clock cannot see it again.
+    /// Reads a key's header. An expired key is deleted here, so that a client with a slower clock
+    /// cannot see it again.
     pub(super) fn header(&mut self, key: &Bytes) -> Option<Object> {
         if is_reserved(key) {
             self.draft.fail("ERR keys with this prefix belong to zmesh".into());
@@ -256,7 +261,8 @@ impl<'a> Db<'a> {
             .collect()
     }
 
-    /// Iterates over the elements whose keys are `prefix` followed by a suffix in `range`. Yields keys without the prefix.
+    /// Iterates over the elements whose keys are `prefix` followed by a suffix in `range`. Yields
+    /// keys without the prefix.
     pub(super) fn elements(
         &self,
         prefix: Bytes,
@@ -277,7 +283,8 @@ impl<'a> Db<'a> {
         if self.draft.spend(bytes.len()) { Bytes::copy_from_slice(bytes) } else { Bytes::new() }
     }
 
-    /// Iterates over the keys in a range with their types. The type is `None` for keys hidden from clients.
+    /// Iterates over the keys in a range with their types. The type is `None` for keys hidden from
+    /// clients.
     pub(super) fn keys(
         &self,
         range: &KeyRange,
@@ -320,7 +327,8 @@ impl<'a> Db<'a> {
         self.find(key).map_or(0, |_| revision(key) ^ mixed(revision(&[HEADERS, key].concat())))
     }
 
-    /// Deletes a bounded number of expired keys and elements of deleted collections. Returns whether there were any.
+    /// Deletes a bounded number of expired keys and elements of deleted collections. Returns
+    /// whether there were any.
     pub(super) fn sweep(&mut self) -> bool {
         let mark = self.draft.mark();
         let due = KeyRange::between(EXPIRIES, joined(&[EXPIRIES, &self.now.to_be_bytes()]));
@@ -358,7 +366,8 @@ fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(PREFIX) || mirror::is_of_system(key)
 }
 
-/// Whether a store key is internal to a Redis key and so is not counted. A collection is counted by its header.
+/// Whether a store key is internal to a Redis key and so is not counted. A collection is counted by
+/// its header.
 pub(in crate::kv::machine) fn is_inner(key: &[u8], value: &[u8]) -> bool {
     key.starts_with(PREFIX)
         && (!key.starts_with(HEADERS) || value.first() == Some(&(Kind::String as u8)))

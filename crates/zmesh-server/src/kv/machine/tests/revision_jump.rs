@@ -1,4 +1,5 @@
-//! Revisions that jump ahead to continue another store's history. Earlier changes keep their revisions.
+//! Revisions that jump ahead to continue another store's history. Earlier changes keep their
+//! revisions.
 
 use super::*;
 use crate::replica::Sessions;

@@ -362,7 +362,8 @@ fn failed(tries: u32, delivery: u64, not_before: u64) -> State {
 }
 
 proptest! {
-    /// Every record is new, assigned to exactly one consumer, waiting, dead or done. None is lost or assigned twice, and no timeout fires early.
+    /// Every record is new, assigned to exactly one consumer, waiting, dead or done. None is lost
+    /// or assigned twice, and no timeout fires early.
     #[test]
     fn no_record_is_lost_or_assigned_twice(steps in steps()) {
         let mut world = World::new();

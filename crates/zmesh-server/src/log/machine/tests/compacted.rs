@@ -74,7 +74,8 @@ fn set(world: &mut World, topic: &str, key: u64, value: &str) {
     assert!(matches!(answer, Answer::Appended { .. }), "{answer:?}");
 }
 
-/// A compacted topic's size depends on its number of keys, not of writes, and the rest of the disk space is reclaimed.
+/// A compacted topic's size depends on its number of keys, not of writes, and the rest of the disk
+/// space is reclaimed.
 #[test]
 fn topic_has_the_size_of_its_keys() {
     let mut world = World::new();
@@ -111,7 +112,8 @@ fn small_key_limit_gives_the_same_result() {
     assert!((500..560).contains(&found.len()), "{} records", found.len());
 }
 
-/// A tombstone is retained for lagging readers. After it expires, the deleted value must not reappear.
+/// A tombstone is retained for lagging readers. After it expires, the deleted value must not
+/// reappear.
 #[test]
 fn tombstones_expire() {
     let mut world = World::new();
@@ -160,7 +162,8 @@ fn recent_records_are_not_compacted() {
     assert!(offsets.ends_with(&[9, 10, 11, 12, 13, 14, 15, 16, 17]), "{offsets:?}");
 }
 
-/// A record without a key could never be superseded, so compacted topics reject it. Earlier keyless records remain.
+/// A record without a key could never be superseded, so compacted topics reject it. Earlier keyless
+/// records remain.
 #[test]
 fn record_without_a_key_is_refused() {
     let mut world = World::new();
@@ -176,7 +179,8 @@ fn record_without_a_key_is_refused() {
     assert!(offsets.len() < 5, "{offsets:?}");
 }
 
-/// A client must not be able to alter appended records, or to apply a step to another round, to another topic, or twice.
+/// A client must not be able to alter appended records, or to apply a step to another round, to
+/// another topic, or twice.
 #[test]
 fn forged_steps_are_refused() {
     let mut world = World::new();
@@ -322,7 +326,8 @@ fn apply_event(world: &mut World, written: &mut BTreeMap<String, Written>, event
     }
 }
 
-/// Checks that reading to the end yields the latest value of every key, and only records that were written.
+/// Checks that reading to the end yields the latest value of every key, and only records that were
+/// written.
 fn check(
     world: &World,
     topic: &str,

@@ -1,4 +1,5 @@
-//! Integration of consumer groups with the state machine. Their own logic is tested in `log::consumers`.
+//! Integration of consumer groups with the state machine. Their own logic is tested in
+//! `log::consumers`.
 
 use super::*;
 use crate::log::consumers::{
@@ -117,7 +118,8 @@ fn fetch_one(world: &mut World) -> (u64, Delivered) {
     (member, records[0])
 }
 
-/// Delivery numbers restart in each consumer group. A consumer of a deleted one must not acknowledge another consumer's delivery, or that record would never be processed.
+/// Delivery numbers restart in each consumer group. A consumer of a deleted one must not
+/// acknowledge another consumer's delivery, or that record would never be processed.
 #[test]
 fn consumer_of_deleted_group_cannot_settle() {
     // The first release mistook it for the new consumer's delivery.

@@ -68,7 +68,8 @@ fn mirror_accepts_only_copies_until_unmarked() {
 }
 
 proptest! {
-    /// Every record is found at its offset, regardless of interleaved commands, restarts and log truncation.
+    /// Every record is found at its offset, regardless of interleaved commands, restarts and log
+    /// truncation.
     #[test]
     fn copied_records_keep_their_offsets(
         steps in prop::collection::vec((0..8_u8, 0..4_u64, 1..4_usize), 1..60),

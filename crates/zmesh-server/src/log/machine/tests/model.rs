@@ -90,7 +90,8 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Every retained record is readable at its offset with any page size, regardless of other log entries, log truncation and snapshot restores. No record is dropped prematurely.
+    /// Every retained record is readable at its offset with any page size, regardless of other log
+    /// entries, log truncation and snapshot restores. No record is dropped prematurely.
     #[test]
     fn log_behaves_as_lists_of_records(
         steps in prop::collection::vec(some_step(), 1..120), most in 1_usize..50,

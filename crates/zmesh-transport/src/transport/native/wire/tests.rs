@@ -7,7 +7,8 @@ use crate::id::Incarnation;
 use crate::keys::KeyPair;
 
 const MAX: usize = 10_000;
-/// The largest buffer that a peer can require: a command with its header, which exceeds a message here.
+/// The largest buffer that a peer can require: a command with its header, which exceeds a message
+/// here.
 const WANTED_MAX: usize = COMMAND_BYTES_MAX + 9;
 
 fn name() -> RoutingId {
@@ -135,7 +136,8 @@ proptest! {
         }
     }
 
-    /// Garbage causes an error or a wait for more input. It never panics or requires a buffer above the limit.
+    /// Garbage causes an error or a wait for more input. It never panics or requires a buffer above
+    /// the limit.
     #[test]
     fn garbage_is_harmless(bytes in prop::collection::vec(any::<u8>(), 0..300), with_hello: bool) {
         let bytes = if with_hello { after_hello(&bytes) } else { bytes };

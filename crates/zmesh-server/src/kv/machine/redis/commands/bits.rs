@@ -54,7 +54,8 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(old.into())
 }
 
-/// Parses `[first [last [BYTE | BIT]]]` into a function from a value's length to the selected bit range.
+/// Parses `[first [last [BYTE | BIT]]]` into a function from a value's length to the selected bit
+/// range.
 fn bounds(args: &mut Args<'_>) -> Answer<impl Fn(usize) -> Range<usize> + use<>> {
     let first = args.optional(Args::integer)?.unwrap_or(0);
     let last = args.optional(Args::integer)?.unwrap_or(-1);

@@ -1,4 +1,5 @@
-//! Consumer groups of Redis streams. In their element keys, `group` is the name prefixed by its length (8 bytes):
+//! Consumer groups of Redis streams. In their element keys, `group` is the name prefixed by its
+//! length (8 bytes):
 //!
 //! ```text
 //! g | name                   last delivered id

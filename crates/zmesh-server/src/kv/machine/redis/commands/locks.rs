@@ -1,4 +1,5 @@
-//! Native equivalents of the scripts used by Redis lock libraries. A lock is a string that holds its owner's token.
+//! Native equivalents of the scripts used by Redis lock libraries. A lock is a string that holds
+//! its owner's token.
 //!
 //! The arguments are a key count, the keys, the token, and any further arguments of the script.
 //!
@@ -60,7 +61,8 @@ fn renew(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(keys.len().into())
 }
 
-/// Follows redis-py: a final `0` adds to the remaining TTL, and an expiry in the past changes nothing.
+/// Follows redis-py: a final `0` adds to the remaining TTL, and an expiry in the past changes
+/// nothing.
 fn extend(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let ([key], token, millis) = (args.keys()?, args.word()?, args.integer()?) else {
         return Err(Error::SYNTAX);

@@ -1,6 +1,7 @@
 //! Member storage shared by hashes, sets and sorted sets. Each member has a value.
 //!
-//! A member's element key is `m | hash (4) | member`. Ordering by hash gives scans a numeric cursor and finds a random member in one lookup.
+//! A member's element key is `m | hash (4) | member`. Ordering by hash gives scans a numeric cursor
+//! and finds a random member in one lookup.
 //!
 //! Pure.
 

@@ -24,7 +24,8 @@ impl<'a> Pop<'a> {
         Ok(Self { keys, timeout: Some(args.timeout()?), is_last, count: 1, words: args.all })
     }
 
-    /// Reads `[timeout] number key... end [COUNT count]`. `ends` holds the keywords for the first and last end.
+    /// Reads `[timeout] number key... end [COUNT count]`. `ends` holds the keywords for the first
+    /// and last end.
     pub(super) fn many(args: &mut Args<'a>, blocks: bool, ends: [&'static str; 2]) -> Answer<Self> {
         let (timeout, keys) = (blocks.then(|| args.timeout()).transpose()?, args.keys()?);
         let is_last = args.option(&ends).ok_or(Error::SYNTAX)? == ends[1];
@@ -36,7 +37,8 @@ impl<'a> Pop<'a> {
         args.end().map(|()| Self { keys, timeout, is_last, count, words: args.all })
     }
 
-    /// Returns the first collection that exists. If none does and there is a timeout, blocks the client.
+    /// Returns the first collection that exists. If none does and there is a timeout, blocks the
+    /// client.
     pub(super) fn source(&self, db: &mut Db<'_>, kind: Kind) -> Answer<Option<Object>> {
         let found =
             self.keys.iter().find_map(|key| db.existing(key, kind).transpose()).transpose()?;

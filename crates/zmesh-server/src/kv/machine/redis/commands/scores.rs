@@ -1,6 +1,7 @@
 //! The score index of a sorted set, and range queries over it.
 //!
-//! A [member's](super::members) value is its score, and the element `s | score (8) | member` provides the order. A rank is found by counting from the nearer end.
+//! A [member's](super::members) value is its score, and the element `s | score (8) | member`
+//! provides the order. A rank is found by counting from the nearer end.
 //!
 //! Pure.
 

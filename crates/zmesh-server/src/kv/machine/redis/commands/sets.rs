@@ -1,4 +1,5 @@
-//! Set commands. A set stores [members](super::members) with empty values. Sorted sets share the union, intersection and difference code.
+//! Set commands. A set stores [members](super::members) with empty values. Sorted sets share the
+//! union, intersection and difference code.
 //!
 //! Pure.
 

@@ -104,7 +104,8 @@ pub(super) fn packed(numbers: &[u64], rest: &[u8]) -> Bytes {
     numbers.iter().flat_map(|number| number.to_be_bytes()).chain(rest.iter().copied()).collect()
 }
 
-/// Reads `from to [COUNT count]` of `XRANGE` or `XREVRANGE`: the lowest id, the highest, and the count.
+/// Reads `from to [COUNT count]` of `XRANGE` or `XREVRANGE`: the lowest id, the highest, and the
+/// count.
 #[doc(hidden)]
 pub fn interval(args: &mut Args<'_>, is_reverse: bool) -> Answer<(Id, Id, usize)> {
     let (from, to) = (Id::bound(args.word()?, is_reverse)?, Id::bound(args.word()?, !is_reverse)?);

@@ -1,4 +1,5 @@
-//! Stream commands. An entry is the element `x | id (16)`; the element `i` holds the stream's id metadata.
+//! Stream commands. An entry is the element `x | id (16)`; the element `i` holds the stream's id
+//! metadata.
 //!
 //! Pure.
 
@@ -125,7 +126,8 @@ impl Stream {
     }
 }
 
-/// A trim request: removes entries before `least` while more than `length` remain, up to `limit` entries.
+/// A trim request: removes entries before `least` while more than `length` remain, up to `limit`
+/// entries.
 struct Trim {
     length: usize,
     least: Option<Id>,

@@ -51,7 +51,8 @@ fn get_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(value[part(first, last, value.len())].into())
 }
 
-/// Like [`positions`], but for strings, where an end index before the start of the string means position 0.
+/// Like [`positions`], but for strings, where an end index before the start of the string means
+/// position 0.
 pub(super) fn part(first: i64, last: i64, length: usize) -> Range<usize> {
     match first < 0 && first > last {
         true => 0..0,
@@ -190,7 +191,8 @@ pub(super) fn sum(old: i64, delta: i64) -> Answer<i64> {
     Ok(old.checked_add(delta).ok_or("ERR increment or decrement would overflow")?)
 }
 
-/// Adds two floats and rounds to the operands' decimal places, so that 0.1 + 0.2 is 0.3, as with Redis's long doubles.
+/// Adds two floats and rounds to the operands' decimal places, so that 0.1 + 0.2 is 0.3, as with
+/// Redis's long doubles.
 pub(super) fn decimal_sum(old: f64, delta: f64) -> Answer<Bytes> {
     require((old + delta).is_finite(), "ERR increment would produce NaN or Infinity")?;
     let decimals =
