@@ -16,6 +16,7 @@ use zmesh::kv::{self, KvMachine};
 use zmesh::log::{self, LogMachine};
 use zmesh::replica::{RecoverError, Recovered, Report, Sessions, new_raft_id, recover, verify};
 use zmesh::wal::{self, Disk, OpenMode, RealDisk};
+use zmesh_node::service::Service;
 
 use super::failure::{Exit, Failure};
 use super::{Context, check};
@@ -51,11 +52,13 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         candidates.push(inspect(&disk, dir)?);
     }
     let best = choose(candidates)?;
+    let services = best.replicas.iter().map(|(name, report)| Ok((known(name, report)?, report)));
+    let services: Vec<_> = services.collect::<Result<_, Failure>>()?;
     confirm(args, &best)?;
-    for (service, report) in &best.replicas {
-        let to = args.to.join(service);
+    for (service, report) in services {
+        let to = args.to.join(service.name());
         let recovered = recover_service(&disk, service, &report.dir, &to)?;
-        print(service, &recovered, context)?;
+        print(service.name(), &recovered, context)?;
     }
     for service in empty_groups(&best) {
         print_empty(service, context)?;
@@ -182,16 +185,29 @@ fn confirm(args: &Args, best: &Candidate) -> Result<(), Failure> {
     }
 }
 
+/// Recovery replays the log, so it needs the state machine of the service.
+fn known(name: &str, report: &Report) -> Result<Service, Failure> {
+    Service::named(name).ok_or_else(|| {
+        let message = format!("{} belongs to no service of this binary", report.dir.display());
+        Failure::new(Exit::Refused, message)
+            .next("nothing was written; move it out of the data directory")
+    })
+}
+
 fn recover_service(
     disk: &Arc<dyn Disk>,
-    service: &str,
+    service: Service,
     from: &Path,
     to: &Path,
 ) -> Result<Recovered, Failure> {
     let (options, raft_id) = (wal::Options::default(), new_raft_id());
     let recovered = match service {
-        kv::SERVICE => recover(disk, (from, to), options, raft_id, Sessions::new(KvMachine::new())),
-        _ => recover(disk, (from, to), options, raft_id, Sessions::new(LogMachine::new())),
+        Service::Store => {
+            recover(disk, (from, to), options, raft_id, Sessions::new(KvMachine::new()))
+        }
+        Service::Log(_) => {
+            recover(disk, (from, to), options, raft_id, Sessions::new(LogMachine::new()))
+        }
     };
     recovered.map_err(Failure::from)
 }

@@ -24,7 +24,7 @@ const LAYERS: &[&[&str]] = &[
     &["consensus"],
     &["replica"],
     &["kv", "log", "publish"],
-    &["document"],
+    &["document", "service"],
     &["status"],
     &["host", "start"],
     &["dump", "mirror", "listen", "problem", "tcp"],

@@ -12,8 +12,8 @@ use zmesh::consensus::membership::{Bootstrap, Change};
 use zmesh::consensus::{self, Log, Persist, Refusal, Role};
 use zmesh::kv::{Command, KvMachine, Query, Response};
 use zmesh::replica::{
-    Acks, Applied, CommandId, Core, Done, Effects, Machine, MemberChange, Options, ReplicaError,
-    Reply, Setup, Status, Waiting,
+    Acks, CommandId, Core, Done, Machine, MemberChange, Options, ReplicaError, Reply, Setup,
+    Status, Waiting,
 };
 use zmesh::replica::{Store, settle};
 use zmesh::wal::{Fault, MemoryDisk, Operation as DiskOperation};
@@ -687,6 +687,6 @@ fn long_log_is_applied_in_steps() {
 fn consensus_can_be_sent_to_another_thread() {
     fn sendable<T: Send>() {}
     sendable::<consensus::Consensus<zmesh::replica::SharedLog>>();
-    sendable::<zmesh::replica::Core<zmesh::kv::KvMachine, u64>>();
-    sendable::<zmesh::replica::Store>();
+    sendable::<Core<KvMachine, u64>>();
+    sendable::<Store>();
 }

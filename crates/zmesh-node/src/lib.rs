@@ -16,6 +16,7 @@ pub mod node;
 mod pending;
 pub mod publish;
 pub mod replica;
+pub mod service;
 pub mod site;
 mod start;
 pub mod status;

@@ -139,6 +139,9 @@ pub use status::{
 };
 #[cfg(feature = "replica")]
 pub use turn::{do_file_work, settle};
+#[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use {applied_log::LogReader, disk::writer::Writer};
 
 /// Client sessions, which make writes safe to retry: [submissions](session::Submission) and their
 /// outcomes.

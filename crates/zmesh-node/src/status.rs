@@ -16,6 +16,7 @@ use crate::id::NodeId;
 use crate::node::{Direction, Node, RequestError, Unlinked};
 use crate::protocol::system::Labels;
 use crate::replica::{self, FollowerState, Role, Stopped};
+use crate::service::Service;
 use crate::transport::{Address, Kind};
 
 mod answer;
@@ -287,6 +288,13 @@ pub enum AskError {
 }
 
 impl Status {
+    /// The status of each replica on the node, with its service.
+    #[doc(hidden)]
+    pub fn replicas(&self) -> impl Iterator<Item = (Service, &ReplicaStatus)> {
+        let log = (0..).map(Service::Log).zip(&self.log);
+        self.replica.iter().map(|store| (Service::Store, store)).chain(log)
+    }
+
     /// The replica of the store, if it is running.
     pub fn running(&self) -> Option<&Running> {
         self.replica.as_ref().and_then(ReplicaStatus::running)

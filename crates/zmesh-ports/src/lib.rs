@@ -16,7 +16,7 @@ mod problem;
 pub mod tcp;
 
 use zmesh_base::{error, id, text, time};
-use zmesh_node::{node, publish, replica, status};
+use zmesh_node::{node, publish, replica, service, status};
 use zmesh_protocol::protocol;
 use zmesh_server::{host, kv, log, mirror};
 use zmesh_storage::wal;

@@ -21,12 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::id::NodeId;
-use crate::kv::Kv;
-use crate::kv::{self, KvMachine};
-use crate::log::Log;
-use crate::log::{self, GROUPS_LABEL, GROUPS_MAX};
+use crate::kv::{Kv, KvMachine};
+use crate::log::{self, GROUPS_LABEL, GROUPS_MAX, Log};
 use crate::node::{Node, RegisterError};
 use crate::replica::{Progress, Replica, ReplicaSettings, StopCause, Stopped};
+use crate::service::Service;
 use crate::wal::{self, Disk, OpenMode, RealDisk};
 
 /// The file in a data directory that holds the log's number of Raft groups, as text.
@@ -64,8 +63,8 @@ const RESIGNATION_MAX: Duration = Duration::from_secs(1);
 /// ```
 #[derive(Clone, Debug)]
 pub struct Host {
-    store: Replica,
-    log: Vec<Replica>,
+    /// One replica for each of [`Service::all`], in that order.
+    replicas: Vec<Replica>,
     groups: u16,
 }
 
@@ -174,14 +173,10 @@ impl Host {
     /// Returns store and log handles for `node` that use the local replicas, if there are any.
     #[doc(hidden)]
     pub fn clients(host: Option<&Self>, node: &Node) -> (Kv, Log) {
-        match host {
-            Some(Self { store, log, .. }) if log.is_empty() => {
-                (Kv::local(node, store), Log::new(node))
-            }
-            Some(Self { store, log, .. }) => {
-                (Kv::local(node, store), Log::local(node, log.clone()))
-            }
-            None => (Kv::new(node), Log::new(node)),
+        let kv = host.map_or_else(|| Kv::new(node), |host| Kv::local(node, host.store()));
+        match host.map(Self::log).unwrap_or_default() {
+            [] => (kv, Log::new(node)),
+            replicas => (kv, Log::local(node, replicas.to_vec())),
         }
     }
 
@@ -201,36 +196,47 @@ impl Host {
         log_groups: u16,
     ) -> Result<Self, HostError> {
         prepare(disk.as_ref(), &settings.data_dir, log_groups)?;
-        let at = |name: &str| settings.data_dir.join(name);
-        let of_store = ReplicaSettings { data_dir: at(kv::SERVICE), ..settings.clone() };
-        let on = || Arc::clone(&disk);
-        let store = Replica::try_start_on(on(), node, kv::SERVICE, of_store, KvMachine::new())?;
-        // Set the label before any replica of the log announces itself.
-        node.set_system_label(GROUPS_LABEL, Some(log_groups.to_string()));
-        let of_group = |group| {
-            let name = log::service(group);
-            let wal = group_wal(settings.wal);
-            let settings = ReplicaSettings { data_dir: at(name), wal, ..settings.clone() };
-            log::try_start_on(on(), node, group, settings)
+        let start = |service: Service| {
+            let (disk, name) = (Arc::clone(&disk), service.name());
+            let data_dir = settings.data_dir.join(name);
+            let settings = ReplicaSettings { data_dir, ..settings.clone() };
+            match service {
+                Service::Store => {
+                    let store =
+                        Replica::try_start_on(disk, node, name, settings, KvMachine::new())?;
+                    // Set the label before any replica of the log announces itself.
+                    node.set_system_label(GROUPS_LABEL, Some(log_groups.to_string()));
+                    Ok(store)
+                }
+                Service::Log(group) => {
+                    let wal = group_wal(settings.wal);
+                    log::try_start_on(disk, node, group, ReplicaSettings { wal, ..settings })
+                }
+            }
         };
-        let log = (0..log_groups).map(of_group).collect::<Result<_, _>>()?;
-        Ok(Self { store, log, groups: log_groups })
+        let replicas = Service::all(log_groups).map(start).collect::<Result<_, _>>()?;
+        Ok(Self { replicas, groups: log_groups })
     }
 
     /// Returns the replica of the key-value store.
     pub fn store(&self) -> &Replica {
-        &self.store
+        &self.replicas[0]
     }
 
     /// Returns the replicas of the log, indexed by Raft group.
     pub fn log(&self) -> &[Replica] {
-        &self.log
+        &self.replicas[1..]
     }
 
     /// Returns all replicas with their service names.
     pub fn replicas(&self) -> impl Iterator<Item = (&'static str, &Replica)> {
-        let groups = (0..self.groups).map(log::service);
-        std::iter::once((kv::SERVICE, &self.store)).chain(groups.zip(&self.log))
+        self.services().map(|(service, replica)| (service.name(), replica))
+    }
+
+    /// Returns all replicas with their services.
+    #[doc(hidden)]
+    pub fn services(&self) -> impl Iterator<Item = (Service, &Replica)> {
+        Service::all(self.groups).zip(&self.replicas)
     }
 
     /// Waits until a replica stops, and returns its service name and the reason.

@@ -11,7 +11,7 @@ pub mod mirror;
 pub mod testing;
 
 use zmesh_base::{error, id, text};
-use zmesh_node::{node, replica};
+use zmesh_node::{node, replica, service};
 use zmesh_protocol::{codec, link, protocol};
 use zmesh_storage::{consensus, cow, wal};
 use zmesh_transport::transport;

@@ -9,7 +9,6 @@
 
 use serde::Serialize;
 
-use crate::log::service;
 use crate::replica::Role;
 use crate::status::{ReplicaStatus, Status};
 
@@ -70,8 +69,7 @@ fn node() -> Check {
 }
 
 fn replicas(status: &Status) -> impl Iterator<Item = (&'static str, &ReplicaStatus)> {
-    let groups = status.log.iter().zip(0..).map(|(group, number)| (service(number), group));
-    status.replica.iter().map(|store| (crate::kv::SERVICE, store)).chain(groups)
+    status.replicas().map(|(service, replica)| (service.name(), replica))
 }
 
 fn readiness(replica: &ReplicaStatus) -> (bool, String) {

@@ -7,13 +7,14 @@ mod consumers;
 mod mirrors;
 mod text;
 
-use crate::kv::{Query, Response, SERVICE, State};
+use crate::host::Host;
+use crate::kv::{Query, Response, State};
 use crate::log::groups::GroupStatus;
-use crate::log::service;
 use crate::mirror;
 use crate::node::Direction;
 use crate::replica::{Replica, Role};
-use crate::status::{ReplicaStatus, Running, Status};
+use crate::service::Service;
+use crate::status::{Running, Status};
 use crate::wal::{Disk, RealDisk};
 
 use super::mesh::{Mesh, Traffic};
@@ -33,23 +34,23 @@ struct Numbers {
 /// Renders the node's metrics without querying other nodes.
 pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> String {
     let status = mesh.status().await;
-    let leads = |group: &ReplicaStatus| group.running().is_some_and(|it| it.role == Role::Leader);
-    let leaders = mesh.host.iter().flat_map(|host| host.log().iter().zip(&status.log));
-    let leaders: Vec<_> =
-        leaders.filter(|(_, group)| leads(group)).map(|(replica, _)| replica.clone()).collect();
-    let numbers = Numbers {
-        store: match &mesh.host {
-            Some(host) => state(host.store()).await,
-            None => None,
-        },
-        consumers: Consumers::of(&leaders).await,
-        mirrors: match &mesh.host {
-            Some(host) => mirror::known(host.store(), mesh.node.wall().unix_ms()).await,
-            None => Vec::new(),
-        },
-        disk_free: mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten()),
-        status,
-    };
+    let (mut store, mut mirrors, mut log_leaders) = (None, Vec::new(), Vec::new());
+    let services = mesh.host.iter().flat_map(Host::services);
+    for ((service, replica), (_, status)) in services.zip(status.replicas()) {
+        match service {
+            Service::Store => {
+                store = state(replica).await;
+                mirrors = mirror::known(replica, mesh.node.wall().unix_ms()).await;
+            }
+            Service::Log(_) => {
+                let leads = status.running().is_some_and(|it| it.role == Role::Leader);
+                log_leaders.extend(leads.then(|| replica.clone()));
+            }
+        }
+    }
+    let consumers = Consumers::of(&log_leaders).await;
+    let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
+    let numbers = Numbers { status, store, consumers, mirrors, disk_free };
     let mut text = Text::new(format);
     numbers.node(&mut text);
     numbers.replicas(&mut text);
@@ -105,15 +106,9 @@ impl Numbers {
         }
     }
 
-    /// Returns this node's replicas with their service names.
-    fn all_replicas(&self) -> Vec<(&'static str, &ReplicaStatus)> {
-        let groups =
-            self.status.log.iter().zip(0..).map(|(group, number)| (service(number), group));
-        self.status.replica.iter().map(|store| (SERVICE, store)).chain(groups).collect()
-    }
-
     fn replicas(&self, text: &mut Text) {
-        let replicas = self.all_replicas();
+        let replicas =
+            Vec::from_iter(self.status.replicas().map(|(service, it)| (service.name(), it)));
         if replicas.is_empty() {
             return;
         }

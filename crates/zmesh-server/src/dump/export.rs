@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use super::{Counts, Header, Item, VERSION, Writer};
 use crate::kv::mirror::is_note;
-use crate::kv::{self, KeyRange, Kv};
+use crate::kv::{self, KeyRange, Kv, Page, Pages};
 use crate::log::{self, Log, PAGE_ROWS_MAX, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
 use crate::node::Node;
+use crate::service::Service;
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
@@ -107,27 +108,45 @@ impl Export {
         let revision = page.as_ref().map_or(0, |page| page.revision);
         let header = Header { version: VERSION, cluster: self.cluster.clone(), revision };
         let mut writer = Writer::new(out, &header)?;
-        while let Some(entries) = page.take().map(|page| page.entries) {
-            for entry in entries {
-                if entry.lease.is_some() {
-                    // Leases are not restored, so the key would never expire.
-                    writer.leave_out();
-                    continue;
+        // The log's client spans all of its Raft groups, so one stands for all.
+        for service in Service::all(1) {
+            match (service, &self.log) {
+                (Service::Store, _) => {
+                    keys(page.take(), &mut pages, total, &mut writer, progress).await?
                 }
-                // Restored data is not a mirror, so omit the mirror metadata.
-                if !is_note(&entry.key) {
-                    writer.write(&Item::Key { key: entry.key, value: entry.value })?;
-                }
+                (Service::Log(_), Some(log)) => topics(log, &mut writer, progress).await?,
+                (Service::Log(_), None) => {}
             }
-            let done = writer.counts().keys;
-            progress("keys", done, total.max(done));
-            page = pages.next().await?;
-        }
-        if let Some(log) = &self.log {
-            topics(log, &mut writer, progress).await?;
         }
         Ok(writer.end()?.1)
     }
+}
+
+/// Writes the keys of `page` and of all following pages.
+async fn keys<W: Write>(
+    mut page: Option<Page>,
+    pages: &mut Pages,
+    total: u64,
+    writer: &mut Writer<W>,
+    progress: Progress<'_>,
+) -> Result<(), ExportError> {
+    while let Some(entries) = page.take().map(|page| page.entries) {
+        for entry in entries {
+            if entry.lease.is_some() {
+                // Leases are not restored, so the key would never expire.
+                writer.leave_out();
+                continue;
+            }
+            // Restored data is not a mirror, so omit the mirror metadata.
+            if !is_note(&entry.key) {
+                writer.write(&Item::Key { key: entry.key, value: entry.value })?;
+            }
+        }
+        let done = writer.counts().keys;
+        progress("keys", done, total.max(done));
+        page = pages.next().await?;
+    }
+    Ok(())
 }
 
 async fn topics<W: Write>(
