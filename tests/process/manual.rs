@@ -22,8 +22,10 @@ use tempfile::TempDir;
 /// How long one command may take.
 const DEADLINE: Duration = Duration::from_secs(90);
 
-/// The commands of `operating/install.md` that build zmesh. `.ci/install` runs them.
-const BUILD_COMMANDS: [&str; 3] = [
+/// The commands that build zmesh. The scripts in `.ci` run them.
+const BUILD_COMMANDS: [&str; 5] = [
+    "cargo run -- demo",
+    "cargo test",
     r#"cargo install --locked --git "$ZMESH_REPOSITORY" zmesh"#,
     "cargo install --locked --path .",
     "cargo build -p zmesh --profile dist --features dist",
@@ -68,6 +70,7 @@ pages! {
     operating_size: "operating/size.md",
     operating_troubleshoot: "operating/troubleshoot.md",
     operating_upgrade: "operating/upgrade.md",
+    readme: "../README.md",
 }
 
 /// One thing that a page asks its reader to do.
@@ -84,7 +87,7 @@ fn docs() -> PathBuf {
 fn read_steps(page: &str) -> Vec<Step> {
     let text = fs::read_to_string(docs().join(page)).expect("the page exists");
     let mut steps = parse(&text).unwrap_or_else(|error| panic!("docs/{page}:{error}"));
-    if page == "operating/install.md" {
+    if ["operating/install.md", "../README.md"].contains(&page) {
         steps.retain(|step| match step {
             Step::Run { command, .. } => !BUILD_COMMANDS.contains(&command.as_str()),
             Step::Write { .. } => true,
