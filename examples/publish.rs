@@ -9,7 +9,7 @@
 //! ada heard bob in chat.tea: me!
 //! cy heard bob in chat.tea: me!
 //! subscribers of chat.coffee.beans: 0
-//! slow subscriber: 2 messages of ada are missing
+//! slow subscriber: 2 messages from ada are missing
 //! slow subscriber: 3
 //! ```
 

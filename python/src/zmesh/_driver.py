@@ -124,7 +124,7 @@ class Driver:
         with contextlib.suppress(OSError):  # The thread has already exited.
             self._bell.send(b"\0")
 
-    def close(self, patience: float = 2.0) -> None:
+    def close(self, timeout: float = 2.0) -> None:
         """Sends `Goodbye` to all peers and stops the thread."""
         _RUNNING.discard(self)
         with self._lock:
@@ -132,7 +132,7 @@ class Driver:
         if self._process == os.getpid():
             self._ring()
             if threading.current_thread() is not self._thread:
-                self._thread.join(patience)
+                self._thread.join(timeout)
 
     # Event loop
 
@@ -319,4 +319,4 @@ _RUNNING: weakref.WeakSet[Driver] = weakref.WeakSet()
 @atexit.register
 def _say_goodbye() -> None:
     for driver in list(_RUNNING):
-        driver.close(patience=0.5)
+        driver.close(timeout=0.5)

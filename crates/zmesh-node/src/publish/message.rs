@@ -83,7 +83,7 @@ pub enum Loss {
     #[error(transparent)]
     Log(#[from] log::Error),
     /// Messages of one publisher are missing at this position; later messages follow.
-    #[error("{count} messages of {from} are missing")]
+    #[error("{count} messages from {from} are missing")]
     Missed {
         /// The publisher.
         from: NodeId,

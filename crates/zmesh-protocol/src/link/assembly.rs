@@ -26,7 +26,6 @@ pub(crate) struct Assembly {
 
 /// The result of adding a part.
 #[derive(Debug, Eq, PartialEq)]
-#[doc(hidden)]
 pub enum Added {
     /// The envelope is complete.
     Whole(Bytes),

@@ -13,7 +13,6 @@ const BURST: Duration = Duration::from_secs(1);
 
 /// The token bucket of one link.
 #[derive(Clone, Copy, Debug, Default)]
-#[doc(hidden)]
 pub struct Rate {
     /// When the bucket is full again.
     full_at: Time,
@@ -22,7 +21,6 @@ pub struct Rate {
 impl Rate {
     /// Takes a token for one message, if one is available. The bucket starts with `per_second`
     /// tokens and refills at that rate.
-    #[doc(hidden)]
     pub fn take(&mut self, now: Time, per_second: NonZeroU32) -> bool {
         let full_at = self.full_at.max(now) + BURST / per_second.get();
         let is_available = full_at - now <= BURST;

@@ -27,23 +27,16 @@ const SYSTEM_MESSAGES_MAX: usize = 64;
 
 /// Limits of one queue, and of all together.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct QueueLimits {
-    #[doc(hidden)]
     pub messages_max: usize,
-    #[doc(hidden)]
     pub bytes_max: usize,
-    #[doc(hidden)]
     pub total_bytes_max: usize,
 }
 
 /// One frame for the transport: a single envelope, or several that share the frame.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Outbound {
-    #[doc(hidden)]
     pub route: Route,
-    #[doc(hidden)]
     pub frame: Bytes,
     content: Content,
 }
@@ -59,14 +52,12 @@ enum Content {
 }
 
 impl Outbound {
-    #[doc(hidden)]
     pub fn one(route: Route, queued: Queued) -> Self {
         let Queued { message, request, kind } = queued;
         Self { route, frame: message, content: Content::One { request, kind } }
     }
 
     /// The number of envelopes that this frame completes.
-    #[doc(hidden)]
     pub fn messages(&self) -> usize {
         match self.content {
             Content::One { .. } => 1,
@@ -78,26 +69,20 @@ impl Outbound {
 
 /// A message waiting to be sent.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Queued {
-    #[doc(hidden)]
     pub message: Bytes,
     /// The request in the message, whose caller is notified immediately if it cannot be sent.
-    #[doc(hidden)]
     pub request: RequestId,
-    #[doc(hidden)]
     pub kind: Kind,
 }
 
 impl Queued {
     /// A message that no caller is waiting for.
-    #[doc(hidden)]
     pub fn new(message: Bytes, kind: Kind) -> Self {
         Self { message, request: RequestId::NONE, kind }
     }
 
     /// A system message still matters after the peer has left.
-    #[doc(hidden)]
     pub fn is_system(&self) -> bool {
         self.kind.is_system()
     }
@@ -109,13 +94,10 @@ impl Queued {
 
 /// The send queue and timing state of one link.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct SendQueue {
     /// The peer at the other end, once the handshake is done.
-    #[doc(hidden)]
     pub peer: Option<NodeId>,
     /// Whether that peer understands messages with headers.
-    #[doc(hidden)]
     pub supports_headers: bool,
     queue: VecDeque<Queued>,
     queued_bytes: usize,
@@ -126,7 +108,6 @@ pub struct SendQueue {
     /// Whether the link is in `SendQueues::ready`.
     listed: bool,
     /// Whether the peer accepts large messages in parts.
-    #[doc(hidden)]
     pub supports_parts: bool,
     /// Bytes of the first message that have been sent as parts.
     part_offset: usize,
@@ -134,10 +115,8 @@ pub struct SendQueue {
     assembly: Assembly,
     sequence_out: u32,
     sequence_in: Option<u32>,
-    #[doc(hidden)]
     pub tick_count: TickCount,
     /// The rate limiter for messages from the peer.
-    #[doc(hidden)]
     pub rate: Rate,
     lateness: Lateness,
 }
@@ -164,7 +143,6 @@ impl SendQueue {
     }
 
     /// The sequence number of the next envelope on this link.
-    #[doc(hidden)]
     pub fn next_sequence(&mut self) -> u32 {
         let sequence = self.sequence_out;
         self.sequence_out = sequence.wrapping_add(1);
@@ -183,13 +161,11 @@ impl SendQueue {
     /// Whether another system message fits. System messages have a separate budget, so that a full
     /// queue does not block them. The budget is bounded, or a peer that pings and never reads would
     /// exhaust our memory.
-    #[doc(hidden)]
     pub fn has_system_capacity(&self) -> bool {
         self.queued_system < SYSTEM_MESSAGES_MAX
     }
 
     /// Records the sequence number of a received envelope; returns how many are missing before it.
-    #[doc(hidden)]
     pub fn note_sequence(&mut self, sequence: u32) -> u32 {
         let missing =
             self.sequence_in.map_or(0, |last| sequence.wrapping_sub(last.wrapping_add(1)));
@@ -199,19 +175,16 @@ impl SendQueue {
     }
 
     /// How long an envelope sent at `sent_ms` on the peer's clock was in transit.
-    #[doc(hidden)]
     pub fn lateness(&mut self, now: Time, sent_ms: u32) -> Duration {
         self.lateness.note(now, sent_ms)
     }
 
     /// The number of queued messages.
-    #[doc(hidden)]
     pub fn queued(&self) -> usize {
         self.queue.len()
     }
 
     /// Takes the tick count when the peer leaves. Ticks that are still queued do not count as sent.
-    #[doc(hidden)]
     pub fn end_tick_count(&mut self) -> TickCount {
         let mut tick_count = std::mem::take(&mut self.tick_count);
         let waiting = self.queue.iter().filter(|queued| queued.is_tick()).count() as u64;
@@ -264,7 +237,6 @@ impl SendQueue {
 
 /// The send queues of a node, served round-robin.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct SendQueues {
     // Looked up several times per message. Unauthenticated peers choose the routing ids, and a tree
     // is faster than a DoS-resistant hash.
@@ -277,13 +249,11 @@ pub struct SendQueues {
 }
 
 impl SendQueues {
-    #[doc(hidden)]
     pub fn open(&mut self, route: Route) -> &mut SendQueue {
         self.queues.entry(route).or_insert_with(SendQueue::new)
     }
 
     /// Removes a link and returns its queued messages.
-    #[doc(hidden)]
     pub fn close(&mut self, route: Route) -> VecDeque<Queued> {
         // Its entry in `ready`, if there is one, is skipped when its turn comes.
         let Some(link) = self.queues.remove(&route) else { return VecDeque::new() };
@@ -294,7 +264,6 @@ impl SendQueues {
 
     /// Adds a part received on a route. A message is refused if it is larger than `bytes_max`, or
     /// if all partial messages together would exceed the total limit.
-    #[doc(hidden)]
     pub fn add_part(
         &mut self,
         now: Time,
@@ -313,13 +282,11 @@ impl SendQueues {
     }
 
     /// Whether the sender of a large message is due a heartbeat, at most one per `after`.
-    #[doc(hidden)]
     pub fn is_answer_due(&mut self, now: Time, route: Route, after: Duration) -> bool {
         self.queues.get_mut(&route).is_some_and(|link| link.assembly.is_due(now, after))
     }
 
     /// Whether another message of `bytes` fits within both this route's limits and the total limit.
-    #[doc(hidden)]
     pub fn has_capacity(&self, route: Route, bytes: usize, limits: QueueLimits) -> bool {
         let Some(link) = self.queues.get(&route) else { return false };
         let all = self.queued_bytes;
@@ -328,25 +295,21 @@ impl SendQueues {
     }
 
     /// Resets a dialed link that lost its connection, and returns its queued messages.
-    #[doc(hidden)]
     pub fn reset(&mut self, route: Route) -> VecDeque<Queued> {
         let queue = self.close(route);
         self.open(route);
         queue
     }
 
-    #[doc(hidden)]
     pub fn link(&mut self, route: Route) -> Option<&mut SendQueue> {
         self.queues.get_mut(&route)
     }
 
-    #[doc(hidden)]
     pub fn peek(&self, route: Route) -> Option<&SendQueue> {
         self.queues.get(&route)
     }
 
     /// Appends a message to a queue. The caller has checked `has_capacity`.
-    #[doc(hidden)]
     pub fn push(&mut self, route: Route, queued: Queued) {
         let Some(link) = self.queues.get_mut(&route) else { return };
         self.queued_bytes += queued.message.len();
@@ -361,7 +324,6 @@ impl SendQueues {
 
     /// The next frame to send; routes take turns. The result has to be reported with
     /// [`sent`](Self::sent), [`blocked`](Self::blocked) or [`unsent`](Self::unsent).
-    #[doc(hidden)]
     pub fn next_frame(&mut self) -> Option<Outbound> {
         while let Some(route) = self.ready.pop_front() {
             let Some(link) = self.queues.get_mut(&route) else { continue };
@@ -387,7 +349,6 @@ impl SendQueues {
     }
 
     /// Records that the transport accepted a frame.
-    #[doc(hidden)]
     pub fn sent(&mut self, outbound: &Outbound) {
         let Some(link) = self.queues.get_mut(&outbound.route) else { return };
         let done = match outbound.content {
@@ -404,7 +365,6 @@ impl SendQueues {
     }
 
     /// Records that the transport is full. The frame's messages stay at the front of the queue.
-    #[doc(hidden)]
     pub fn blocked(&mut self, outbound: Outbound) {
         let Some(link) = self.queues.get_mut(&outbound.route) else { return };
         if let Content::One { request, kind } = outbound.content {
@@ -415,7 +375,6 @@ impl SendQueues {
     }
 
     /// Records that the transport cannot send a frame at all, and returns the lost messages.
-    #[doc(hidden)]
     pub fn unsent(&mut self, outbound: Outbound) -> Vec<Queued> {
         let Outbound { route, frame, content } = outbound;
         let lost = match content {
@@ -449,7 +408,6 @@ impl SendQueues {
     }
 
     /// Unblocks a route whose transport may have capacity again.
-    #[doc(hidden)]
     pub fn writable(&mut self, route: Route) {
         let Some(link) = self.queues.get_mut(&route) else { return };
         link.blocked = false;
@@ -457,7 +415,6 @@ impl SendQueues {
     }
 
     /// Whether a frame is ready for the transport.
-    #[doc(hidden)]
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -468,7 +425,6 @@ impl SendQueues {
     }
 
     /// Whether every queue is empty.
-    #[doc(hidden)]
     pub fn is_drained(&self) -> bool {
         self.queues.values().all(|link| link.queue.is_empty())
     }

@@ -18,13 +18,10 @@ const REMEMBERED_MAX: usize = 8_192;
 
 /// The tick counts of one link.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-#[doc(hidden)]
 pub struct TickCount {
     /// Ticks sent to the peer or queued for it.
-    #[doc(hidden)]
     pub sent: u64,
     /// Ticks received from the peer.
-    #[doc(hidden)]
     pub received: u64,
     /// Ticks that the peer sent and that never arrived.
     lost: u64,
@@ -33,7 +30,6 @@ pub struct TickCount {
 impl TickCount {
     /// Records the number of ticks that the peer reports having sent. Returns how many are lost,
     /// according to the previous report and to this one.
-    #[doc(hidden)]
     pub fn record_report(&mut self, sent: u64) -> (u64, u64) {
         let lost = sent.saturating_sub(self.received);
         (std::mem::replace(&mut self.lost, lost), lost)
@@ -42,12 +38,10 @@ impl TickCount {
 
 /// The counts of peers that are not currently linked, by name and link direction.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct TickCounts(BTreeMap<(NodeId, Direction), (Incarnation, TickCount)>);
 
 impl TickCounts {
     /// Stores the count of a peer that left, evicting another entry if the map is full.
-    #[doc(hidden)]
     pub fn keep(
         &mut self,
         peer: (NodeId, Direction),
@@ -64,7 +58,6 @@ impl TickCounts {
     }
 
     /// Resumes the count of a returning peer; a new incarnation starts from zero.
-    #[doc(hidden)]
     pub fn take(&mut self, peer: &(NodeId, Direction), incarnation: Incarnation) -> TickCount {
         let kept = self.0.remove(peer).filter(|(known, _)| *known == incarnation);
         kept.map(|(_, tick_count)| tick_count).unwrap_or_default()

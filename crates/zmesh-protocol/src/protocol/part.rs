@@ -16,7 +16,6 @@
 use bytes::Bytes;
 
 /// The label with which a node requests parts.
-#[doc(hidden)]
 pub const PARTS_LABEL: &str = "_parts";
 /// Maximum envelope bytes per part, and the largest envelope sent unfragmented to a node that
 /// requests parts. At 26 kbit/s such a frame takes 10 s, the default ghost timeout.
@@ -28,10 +27,8 @@ const VERSION: [u8; 2] = [1, 0];
 
 /// A part of an envelope.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[doc(hidden)]
 pub struct Part {
     /// The size of the whole envelope.
-    #[doc(hidden)]
     pub total: usize,
     /// The offset of this part in the envelope.
     pub(crate) at: usize,
@@ -73,7 +70,6 @@ impl Part {
     }
 
     /// Decodes a received frame; `None` if it is not a valid part.
-    #[doc(hidden)]
     pub fn decode(frame: &Bytes) -> Option<Self> {
         let header: &[u8; HEADER_BYTES] = frame.first_chunk()?;
         let [m0, m1, v0, v1, t0, t1, t2, t3, a0, a1, a2, a3] = *header;

@@ -19,7 +19,7 @@ use super::{AllowList, Allowed, KeyPair, PublicKey, Role};
 /// [`KeyFileError`]: the file already exists, in which case it is unchanged, or it cannot be written.
 pub fn write_key_pair(path: &Path, pair: &KeyPair) -> Result<(), KeyFileError> {
     let mut text = Zeroizing::new(format!(
-        "# Whoever has the secret key is taken for its owner: keep this file to yourself.\n\
+        "# Anyone who has the secret key can act as its owner: keep this file private.\n\
          public {}\nsecret ",
         pair.public()
     ));

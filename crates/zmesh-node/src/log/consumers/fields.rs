@@ -19,13 +19,11 @@ pub(super) fn put_millis(out: &mut BytesMut, time: Duration) {
 }
 
 /// Encodes an overlong name as empty, which validation rejects on decoding.
-#[doc(hidden)]
 pub fn put_text(out: &mut BytesMut, text: &str) {
     let fits = text.len() <= NAME_BYTES_MAX;
     out.put_name(if fits { text.as_bytes() } else { b"" });
 }
 
-#[doc(hidden)]
 pub fn read_options(input: &mut &[u8]) -> Result<GroupOptions, Malformed> {
     Ok(GroupOptions {
         ack_timeout: read_millis(input)?,
@@ -37,7 +35,6 @@ pub fn read_options(input: &mut &[u8]) -> Result<GroupOptions, Malformed> {
     })
 }
 
-#[doc(hidden)]
 pub fn put_options(out: &mut BytesMut, options: &GroupOptions) {
     put_millis(out, options.ack_timeout);
     put_millis(out, options.session_timeout);

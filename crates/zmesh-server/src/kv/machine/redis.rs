@@ -7,18 +7,12 @@
 //! Pure and deterministic: the batch supplies the time and a random seed. Any change to a command's
 //! effect, reply or limits requires a new feature level.
 
-#[doc(hidden)]
 pub mod args;
-#[doc(hidden)]
 pub mod batch;
-#[doc(hidden)]
 pub mod commands;
 mod draft;
-#[doc(hidden)]
 pub mod glob;
-#[doc(hidden)]
 pub mod keyspace;
-#[doc(hidden)]
 pub mod reply;
 
 use bytes::{Bytes, BytesMut};

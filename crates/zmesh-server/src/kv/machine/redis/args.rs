@@ -12,14 +12,12 @@ const NOT_INTEGER: Error = Error::new("ERR value is not an integer or out of ran
 
 /// All words of a command, and those not yet consumed.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Args<'a> {
     pub(crate) all: &'a [Bytes],
     rest: &'a [Bytes],
 }
 
 impl<'a> Args<'a> {
-    #[doc(hidden)]
     pub fn new(all: &'a [Bytes]) -> Self {
         Self { all, rest: all.get(1..).unwrap_or_default() }
     }
@@ -30,7 +28,6 @@ impl<'a> Args<'a> {
     }
 
     /// Checks the number of words, including the name. A negative `arity` is a minimum.
-    #[doc(hidden)]
     pub fn check_arity(&self, arity: i8) -> Answer<()> {
         let wanted = usize::from(arity.unsigned_abs());
         match self.all.len() == wanted || arity < 0 && self.all.len() > wanted {
@@ -39,12 +36,10 @@ impl<'a> Args<'a> {
         }
     }
 
-    #[doc(hidden)]
     pub fn wrong_number(&self) -> Error {
         format!("ERR wrong number of arguments for '{}' command", self.name()).into()
     }
 
-    #[doc(hidden)]
     pub fn unknown_subcommand(&self) -> Error {
         let name = self.all.get(1).map(|name| shown(name)).unwrap_or_default();
         format!("ERR unknown subcommand '{name}'. Try {} HELP.", self.name().to_ascii_uppercase())
@@ -55,34 +50,28 @@ impl<'a> Args<'a> {
         self.rest.is_empty()
     }
 
-    #[doc(hidden)]
     pub fn len(&self) -> usize {
         self.rest.len()
     }
 
     /// Fails if any arguments remain.
-    #[doc(hidden)]
     pub fn end(&self) -> Answer<()> {
         require(self.is_empty(), Error::SYNTAX)
     }
 
-    #[doc(hidden)]
     pub fn word(&mut self) -> Answer<&'a Bytes> {
         self.rest.split_off_first().ok_or(Error::SYNTAX)
     }
 
-    #[doc(hidden)]
     pub fn words(&mut self, count: usize) -> Answer<&'a [Bytes]> {
         self.rest.split_off(..count).ok_or(Error::SYNTAX)
     }
 
-    #[doc(hidden)]
     pub fn rest(&mut self) -> &'a [Bytes] {
         std::mem::take(&mut self.rest)
     }
 
     /// Consumes the remaining arguments as one or more pairs.
-    #[doc(hidden)]
     pub fn pairs(&mut self) -> Answer<&'a [[Bytes; 2]]> {
         match self.rest().as_chunks() {
             (pairs @ [_, ..], []) => Ok(pairs),
@@ -91,7 +80,6 @@ impl<'a> Args<'a> {
     }
 
     /// Consumes the next word if it matches one of `names`, ignoring case.
-    #[doc(hidden)]
     pub fn option(&mut self, names: &[&'static str]) -> Option<&'static str> {
         let (next, rest) = self.rest.split_first()?;
         let name = names.iter().find(|name| next.eq_ignore_ascii_case(name.as_bytes()))?;
@@ -100,18 +88,15 @@ impl<'a> Args<'a> {
     }
 
     /// Consumes the next word if it matches `name`, ignoring case.
-    #[doc(hidden)]
     pub fn flag(&mut self, name: &'static str) -> bool {
         self.option(&[name]).is_some()
     }
 
     /// Parses an optional trailing argument.
-    #[doc(hidden)]
     pub fn optional<T>(&mut self, read: impl FnOnce(&mut Self) -> Answer<T>) -> Answer<Option<T>> {
         (!self.is_empty()).then(|| read(self)).transpose()
     }
 
-    #[doc(hidden)]
     pub fn integer(&mut self) -> Answer<i64> {
         integer(self.word()?)
     }
@@ -122,7 +107,6 @@ impl<'a> Args<'a> {
         number.filter(|it| *it >= least).ok_or_else(|| error.into())
     }
 
-    #[doc(hidden)]
     pub fn count(&mut self) -> Answer<usize> {
         self.at_least(0, "ERR value is out of range, must be positive")
     }
@@ -145,13 +129,11 @@ impl<'a> Args<'a> {
 }
 
 /// Parses a number in any form that `FromStr` accepts.
-#[doc(hidden)]
 pub fn parsed<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
     str::from_utf8(word).ok()?.parse().ok()
 }
 
 /// Parses an integer in canonical form: no plus sign, spaces or leading zeros.
-#[doc(hidden)]
 pub fn integer(word: &[u8]) -> Answer<i64> {
     let is_plain = matches!(word, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
     parsed(word).filter(|_| is_plain).ok_or(NOT_INTEGER)

@@ -21,39 +21,28 @@ const OUTCOME: u8 = 11;
 
 /// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[doc(hidden)]
 pub struct Batch {
     /// Milliseconds since the Unix epoch.
-    #[doc(hidden)]
     pub now: u64,
-    #[doc(hidden)]
     pub seed: u64,
-    #[doc(hidden)]
     pub is_resp3: bool,
     /// For a transaction, the versions that the watched keys must still have.
-    #[doc(hidden)]
     pub watched: Option<Vec<(u64, Bytes)>>,
-    #[doc(hidden)]
     pub commands: Vec<Vec<Bytes>>,
 }
 
 /// The result of running a batch.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[doc(hidden)]
 pub struct Outcome {
     /// The RESP replies to the leading commands. The remaining commands have not run.
-    #[doc(hidden)]
     pub replies: Vec<Bytes>,
     /// State for the Redis port to keep: `WATCH` versions or `SCAN` cursors, each with its key.
-    #[doc(hidden)]
     pub numbered: Vec<(u64, Bytes)>,
-    #[doc(hidden)]
     pub end: End,
 }
 
 /// Why a batch stopped.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[doc(hidden)]
 pub enum End {
     /// All commands ran, or the batch reached its work limit.
     #[default]
@@ -72,20 +61,15 @@ pub enum End {
 
 /// What a blocked command waits for.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[doc(hidden)]
 pub struct Blocked {
     /// The timeout in milliseconds; 0 waits forever.
-    #[doc(hidden)]
     pub millis: u64,
-    #[doc(hidden)]
     pub keys: Vec<Bytes>,
     /// The command to retry when one of the keys changes.
-    #[doc(hidden)]
     pub words: Vec<Bytes>,
 }
 
 impl Batch {
-    #[doc(hidden)]
     pub fn encode(&self) -> Bytes {
         let bytes: usize = self.commands.iter().map(|words| size(words)).sum();
         let mut out = BytesMut::with_capacity(32 + bytes);
@@ -135,7 +119,6 @@ impl Outcome {
         out.freeze()
     }
 
-    #[doc(hidden)]
     pub fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let OUTCOME = input.u8()? else { return Err(Malformed) };
         let (replies, numbered) = (words(&mut input)?, numbered(&mut input)?);
@@ -157,7 +140,6 @@ impl Outcome {
 }
 
 /// The encoded size of `words` in a batch.
-#[doc(hidden)]
 pub fn size(words: &[Bytes]) -> usize {
     4 + words.iter().map(|word| 4 + word.len()).sum::<usize>()
 }

@@ -15,7 +15,6 @@ mod pops;
 mod scores;
 mod sets;
 mod sorted_sets;
-#[doc(hidden)]
 pub mod stream_id;
 mod streams;
 mod strings;
@@ -30,7 +29,6 @@ use super::reply::{Answer, Error, shown};
 pub use command::Command;
 
 /// All commands. Those whose names start with `_` are internal to the Redis port.
-#[doc(hidden)]
 pub fn all() -> impl Iterator<Item = &'static Command> {
     [
         bits::COMMANDS,
@@ -61,13 +59,11 @@ pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
 }
 
 /// Looks up the command that `words` invoke, and checks its arity.
-#[doc(hidden)]
 pub fn find(words: &[Bytes]) -> Answer<&'static Command> {
     let command = words.first().and_then(|name| named(name)).ok_or_else(|| unknown(words))?;
     Args::new(words).check_arity(command.arity).map(|()| command)
 }
 
-#[doc(hidden)]
 pub fn unknown(words: &[Bytes]) -> Error {
     let mut words = words.iter().map(|word| shown(word));
     let name = words.next().unwrap_or_default();

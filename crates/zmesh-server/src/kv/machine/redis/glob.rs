@@ -8,27 +8,22 @@ use super::reply::{Answer, require};
 
 /// A pattern.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Glob(Bytes);
 
 impl Glob {
-    #[doc(hidden)]
     pub const ALL: Self = Self(Bytes::from_static(b"*"));
 
-    #[doc(hidden)]
     pub fn new(pattern: &[u8]) -> Answer<Self> {
         require(pattern.len() <= 4_096, "ERR a pattern has at most 4096 bytes")?;
         Ok(Self(Bytes::copy_from_slice(pattern)))
     }
 
     /// The literal prefix shared by all matches.
-    #[doc(hidden)]
     pub fn prefix(&self) -> Bytes {
         self.0.slice(..self.0.iter().take_while(|byte| !br"*?[\".contains(byte)).count())
     }
 
     /// Whether `text` matches. Adds the number of steps taken to `steps`.
-    #[doc(hidden)]
     pub fn matches(&self, mut text: &[u8], steps: &mut usize) -> bool {
         let mut pattern = &self.0[..];
         // Only the most recent star needs backtracking.

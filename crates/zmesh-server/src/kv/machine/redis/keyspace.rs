@@ -31,7 +31,6 @@ use crate::kv::mirror;
 const PREFIX: &[u8] = b"\xffredis/";
 const ELEMENTS: &[u8] = b"\xffredis/e";
 const GARBAGE: &[u8] = b"\xffredis/g";
-#[doc(hidden)]
 pub const HEADERS: &[u8] = b"\xffredis/h";
 const EXPIRIES: &[u8] = b"\xffredis/t";
 /// Maximum elements deleted together with their collection. [`Db::sweep`] deletes the rest.

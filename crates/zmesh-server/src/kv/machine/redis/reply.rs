@@ -7,16 +7,13 @@ use std::fmt::{Display, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-#[doc(hidden)]
 pub const OK: Reply = Reply::Status("OK");
 
 /// The result of a command.
-#[doc(hidden)]
 pub type Answer<T = Reply> = Result<T, Error>;
 
 /// A reply, in the types of RESP3.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub enum Reply {
     Status(&'static str),
     Error(Error),
@@ -40,54 +37,44 @@ pub enum Reply {
 
 /// An error reply: an uppercase error code followed by a message.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[doc(hidden)]
 pub struct Error(Cow<'static, str>);
 
 impl Error {
-    #[doc(hidden)]
     pub const SYNTAX: Self = Self::new("ERR syntax error");
     pub(crate) const NO_KEY: Self = Self::new("ERR no such key");
 
-    #[doc(hidden)]
     pub const fn new(text: &'static str) -> Self {
         Self(Cow::Borrowed(text))
     }
 
-    #[doc(hidden)]
     pub fn text(&self) -> &str {
         &self.0
     }
 }
 
 /// Fails with an error unless a condition holds.
-#[doc(hidden)]
 pub fn require(holds: bool, error: impl Into<Error>) -> Answer<()> {
     if holds { Ok(()) } else { Err(error.into()) }
 }
 
 /// Truncates a client-supplied word for use in an error message.
-#[doc(hidden)]
 pub fn shown(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(128)])
 }
 
 impl Reply {
-    #[doc(hidden)]
     pub fn array<T: Into<Self>>(items: impl IntoIterator<Item = T>) -> Self {
         Self::Array(items.into_iter().map(Into::into).collect())
     }
 
-    #[doc(hidden)]
     pub fn pair(first: impl Into<Self>, second: impl Into<Self>) -> Self {
         Self::Array(vec![first.into(), second.into()])
     }
 
-    #[doc(hidden)]
     pub fn map<'a>(fields: impl IntoIterator<Item = (&'a str, Self)>) -> Self {
         Self::Map(fields.into_iter().map(|(name, value)| (name.into(), value)).collect())
     }
 
-    #[doc(hidden)]
     pub fn write(&self, is_resp3: bool, out: &mut BytesMut) {
         let either = |resp2: u8, resp3: u8| if is_resp3 { resp3 } else { resp2 };
         let all = |out: &mut BytesMut, kind: u8, items: &[Self]| {

@@ -10,15 +10,11 @@ type Run = fn(&mut Db<'_>, &mut Args<'_>) -> Answer;
 
 /// A command. If it returns an error, its changes are rolled back.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Command {
-    #[doc(hidden)]
     pub name: &'static str,
     /// The number of words, including the name; if negative, the minimum.
-    #[doc(hidden)]
     pub arity: i8,
     /// Whether the command writes. Other commands are tried as a query first.
-    #[doc(hidden)]
     pub is_write: bool,
     pub(crate) run: Run,
 }

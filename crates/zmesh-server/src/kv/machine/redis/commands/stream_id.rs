@@ -12,11 +12,8 @@ const INVALID: Error = Error::new("ERR Invalid stream ID specified as stream com
 
 /// `TIME-SEQUENCE`.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-#[doc(hidden)]
 pub struct Id {
-    #[doc(hidden)]
     pub time: u64,
-    #[doc(hidden)]
     pub sequence: u64,
 }
 
@@ -34,7 +31,6 @@ impl Id {
         })
     }
 
-    #[doc(hidden)]
     pub fn parse(word: &[u8]) -> Answer<Self> {
         Self::parse_or(word, 0)
     }
@@ -55,7 +51,6 @@ impl Id {
         }
     }
 
-    #[doc(hidden)]
     pub fn plus(self, steps: i128) -> Option<Self> {
         Some(Self::decode(
             &u128::from_be_bytes(self.encode()).checked_add_signed(steps)?.to_be_bytes(),
@@ -106,7 +101,6 @@ pub(super) fn packed(numbers: &[u64], rest: &[u8]) -> Bytes {
 
 /// Reads `from to [COUNT count]` of `XRANGE` or `XREVRANGE`: the lowest id, the highest, and the
 /// count.
-#[doc(hidden)]
 pub fn interval(args: &mut Args<'_>, is_reverse: bool) -> Answer<(Id, Id, usize)> {
     let (from, to) = (Id::bound(args.word()?, is_reverse)?, Id::bound(args.word()?, !is_reverse)?);
     let count =
@@ -116,26 +110,18 @@ pub fn interval(args: &mut Args<'_>, is_reverse: bool) -> Answer<(Id, Id, usize)
 
 /// The arguments of `XREAD` and `XREADGROUP`.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct Reading<'a> {
     /// The consumer group and the consumer.
-    #[doc(hidden)]
     pub group: Option<(&'a Bytes, &'a Bytes)>,
-    #[doc(hidden)]
     pub count: usize,
     /// In milliseconds; 0 waits forever.
-    #[doc(hidden)]
     pub timeout: Option<u64>,
-    #[doc(hidden)]
     pub needs_ack: bool,
-    #[doc(hidden)]
     pub keys: &'a [Bytes],
-    #[doc(hidden)]
     pub ids: &'a [Bytes],
 }
 
 impl<'a> Reading<'a> {
-    #[doc(hidden)]
     pub fn read(args: &mut Args<'a>) -> Answer<Self> {
         let mut reading = Self { count: usize::MAX, needs_ack: true, ..Self::default() };
         while let Some(name) = args.option(&["GROUP", "COUNT", "BLOCK", "NOACK"]) {
