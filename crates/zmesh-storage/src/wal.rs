@@ -33,6 +33,7 @@ mod table;
 mod uptime;
 mod verify;
 mod window;
+mod zeros;
 
 use std::collections::VecDeque;
 use std::fmt;

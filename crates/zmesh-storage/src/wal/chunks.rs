@@ -3,8 +3,9 @@
 //! Pure, except that it reads the file.
 
 use super::error::WalError;
-use super::record::{self, HEADER_BYTES, Record, is_zero};
+use super::record::{self, HEADER_BYTES, Record};
 use super::segment::Segment;
+use super::zeros;
 
 /// Bytes per read: small enough to stay in the CPU cache.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -56,7 +57,7 @@ impl<'a> Chunks<'a> {
     /// Whether the rest of the file is all zeros, that is, was never written.
     pub(super) fn ends_in_zeros(mut self) -> Result<bool, WalError> {
         loop {
-            if !is_zero(&self.bytes[self.at..]) {
+            if !zeros::is_zero(&self.bytes[self.at..]) {
                 return Ok(false);
             }
             (self.begin, self.at) = (self.begin + self.bytes.len(), 0);
@@ -78,7 +79,7 @@ impl<'a> Chunks<'a> {
         self.bytes.copy_within(self.at.., 0);
         (self.begin, self.at) = (self.offset(), 0);
         let bytes = wanted.max(CHUNK_BYTES).min(self.end - self.begin);
-        self.bytes.resize(bytes, 0);
+        zeros::resize(&mut self.bytes, bytes);
         let read =
             self.segment.file.read_at(&mut self.bytes[present..], (self.begin + present) as u64);
         read.map_err(WalError::io("read", &self.segment.path))

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::disk::{Disk, DiskFile, DiskLock, OpenMode, parent};
+use super::zeros;
 
 /// Sector size in bytes. Writes tear at sector boundaries.
 const SECTOR: usize = 512;
@@ -146,7 +147,7 @@ impl Change {
     fn apply(&self, contents: &mut Vec<u8>) {
         match self {
             Self::Write { offset, bytes } => write(contents, *offset, bytes),
-            Self::SetLen(len) => contents.resize(*len, 0),
+            Self::SetLen(len) => zeros::resize(contents, *len),
         }
     }
 
@@ -184,7 +185,7 @@ impl Change {
 fn write(contents: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if contents.len() < end {
-        contents.resize(end, 0);
+        zeros::resize(contents, end);
     }
     contents[offset..end].copy_from_slice(bytes);
 }

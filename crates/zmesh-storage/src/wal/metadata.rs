@@ -29,7 +29,7 @@ use uuid::Uuid;
 
 use super::disk::{Disk, DiskFile, OpenMode};
 use super::error::{WalError, is_full};
-use super::record::is_zero;
+use super::zeros;
 use super::{HardState, Identity, Point};
 use crate::id::{NODE_ID_BYTES_MAX, NodeId};
 
@@ -293,7 +293,7 @@ fn encode(generation: u64, contents: &Contents) -> Vec<u8> {
 
 /// Decodes `bytes`, which must be a whole slot.
 fn decode(bytes: &[u8], slot: u64) -> Slot {
-    if is_zero(bytes) {
+    if zeros::is_zero(bytes) {
         return Slot::Empty;
     }
     let length = usize::try_from(u32_at(bytes, 12)).unwrap_or(usize::MAX);

@@ -24,6 +24,7 @@
 //! Pure. Invariant: no input makes the parser panic, read out of bounds or allocate more than the
 //! input size.
 
+use super::zeros;
 use crate::wal::{Entry, EntryKind};
 
 /// Bytes before the payload.
@@ -149,7 +150,7 @@ pub(super) fn parse(bytes: &[u8], seed: u32) -> Result<(Record<'_>, usize), Dama
         return Err(Damage::Cut);
     };
     let crc = u32_at(record, 4);
-    if record_crc(record, seed) != crc || !is_zero(padding) {
+    if record_crc(record, seed) != crc || !zeros::is_zero(padding) {
         return Err(Damage::Checksum);
     }
     let content = Content::from_bytes([record[8], record[9]]).ok_or(Damage::Type)?;
@@ -191,12 +192,6 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("a slice of eight bytes"))
 }
 
-/// Whether all bytes are zero. Compares eight bytes at a time.
-pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    let (chunks, rest) = bytes.as_chunks::<8>();
-    chunks.iter().all(|chunk| u64::from_le_bytes(*chunk) == 0) && rest.iter().all(|byte| *byte == 0)
-}
-
 /// Iterates over the records of a segment, starting at `offset`.
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
@@ -231,7 +226,7 @@ impl<'a> Walk<'a> {
                 Step::Record { offset, record }
             }
             // Most segments end in megabytes of zeros; scan them only once.
-            Err(_) if is_zero(rest) => Step::End { offset },
+            Err(_) if zeros::is_zero(rest) => Step::End { offset },
             Err(damage) => Step::Damaged { offset, damage },
         }
     }
@@ -281,7 +276,7 @@ fn synced_later(segment: &[u8], seed: u32, offset: usize) -> usize {
 fn has_gap(damaged: &[u8], seed: u32, offset: usize) -> bool {
     let Some(length) = intact_length(damaged, seed) else {
         let header = &damaged[..damaged.len().min(HEADER_BYTES)];
-        return misses_sector(header, offset) || is_zero(&damaged[header.len()..]);
+        return misses_sector(header, offset) || zeros::is_zero(&damaged[header.len()..]);
     };
     match damaged.get(..length) {
         None => true,
@@ -293,7 +288,7 @@ fn has_gap(damaged: &[u8], seed: u32, offset: usize) -> bool {
 fn misses_sector(record: &[u8], offset: usize) -> bool {
     let first = (SECTOR - offset % SECTOR).min(record.len());
     let (head, rest) = record.split_at(first);
-    is_zero(head) || rest.chunks(SECTOR).any(is_zero)
+    zeros::is_zero(head) || rest.chunks(SECTOR).any(zeros::is_zero)
 }
 
 #[cfg(test)]

@@ -16,10 +16,11 @@ use super::disk::{Disk, OpenMode};
 use super::error::{WalError, is_full};
 use super::lock::DirectoryLock;
 use super::metadata::{Contents, Metadata, Tail};
-use super::record::{Cause, Content, Record, Step, Walk, classify, is_zero};
+use super::record::{Cause, Content, Record, Step, Walk, classify};
 use super::segment::{self, Name, START, Segment};
 use super::table::{Position, Table};
 use super::window::Window;
+use super::zeros;
 use super::{Identity, Options, Point, Recovered, Wal};
 
 /// Chunk size for rewriting unsynced records.
@@ -223,7 +224,7 @@ fn is_unfinished(disk: &dyn Disk, path: &Path) -> Result<bool, WalError> {
     let rest = file.len().map_err(io)?.saturating_sub(start).min(u64::from(u32::MAX));
     let mut bytes = vec![0; usize::try_from(rest).unwrap_or(usize::MAX)];
     file.read_at(&mut bytes, start).map_err(io)?;
-    Ok(is_zero(&bytes))
+    Ok(zeros::is_zero(&bytes))
 }
 
 /// Checks that a segment contains no records, as required if the metadata does not reference it.

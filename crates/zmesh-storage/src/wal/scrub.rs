@@ -12,8 +12,9 @@ use std::sync::Arc;
 use super::disk::Disk;
 use super::error::WalError;
 use super::read_only::ReadOnlyDisk;
-use super::record::{self, Content, Damage, HEADER_BYTES, is_zero};
+use super::record::{self, Content, Damage, HEADER_BYTES};
 use super::segment::{START, Segment};
+use super::zeros;
 use super::{Identity, Wal};
 
 /// An in-progress scrub of one sealed segment.
@@ -82,7 +83,7 @@ impl SegmentScrub {
         let mut at = 0;
         while at < bytes.len() {
             let rest = &bytes[at..];
-            if is_zero(rest) {
+            if zeros::is_zero(rest) {
                 self.has_ended = true;
                 at = bytes.len();
                 continue;

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use super::disk::{Disk, DiskFile, OpenMode};
 use super::error::{WalError, is_full};
 use super::record::{self, Content, HEADER_BYTES, Record};
+use super::zeros;
 use super::{Identity, Point};
 
 /// The segment format version.
@@ -229,7 +230,7 @@ impl Segment {
         let capacity =
             if length < RETAINED_BYTES_MIN { length } else { length.max(RETURNED_TO_OS_BYTES) };
         let mut bytes = Vec::with_capacity(capacity);
-        bytes.resize(length, 0);
+        zeros::resize(&mut bytes, length);
         self.file.read_at(&mut bytes, 0).map_err(WalError::io("read", &self.path))?;
         Ok(bytes)
     }

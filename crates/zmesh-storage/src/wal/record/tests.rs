@@ -4,6 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::wal::zeros::is_zero;
 
 const SEED: u32 = 0x5EED;
 
