@@ -229,7 +229,7 @@ mod tests {
             ("WARN", "warn"),
             (" info \r", "info"),
             ("Warning, zmesh = DEBUG,", "zmesh=debug,warn"),
-            ("error,zmesh::kv=trace", "zmesh::kv=trace,error"),
+            ("error,raft::log=trace", "raft::log=trace,error"),
             ("zmesh=warning", "zmesh=warn"),
         ] {
             assert_eq!(check(given).unwrap().to_string(), meant, "{given}");

@@ -1,4 +1,4 @@
-//! Process resource usage and machine information, read from `/proc` where available.
+//! Shell: Process resource usage and machine information, read from `/proc` where available.
 
 use std::fs::read_to_string;
 use std::path::Path;

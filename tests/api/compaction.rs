@@ -145,6 +145,7 @@ async fn last_record_of_each_key_survives_leader_crashes() {
 
 /// A consumer group reaches the end of a topic that is compacted while it is being consumed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn consumer_group_skips_compacted_records() {
     let cluster = cluster().await;
     let topic = topic(&cluster).await;

@@ -204,6 +204,7 @@ fn after_the_handshake() -> Vec<(&'static str, Vec<u8>, Vec<u8>)> {
 
 /// Wire inputs 1 to 14 of the list of bad inputs; 15 and 16 are about the envelope.
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn malformed_input_neither_stops_nor_passes_nor_bloats_a_listener() {
     // Resident memory and the descriptor limit are process-wide.
     if rerun_in_own_process() {

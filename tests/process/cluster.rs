@@ -222,6 +222,7 @@ async fn all_members_recover_from_disk_except_a_wiped_one() {
 /// their writes. A machine crash is different, and is simulated with a marker from another boot:
 /// the replica then rejoins with a new identity, and no data is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn unsynced_processes_lose_nothing_when_killed_and_rejoin_when_in_doubt() {
     let _exclusive = ONE_AT_A_TIME.lock().await;
     let mut cluster = Processes::start_with(3, &["--sync", "interval"]).await;

@@ -59,6 +59,7 @@ pages! {
     guide_testing: "guide/testing.md",
     guide_topics: "guide/topics.md",
     operating_backup: "operating/backup.md",
+#[ignore = "full tier: restarts many members"]
     operating_cluster: "operating/cluster.md",
     operating_configure: "operating/configure.md",
     operating_install: "operating/install.md",
@@ -68,7 +69,9 @@ pages! {
     operating_secure: "operating/secure.md",
     operating_sites: "operating/sites.md",
     operating_size: "operating/size.md",
+#[ignore = "full tier: restarts many members"]
     operating_troubleshoot: "operating/troubleshoot.md",
+#[ignore = "full tier: restarts many members"]
     operating_upgrade: "operating/upgrade.md",
     readme: "../README.md",
 }

@@ -253,6 +253,7 @@ fn procedures() -> Vec<String> {
 /// Runs the README's backup and repair commands in order, each after the failure that it addresses.
 /// At the end, all acknowledged writes are present.
 #[test]
+#[ignore = "full tier: slow"]
 fn backups_and_repairs_work_as_documented() {
     let _ports = zmesh_testkit::default_ports();
     let mut cluster = Local::start();

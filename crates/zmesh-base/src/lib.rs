@@ -8,6 +8,8 @@ pub mod member;
 mod mutant;
 pub mod platform;
 pub mod text;
+#[doc(hidden)]
+pub mod tier;
 pub mod time;
 
 pub use error::{Effect, ErrorCode};

@@ -1,11 +1,7 @@
-//! The two test tiers.
+//! Shell: The two test tiers. This is here, and not in the testkit, so that unit tests can use it.
 //!
 //! `cargo test` is the quick tier. The full tier has more seeds and rounds, and includes the tests
-//! marked `#[ignore = "full tier: ..."]`:
-//!
-//! ```text
-//! ZMESH_FULL=1 cargo test --profile optimized -- --include-ignored
-//! ```
+//! marked `#[ignore = "full tier: ..."]`; `.ci/full tests` runs it.
 
 /// Whether `ZMESH_FULL` selects the full tier.
 pub fn is_full() -> bool {

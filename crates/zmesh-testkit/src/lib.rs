@@ -26,11 +26,10 @@ pub mod processes;
 pub mod raw;
 pub mod shim;
 mod target;
-mod tier;
 pub mod trace;
 pub mod waiting;
 pub mod workload;
 
 pub use isolation::{DefaultPorts, default_ports, rerun_in_own_process};
 pub use target::binary;
-pub use tier::{is_full, scale};
+pub use zmesh_base::tier::{is_full, scale};

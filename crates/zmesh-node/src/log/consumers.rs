@@ -3,6 +3,7 @@
 //! Pure.
 
 pub mod command;
+#[doc(hidden)]
 pub mod fields;
 pub mod options;
 pub mod refusal;

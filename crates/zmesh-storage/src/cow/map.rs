@@ -371,7 +371,7 @@ mod tests {
     #[test]
     fn map_and_its_clones_match_btree_map() {
         let mut deepest = 0;
-        for seed in 0..48_u8 {
+        for seed in 0..zmesh_base::tier::scale(8, 48_u8) {
             let mut rng = Rng::with_seed(seed.into());
             let keys = [3, 70, 2_000, 20_000][usize::from(seed % 4)];
             let (mut map, mut model, mut clones) = (Map::default(), BTreeMap::new(), Vec::new());

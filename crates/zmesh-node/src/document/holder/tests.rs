@@ -223,7 +223,7 @@ fn damage_is_reported_until_the_document_is_recreated() {
 /// Holders converge, whatever the delivery order and whichever writer wins.
 #[test]
 fn holders_converge_despite_delayed_delivery() {
-    for seed in 0..200 {
+    for seed in 0..zmesh_base::tier::scale(20, 200) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut store = Store::default();
         let mut all: Vec<_> = (0..4).map(|it| Holder::new("plan", "h", it)).collect();

@@ -298,6 +298,7 @@ fn forgotten_changes_cause_a_new_list() {
 /// Each node learns each name once, and a change costs the same in a mesh of any size. With
 /// `--nocapture` it prints the table of docs/bench.
 #[test]
+#[ignore = "full tier: simulates 1,000 nodes"]
 fn cost_grows_with_names_only() {
     println!("sites,nodes,depth,rounds,kib_per_node,join_kib_per_node");
     for (sites, nodes, is_chain) in [

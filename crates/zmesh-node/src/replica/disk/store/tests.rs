@@ -75,6 +75,7 @@ fn pair(raft_id: u64) -> Bootstrap {
 /// While a cluster forms, `a` fails to create its directory and `b` returns with an empty one,
 /// twice. Only a completed directory stays bound to its cluster.
 #[test]
+#[ignore = "full tier: 4,096 pairs of faults"]
 fn interrupted_creation_is_redone_for_another_cluster() {
     let dir = Path::new("/data");
     let operations = [Operation::Write, Operation::Sync, Operation::Remove, Operation::SyncDir];
