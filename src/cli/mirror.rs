@@ -25,7 +25,7 @@ pub(super) struct Args {
     from_cluster: Option<String>,
     #[command(flatten)]
     what: Named,
-    /// Replace the target's data under this name if it was not copied from this source.
+    /// At startup, delete the target's topic or keys if they were not copied from this source.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -151,7 +151,7 @@ impl From<MirrorError> for Failure {
         }
         let failure = Self::from_error(Exit::Refused, &error);
         if let MirrorError::Ended(_) = error {
-            failure.next("--replace would discard everything written to the target since then")
+            failure.next("leave it stopped; restarting with --replace discards what was written to the target since")
         } else if let MirrorError::InUse(_) = error {
             failure.next("clear it first, or pass --replace to overwrite it with the source's data")
         } else if let MirrorError::OtherSource { .. } = error {
@@ -159,7 +159,11 @@ impl From<MirrorError> for Failure {
         } else if let MirrorError::SameCluster(_) = error {
             failure.next("name the source with --from and the target with --connect")
         } else if let MirrorError::SourceEmpty(_) = error {
-            failure.next("check --from and --prefix; nothing was changed")
+            failure.next("check --from, --topic and --prefix; nothing was changed")
+        } else if let MirrorError::Reversed(_) = error {
+            failure.next("swap --from and --connect; to fail back, first run `zmesh mirror end` on the source")
+        } else if let MirrorError::Overlaps(_) = error {
+            failure.next("choose another prefix, or first run `zmesh mirror end` for that mirror")
         } else {
             failure
         }

@@ -288,17 +288,65 @@ async fn replace_deletes_nothing_without_a_source_that_has_the_data() {
         let error = replace(target, DEADLINE).await.unwrap();
         assert!(matches!(error, MirrorError::SameCluster(_)), "{what}: {error}");
         let error = replace(&world.source_node, DEADLINE).await.unwrap();
-        let is_missing = matches!(
-            error,
-            MirrorError::SourceEmpty(_)
-                | MirrorError::Log(log::Error::Refused(Refusal::TopicUnknown))
-        );
-        assert!(is_missing, "{what}: {error}");
+        assert!(matches!(error, MirrorError::SourceEmpty(_)), "{what}: {error}");
         let waits = replace(&isolated, std::time::Duration::from_millis(500)).await;
         assert!(waits.is_err(), "{what}: an unreachable source is waited for");
     }
+    let empty = world.source.log().with_timeout(DEADLINE).topic("orders");
+    empty.create(log::TopicOptions::default()).await.unwrap();
+    let error = world.mirror(&What::Topic("orders".to_owned())).replace().run().await;
+    assert!(matches!(error, MirrorError::SourceEmpty(_)), "{error}");
     assert_eq!(all(&topic).await.len(), 5);
     kv.set("users/2", "bob").await.unwrap();
     assert_eq!(keys(&kv).await.len(), 2);
     assert_eq!(mirror::status(target).await.unwrap(), []);
+}
+
+/// Swapping the two clusters would replace the primary with its stale copy.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reversed_and_overlapping_mirrors_are_refused() {
+    let world = World::new().await;
+    let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("orders");
+    let kv = |cluster: &TestCluster| cluster.kv().with_timeout(DEADLINE);
+    append(&topic(&world.source), 0..5).await;
+    kv(&world.source).set("users/1", "ada").await.unwrap();
+    let both = [What::Topic("orders".to_owned()), What::Keys("users/".to_owned())];
+    let running = both.each_ref().map(|what| world.run(what));
+    wait_for_same_records(&topic(&world.source), &topic(&world.target)).await;
+    wait_for_same_keys(&kv(&world.source), &kv(&world.target)).await;
+
+    let refusal = async |mirror: Mirror| {
+        tokio::time::timeout(DEADLINE, mirror.replace().run()).await.unwrap()
+    };
+    for what in both {
+        let error = refusal(Mirror::new(world.target.client(), world.source.client(), what)).await;
+        assert!(matches!(error, MirrorError::Reversed(_)), "{error}");
+    }
+    for prefix in ["", "users/1"] {
+        let error = refusal(world.mirror(&What::Keys(prefix.to_owned()))).await;
+        assert!(matches!(error, MirrorError::Overlaps(_)), "{prefix}: {error}");
+    }
+    kv(&world.source).set("users/2", "bob").await.unwrap();
+    kv(&world.target).set("other", "writable").await.unwrap();
+    running.iter().for_each(JoinHandle::abort);
+}
+
+/// The operator agreed to lose what the target had at startup, not the copy made since.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replace_applies_only_at_startup() {
+    let world = World::new().await;
+    let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("orders");
+    let (source, target) = (topic(&world.source), topic(&world.target));
+    append(&source, 0..5).await;
+    let mirror = world.mirror(&What::Topic("orders".to_owned())).replace();
+    let running = tokio::spawn(async move { mirror.run().await });
+    wait_for_same_records(&source, &target).await;
+
+    world.is_cut.send_replace(true);
+    source.delete().await.unwrap();
+    append(&source, 0..1).await;
+    world.is_cut.send_replace(false);
+    let error = tokio::time::timeout(DEADLINE, running).await.unwrap().unwrap();
+    assert!(matches!(error, MirrorError::OtherSource { .. }), "{error}");
+    assert_eq!(all(&target).await.len(), 5);
 }

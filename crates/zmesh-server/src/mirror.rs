@@ -9,17 +9,18 @@
 //! neither loses nor duplicates anything.
 
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::error::{Effect, ErrorCode};
-use crate::kv::{self, Entry, Failure, KeyRange, Kv};
-use crate::kv::{Query, Response, Selection};
+use crate::kv::{self, Entry, Failure, KeyRange, Kv, Query, Response, Selection};
 use crate::log::{self, Log, Refusal};
 use crate::node::Node;
 use crate::replica::Replica;
-use crate::replica::{Client, ClientError};
 
 mod checkpoint;
+mod checks;
 mod keys;
 mod revisions;
 mod steps;
@@ -74,7 +75,8 @@ pub struct Mirror {
     source: Node,
     target: Node,
     what: What,
-    replaces: bool,
+    /// Whether the target's data may be replaced. Each run clears its own copy once it is in sync.
+    replaces: Arc<AtomicBool>,
 }
 
 /// The error that stopped a mirror. The data already copied remains.
@@ -110,9 +112,17 @@ pub enum MirrorError {
     /// The source and the target are the same cluster. Nothing was changed.
     #[error("cannot mirror {0}: the source and the target are the same cluster")]
     SameCluster(What),
-    /// Replacing would only delete, because the source has no such keys. Nothing was changed.
-    #[error("the source has no {0}, so the target's keys were not replaced")]
+    /// Replacing would only delete, because the source has no records or keys under this name.
+    /// Nothing was changed.
+    #[error("the source has no data for {0}, so the target was not replaced")]
     SourceEmpty(What),
+    /// The source's data is a mirror of the target, so the two are probably swapped. Nothing was
+    /// changed.
+    #[error("cannot mirror {0}: the source is itself a mirror of the target")]
+    Reversed(What),
+    /// The target already mirrors some of these keys under another prefix. Nothing was changed.
+    #[error("the target already has an overlapping mirror of {0}")]
+    Overlaps(What),
 }
 
 impl MirrorError {
@@ -122,6 +132,8 @@ impl MirrorError {
             Self::Ended(_)
             | Self::InUse(_)
             | Self::OtherSource { .. }
+            | Self::Overlaps(_)
+            | Self::Reversed(_)
             | Self::SameCluster(_)
             | Self::SourceEmpty(_) => false,
             Self::Kv(error) => error.is_retryable() || error.effect() == Effect::Unknown,
@@ -156,15 +168,16 @@ impl Mirror {
     /// Creates a mirror from the cluster reached through `source` to the one reached through
     /// `target`.
     pub fn new(source: &Node, target: &Node, what: What) -> Self {
-        Self { source: source.clone(), target: target.clone(), what, replaces: false }
+        Self { source: source.clone(), target: target.clone(), what, replaces: Arc::default() }
     }
 
     /// Replaces the target's data under this name if it was not copied from the current source.
     ///
-    /// Nothing is deleted until the source has responded, is a different cluster, and has the topic
-    /// or at least one of the keys.
+    /// Nothing is deleted until the source has responded, is a different cluster, is not itself a
+    /// mirror of the target, and has at least one record or key. This applies only at startup: if
+    /// the source is recreated later, the mirror stops with [`MirrorError::OtherSource`].
     pub fn replace(self) -> Self {
-        Self { replaces: true, ..self }
+        Self { replaces: Arc::new(true.into()), ..self }
     }
 
     /// Copies until a permanent error occurs, and returns it. Lost connections and leader changes
@@ -175,6 +188,10 @@ impl Mirror {
     /// Dropping the future stops the mirror. Another run resumes from its position within ten
     /// seconds.
     pub async fn run(&self) -> MirrorError {
+        Self { replaces: Arc::new(self.may_replace().into()), ..self.clone() }.retry().await
+    }
+
+    async fn retry(&self) -> MirrorError {
         let store = Kv::new(&self.target).with_timeout(OPERATION_TIMEOUT);
         let mut last_error = None;
         loop {
@@ -217,19 +234,13 @@ impl Mirror {
         }
     }
 
-    /// Fails unless both services respond and belong to different clusters.
-    async fn check_distinct<E>(&self, source: &Client, target: &Client) -> Result<(), MirrorError>
-    where
-        E: From<ClientError> + Into<MirrorError>,
-    {
-        let cluster = async |client: &Client| match client.pinned().await {
-            Ok(pinned) => Ok(pinned.cluster()),
-            Err(error) => Err(E::from(error).into()),
-        };
-        match cluster(source).await? == cluster(target).await? {
-            true => Err(MirrorError::SameCluster(self.what.clone())),
-            false => Ok(()),
-        }
+    fn may_replace(&self) -> bool {
+        self.replaces.load(Ordering::Relaxed)
+    }
+
+    /// Called once the target is a copy of the current source, and therefore worth keeping.
+    fn stop_replacing(&self) {
+        self.replaces.store(false, Ordering::Relaxed);
     }
 
     fn now(&self) -> u64 {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::checkpoint::{self, Checkpoint};
+use super::checks::{Clusters, check_overlap, first_contact};
 use super::steps::{Step, steps};
 use super::{
     Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, is_compacted, is_source_replaced,
@@ -39,7 +40,9 @@ pub(super) async fn copy(
     prefix: &str,
 ) -> Result<Infallible, MirrorError> {
     let source = Kv::new(&mirror.source).with_timeout(OPERATION_TIMEOUT);
-    mirror.check_distinct::<kv::Error>(source.client(), target.client()).await?;
+    let contact = first_contact(mirror, Clusters::of(source.client(), target.client()));
+    let clusters = contact.await.map_err(kv::Error::from)?;
+    clusters.check_distinct(mirror)?;
     let checkpoint_key = checkpoint::key(&mirror.what);
     let found = target.get(checkpoint_key.clone()).await?;
     let mut keys = Keys {
@@ -53,17 +56,22 @@ pub(super) async fn copy(
         checkpoint: found.map(|entry| Checkpoint::of(&entry.value)).unwrap_or_default(),
     };
     if keys.checkpoint_revision == 0 {
+        clusters.check_direction(mirror).await?;
+        check_overlap(mirror).await?;
         keys.begin().await?;
     }
     let mut from = match keys.position() {
         Some(position) => position,
         None => keys.copy_all().await?,
     };
+    if from.cluster == clusters.source {
+        mirror.stop_replacing();
+    }
     loop {
         let Err(error) = keys.follow(from).await;
         let MirrorError::Kv(missing) = &error else { return Err(error) };
         let is_replaced = is_source_replaced(missing.code());
-        if is_replaced && !mirror.replaces {
+        if is_replaced && !mirror.may_replace() {
             let (what, reason) = (mirror.what.clone(), missing.to_string());
             return Err(MirrorError::OtherSource { what, reason });
         }
@@ -71,12 +79,14 @@ pub(super) async fn copy(
             return Err(error);
         }
         if is_replaced {
+            clusters.check_direction(mirror).await?;
             keys.check_source_has_keys().await?;
         }
         // The source has compacted the changes that the mirror needs, or is a different cluster.
         let reason = missing.to_string();
         tracing::warn!(what = %mirror.what, after = %from, reason, "comparing all keys again");
         from = keys.copy_all().await?;
+        mirror.stop_replacing();
     }
 }
 
@@ -93,10 +103,11 @@ impl Keys<'_> {
         }
         let mut existing = Rows::new(self.target, &self.range);
         if existing.next().await?.is_some() {
-            if !self.mirror.replaces {
+            if !self.mirror.may_replace() {
                 return Err(MirrorError::InUse(self.mirror.what.clone()));
             }
             self.check_source_has_keys().await?;
+            tracing::warn!(what = %self.mirror.what, "replacing the target's keys");
         }
         self.checkpoint.told = self.mirror.now();
         self.write(Step::default()).await

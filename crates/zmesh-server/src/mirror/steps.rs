@@ -111,6 +111,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
         /// After every step the target has a state that the source once had, unless a revision was
         /// too large for one step.
         #[test]

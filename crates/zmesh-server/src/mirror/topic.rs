@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 
 use super::checkpoint::{self, Checkpoint};
+use super::checks::{Clusters, first_contact};
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, is_source_replaced, target};
 use crate::kv::{self, Kv};
 use crate::log::{Bookmark, Error, Log, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
@@ -36,14 +37,19 @@ pub(super) async fn copy(
 ) -> Result<Infallible, MirrorError> {
     let topic = |node| Log::new(node).with_timeout(OPERATION_TIMEOUT).topic(name);
     let (source, target) = (topic(&mirror.source), topic(&mirror.target));
-    mirror.check_distinct::<Error>(&*source.client().await?, &*target.client().await?).await?;
+    let contact = async {
+        Ok::<_, Error>(Clusters::of(&*source.client().await?, &*target.client().await?).await?)
+    };
+    let clusters = first_contact(mirror, contact).await?;
+    clusters.check_distinct(mirror)?;
     if !target::may_mirror(&target).await? {
         return Err(MirrorError::Outdated);
     }
-    let (origin, view) = match resume(mirror, store, &source, &target).await? {
+    let (origin, view) = match resume(mirror, store, &clusters, &source, &target).await? {
         Some(found) => found,
         None => begin(mirror, store, &source, &target).await?,
     };
+    mirror.stop_replacing();
     let next = view.next;
     Records { mirror, store, source, target, origin, view, next }.follow().await
 }
@@ -52,6 +58,7 @@ pub(super) async fn copy(
 async fn resume(
     mirror: &Mirror,
     store: &Kv,
+    clusters: &Clusters,
     source: &Topic,
     target: &Topic,
 ) -> Result<Option<(Bookmark, TopicView)>, MirrorError> {
@@ -71,12 +78,22 @@ async fn resume(
         },
         None => MirrorError::InUse(mirror.what.clone()),
     };
-    if !mirror.replaces {
+    if !mirror.may_replace() {
         return Err(mismatch);
     }
-    // The target may hold the only copy: keep it unless the source has the topic.
-    source.view().await?;
-    tracing::warn!(what = %mirror.what, reason = %mismatch, "copying the topic from scratch");
+    // The target may hold the only copy: keep it unless the source has records to replace it with.
+    match source.view().await {
+        Ok(found) if found.first < found.next => {}
+        Ok(_) | Err(Error::Refused(Refusal::TopicUnknown)) => {
+            return Err(MirrorError::SourceEmpty(mirror.what.clone()));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    if target::mark(source).load().await?.is_some() {
+        clusters.check_direction(mirror).await?;
+    }
+    let records = view.next - view.first;
+    tracing::warn!(what = %mirror.what, records, "deleting the target's topic to replace it");
     target.delete().await?;
     Ok(None)
 }
