@@ -44,6 +44,10 @@ pub use settings::{
 pub use size::{InvalidSize, Size};
 pub use values::{InvalidLabel, InvalidSync, Label, LogFormat, Preset, Sync};
 
+/// The default names of the key file and the allow-list in a data directory.
+#[doc(hidden)]
+pub const KEY_FILES: [&str; 2] = [resolve::node::KEY_FILE, resolve::node::ALLOW_LIST];
+
 /// The validated configuration of one node.
 ///
 /// Not every setting has a field here. [`settings`](Self::settings) gives access to all of them.

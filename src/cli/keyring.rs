@@ -236,3 +236,23 @@ impl From<KeyFileError> for Failure {
         Self::from_error(Exit::Usage, &error)
     }
 }
+
+/// Durably copies the key file and the allow-list of a data directory, if it has them, to the
+/// directory that replaces it. With a new key, the other members would reject the node.
+pub(super) fn carry_over(from: &Path, to: &Path) -> Result<(), Failure> {
+    for name in zmesh::config::KEY_FILES {
+        let (original, copy) = (from.join(name), to.join(name));
+        let durably = || {
+            fs::create_dir_all(to)?;
+            fs::copy(&original, &copy)?;
+            [&copy, to].into_iter().try_for_each(|path| fs::File::open(path)?.sync_all())
+        };
+        if original.exists() && !copy.exists() {
+            durably().map_err(|error| {
+                Failure::new(Exit::Refused, format!("cannot copy {}: {error}", original.display()))
+                    .next(format!("everything else is done; copy it to {} by hand", to.display()))
+            })?;
+        }
+    }
+    Ok(())
+}

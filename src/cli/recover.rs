@@ -19,7 +19,7 @@ use zmesh::wal::{self, Disk, OpenMode, RealDisk};
 use zmesh_node::service::Service;
 
 use super::failure::{Exit, Failure};
-use super::{Context, check};
+use super::{Context, check, keyring};
 
 /// Arguments of `zmesh recover`.
 #[derive(Debug, clap::Args)]
@@ -64,6 +64,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         print_empty(service, context)?;
     }
     copy_group_count(disk.as_ref(), &best.dir, &args.to)?;
+    keyring::carry_over(&best.dir, &args.to)?;
     let node = best.replicas.values().find_map(|report| report.node.clone());
     let node = node.map_or_else(|| "NAME".to_owned(), |node| node.to_string());
     match context.out.is_json() {

@@ -16,7 +16,7 @@ use zmesh::wal::{Disk, DiskLock, RealDisk};
 use zmesh::{ErrorCode, NodeId};
 
 use super::failure::{Exit, Failure};
-use super::{Context, check};
+use super::{Context, check, keyring};
 
 /// Arguments of `zmesh repair`.
 #[derive(Debug, clap::Args)]
@@ -149,6 +149,7 @@ fn rejoin(
         if by_itself {
             prepare(disk, (&aside, dir), reports)?;
         }
+        keyring::carry_over(&aside, dir)?;
     }
     if context.out.is_json() {
         let record = json!({

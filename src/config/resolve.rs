@@ -14,7 +14,7 @@ use super::{
 use crate::link::greeting::Heartbeat;
 
 mod gateway;
-mod node;
+pub(super) mod node;
 mod replica;
 mod tcp;
 

@@ -12,8 +12,8 @@ use crate::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MA
 use crate::transport::Kind;
 
 /// Default file names: the key file in the data directory, and the allow-list next to the key file.
-const KEY_FILE: &str = "node.key";
-const ALLOW_LIST: &str = "node.allow";
+pub(in crate::config) const KEY_FILE: &str = "node.key";
+pub(in crate::config) const ALLOW_LIST: &str = "node.allow";
 
 impl Resolver {
     pub(super) fn node(

@@ -126,6 +126,24 @@ fn repair_plans_first_and_quarantines_the_directory_only_on_request() {
     assert!(bytes(&quarantined) == bytes(&before), "files are missing");
 }
 
+/// With a new key, the other members would reject the node.
+#[test]
+fn recovered_and_rejoining_members_keep_their_keys() {
+    let dir = written();
+    let files = ["node.key", "node.allow"];
+    files.iter().for_each(|name| std::fs::write(dir.path().join("data").join(name), name).unwrap());
+    for (command, replacement) in [
+        (["recover", "--force", "data", "--to", "new", "--yes"].as_slice(), "new"),
+        (&["repair", "data", "--rejoin", "--even-if-sound", "--apply"], "data"),
+    ] {
+        assert_eq!(run_in(&dir, command).exit, 0, "{command:?}");
+        for name in files {
+            let copy = std::fs::read_to_string(dir.path().join(replacement).join(name));
+            assert_eq!(copy.unwrap(), name, "{command:?}");
+        }
+    }
+}
+
 /// A corrupt snapshot is not needed if the WAL continues from the previous one.
 #[test]
 fn corrupt_snapshot_is_quarantined_when_the_wal_covers_it() {
