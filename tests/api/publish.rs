@@ -483,3 +483,10 @@ async fn bursts_behave_like_single_messages() {
         }
     }
 }
+
+#[test]
+fn handlers_can_use_the_question_mark_on_publish_and_subscribe_errors() {
+    fn converts<E: Into<zmesh::HandlerError>>() {}
+    converts::<PublishError>();
+    converts::<SubscribeError>();
+}

@@ -35,8 +35,8 @@ fn write_with_a_failed_condition_is_refused_with_a_reason() {
     let conflict = failed(
         1,
         &format!(
-            "error: CAS_FAILED: a condition did not hold: the key is at revision {created} \
-             (0: it has no value); nothing was written\n"
+            "error: CAS_FAILED: a condition did not hold: the key is at revision {created}; \
+             nothing was written\n"
         ),
     );
     assert_eq!(served.run(&["kv", "set", "k", "2", "--if-absent"]), conflict);

@@ -14,7 +14,10 @@ pub enum Error {
     #[error(transparent)]
     Client(#[from] ClientError),
     /// A condition of the write did not hold. Nothing was changed.
-    #[error("a condition did not hold: the key is at revision {current} (0: it has no value)")]
+    #[error("a condition did not hold: the key {}", match current {
+        0 => "does not exist".to_owned(),
+        revision => format!("is at revision {revision}"),
+    })]
     Conflict {
         /// The key's revision at that time, or 0 if it did not exist.
         current: u64,

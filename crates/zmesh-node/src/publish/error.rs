@@ -8,7 +8,7 @@ use super::publisher::SUBSCRIPTIONS_MAX;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::log;
-use crate::node::{InvalidMessage, RequestError, TickError};
+use crate::node::{HandlerError, InvalidMessage, RequestError, TickError};
 use crate::protocol::handlers::InvalidPattern;
 
 /// Why a message was not published. [`effect`](Self::effect) reports whether a subscriber may have
@@ -60,6 +60,12 @@ impl PublishError {
             Self::Stopped => Effect::Unknown,
             Self::Via(error) => error.effect(),
         }
+    }
+}
+
+impl From<PublishError> for HandlerError {
+    fn from(error: PublishError) -> Self {
+        Self::caused(&error)
     }
 }
 
@@ -132,6 +138,12 @@ pub enum SubscribeError {
         /// The number of subjects found so far.
         subjects: usize,
     },
+}
+
+impl From<SubscribeError> for HandlerError {
+    fn from(error: SubscribeError) -> Self {
+        Self::caused(&error)
+    }
 }
 
 impl SubscribeError {
