@@ -1,6 +1,7 @@
 //! The replicated services that every member runs.
 //!
-//! Hosting, status, health, metrics, dumps and recovery iterate over these and match on them, so a new service cannot be forgotten in any of them.
+//! Hosting, status, health, metrics, dumps and recovery iterate over these and match on them, so a
+//! new service cannot be forgotten in any of them.
 
 use crate::{kv, log};
 

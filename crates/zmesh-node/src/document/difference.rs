@@ -215,7 +215,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(3_000))]
+        #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(375, 3_000)))]
 
         /// Applying the diff of any two values to the first yields the second.
         #[test]

@@ -99,7 +99,7 @@ mod tests {
     use crate::wal::{Disk, Entry, EntryKind, Identity, MemoryDisk, OpenMode, Options, Wal};
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(48))]
+        #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(6, 48)))]
 
         /// Chunked reading matches reading the whole file, for any chunk boundary and any bit flip.
         #[test]

@@ -230,7 +230,7 @@ fn check_joins(world: &World) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: zmesh_base::tier::scale(12, 96), failure_persistence: None, ..ProptestConfig::default() })]
 
     /// The peer table stays authoritative under any connection or process failure: joins and leaves
     /// alternate for each peer and direction, and the full mesh recovers once the faults stop.

@@ -51,13 +51,13 @@ impl Worker {
         let (sender, result) = oneshot::channel();
         let job = move || drop(sender.send(catch_unwind(AssertUnwindSafe(work))));
         match self.blocks {
-            true => self.hand_over(Box::new(job)),
+            true => self.submit(Box::new(job)),
             false => drop(tokio::spawn(async { job() })),
         }
         Pending { result }
     }
 
-    fn hand_over(&self, job: Job) {
+    fn submit(&self, job: Job) {
         let mut state = self.shared.0.lock();
         assert!(state.next.replace(job).is_none(), "the last job has ended");
         let has_thread = std::mem::replace(&mut state.has_thread, true);

@@ -232,6 +232,8 @@ prop_compose! {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
     #[test]
     fn structs_round_trip(
         plain in plains(),

@@ -192,6 +192,8 @@ prop_compose! {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
     /// The scan agrees with rmp-serde about where every value ends.
     #[test]
     fn values_round_trip_and_every_truncation_fails(value in samples()) {

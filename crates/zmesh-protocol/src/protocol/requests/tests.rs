@@ -146,6 +146,8 @@ fn route(is_a: bool) -> Route {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
     /// Checks against an ordered map: every ticket is returned once, for the right reason, and the
     /// deadlines are those of the in-flight requests.
     #[test]

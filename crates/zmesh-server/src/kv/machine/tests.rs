@@ -221,6 +221,8 @@ impl Pair {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
     /// After any command sequence, every uncompacted state is readable page by page in both
     /// directions, a watch from any revision sees every later change, and a snapshot restores the
     /// same state.

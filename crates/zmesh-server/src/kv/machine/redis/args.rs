@@ -46,7 +46,7 @@ impl<'a> Args<'a> {
             .into()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 

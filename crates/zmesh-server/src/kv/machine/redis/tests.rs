@@ -128,6 +128,8 @@ fn any_command(rng: &mut fastrand::Rng) -> String {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
     /// A panic would crash every replica, and again on every restart.
     #[test]
     fn any_commands_on_any_keys_leave_a_sound_store(seed: u64, is_damaged: bool) {

@@ -362,6 +362,8 @@ fn failed(tries: u32, delivery: u64, not_before: u64) -> State {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
     /// Every record is new, assigned to exactly one consumer, waiting, dead or done. None is lost
     /// or assigned twice, and no timeout fires early.
     #[test]

@@ -362,7 +362,7 @@ fn check(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
 
     /// [`check`] holds regardless of the events between steps and of leader changes.
     #[test]

@@ -68,6 +68,8 @@ fn mirror_accepts_only_copies_until_unmarked() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
     /// Every record is found at its offset, regardless of interleaved commands, restarts and log
     /// truncation.
     #[test]

@@ -88,7 +88,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(16, 128)))]
 
     /// Every retained record is readable at its offset with any page size, regardless of other log
     /// entries, log truncation and snapshot restores. No record is dropped prematurely.
