@@ -7,7 +7,10 @@ import subprocess
 from conftest import Mesh
 
 # The document cannot express every rule for names and times, so a conforming request may be refused.
-CHECKS = "status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance,unsupported_method,not_a_server_error"
+CHECKS = (
+    "status_code_conformance,content_type_conformance,response_headers_conformance,"
+    "response_schema_conformance,unsupported_method,not_a_server_error"
+)
 # 503 is the response for a revision that the store has not reached.
 SETTINGS = """
 [checks.not_a_server_error]

@@ -21,7 +21,10 @@ UNITS = (
     "type/stream type/stream-cgroups pubsub"
 )
 # Skips tests of Valkey's internals, selected by its own tags.
-TAGS = "-slow -needs:debug -needs:repl -needs:config-maxmemory -needs:config-resetstat -needs:save -needs:latency"
+TAGS = (
+    "-slow -needs:debug -needs:repl -needs:config-maxmemory -needs:config-resetstat "
+    "-needs:save -needs:latency"
+)
 HERE = Path(__file__).resolve().parent
 
 
