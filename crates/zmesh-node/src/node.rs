@@ -1,5 +1,4 @@
-//! Shell: A node: a participant in the mesh that sends requests and ticks to its peers and handles
-//! theirs.
+//! Shell: A node is a participant in the mesh. It sends requests and ticks (one-way messages) to its peers, and handles the ones that they send.
 //!
 //! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver`
 //! and `dispatch` are the shell around it.
@@ -153,7 +152,7 @@ impl Node {
         &self.handle.node
     }
 
-    /// The incarnation of the node: a random number that is new with every start.
+    /// The node's incarnation: a random number chosen at every start.
     pub fn incarnation(&self) -> Incarnation {
         self.handle.incarnation
     }
@@ -163,9 +162,7 @@ impl Node {
         self.handle.address.as_ref()
     }
 
-    /// Returns another handle to this node, which adds `headers` instead of this handle's headers
-    /// to every request, tick and published message. [`Request::header`] adds headers to a single
-    /// message.
+    /// Returns another handle to this node that adds `headers` to every request, tick and published message. The new handle does not inherit this handle's headers. [`Request::header`] adds headers to a single message.
     ///
     /// Peers with an earlier release of zmesh get the messages without headers.
     ///
@@ -226,18 +223,14 @@ impl Node {
         self.new_request(target, subject, self.raw(payload), calls::bytes)
     }
 
-    /// Addresses any one matching peer, for requests and ticks; [`Any::choose`] sets how it is
-    /// picked.
+    /// Returns a handle that sends each request or tick to one matching peer. [`Any::choose`] sets how the peer is picked.
     pub fn any(&self, filter: Filter) -> Any {
         Any::new(self.clone(), filter)
     }
 
-    /// Sends a request to one of the peers that match; [`Request::choose`] sets how it is picked.
+    /// Sends a request to one matching peer. [`Request::choose`] sets how the peer is picked.
     ///
-    /// If the request had no effect, because the peer is busy, has no handler, is draining or left
-    /// before it was sent, it fails over to the next matching peer until the deadline. This node is
-    /// a candidate if the filter [includes it](Filter::with_self), or the choice is
-    /// [sticky](Choice::Sticky).
+    /// The request fails over to the next matching peer, until the deadline, whenever it had no effect: the peer is busy, has no handler, is draining, or left before the request was sent. This node is a candidate if the filter [includes it](Filter::with_self), or if the choice is [sticky](Choice::Sticky).
     ///
     /// # Errors
     ///
@@ -272,7 +265,7 @@ impl Node {
         RequestAll { requests: nodes.into_iter().map(to_request).collect() }
     }
 
-    /// A request to a system subject, which application handlers never see.
+    /// Sends a request to a system subject, which application handlers never see.
     pub(crate) fn system_request(
         &self,
         to: impl AsRef<str>,
@@ -295,12 +288,12 @@ impl Node {
         Request { system: true, ..self.new_request(target, subject, body, calls::bytes) }
     }
 
-    /// A payload with the headers of this handle.
+    /// Encodes a payload as MessagePack and adds this handle's headers.
     pub(crate) fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
         Body::message_pack(payload, self.headers.clone())
     }
 
-    /// Raw bytes with the headers of this handle.
+    /// Builds a body from raw bytes and this handle's headers.
     pub(crate) fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
         Ok(Body::raw(payload.into(), self.headers.clone()))
     }
@@ -386,13 +379,11 @@ impl Node {
         Err(refused)
     }
 
-    /// Sends a one-way message to every peer that matches; returns for how many of them it was
-    /// queued.
+    /// Sends a one-way message to every matching peer, and returns the number of peers for which it was queued.
     ///
     /// # Errors
     ///
-    /// [`TickError::NoNodesMatchFilter`] if no peer matches; the error of the first peer if it was
-    /// queued for none. If only some of the queues are full, the number is lower.
+    /// [`TickError::NoNodesMatchFilter`] if no peer matches. If the message could not be queued for any peer, the first peer's error. If only some queues are full, the call succeeds with a lower count.
     pub fn tick_all<P>(
         &self,
         filter: &Filter,
@@ -421,15 +412,13 @@ impl Node {
         self.handle.shared.with(|core, now| core.choose_all(now, filter, with_self))
     }
 
-    /// Declares that messages are waiting on another local operation, which ends within `at_most`;
-    /// pass zero when it has ended. [Busy polling](Builder::busy_poll) does not count that time as
-    /// idle.
+    /// Declares that messages are waiting for a local operation, such as a disk sync, that ends within `at_most`. Pass zero when the operation has ended. [Busy polling](Builder::busy_poll) does not count that time as idle.
     #[cfg(feature = "replica")]
     pub(crate) fn expect_pause(&self, at_most: Duration) {
         self.handle.shared.lock().pause = Some(at_most);
     }
 
-    /// A tick to a system subject.
+    /// Sends a tick to a system subject.
     pub(crate) fn system_tick(
         &self,
         to: impl AsRef<str>,
@@ -470,13 +459,12 @@ impl Node {
         })
     }
 
-    /// Starts a burst; returns false, and sends nothing, unless all its peers have queue capacity.
+    /// Starts a [`Burst`]. Returns false, and sends nothing, unless all its peers have queue capacity.
     pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
         self.handle.shared.begin_burst(burst)
     }
 
-    /// Lets `write` append `bytes` bytes to the last burst; returns false if that is full or
-    /// already queued.
+    /// Lets `write` append `bytes` bytes to the last burst. Returns false if the burst is full or already queued.
     pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         self.handle.shared.extend_burst(bytes, write)
     }
@@ -495,36 +483,32 @@ impl Node {
 
     // ---- peers -----------------------------------------------------------------------------
 
-    /// Dials an address and keeps the link: whenever it is lost, it is dialed again.
+    /// Dials an address, and redials whenever the link is lost.
     ///
     /// # Errors
     ///
-    /// [`NotDialed`]: this node may not dial it.
+    /// [`NotDialed`]: this node may not dial the address.
     pub fn connect(&self, address: Address) -> Result<(), NotDialed> {
         self.handle.shared.with(|core, now| core.connect(now, address))
     }
 
-    /// Replaces the allow-list: only peers on the new list may connect. Peers that have joined with
-    /// other keys are disconnected immediately. This has no effect on a node without keys, or one
-    /// that was started without a list.
+    /// Replaces the allow-list: only peers on the new list may connect. Joined peers whose keys are not on the list are disconnected immediately. Has no effect on a node that was started without keys or without an allow-list.
     pub fn allow(&self, allowed: AllowList) {
         self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
     }
 
-    /// Closes the link to an address and stops dialing it; the peer there leaves with the reason
-    /// `stopped`.
+    /// Closes the link to an address and stops dialing it. The peer at that address leaves with the reason `stopped`.
     pub fn disconnect(&self, address: &Address) {
         self.handle.shared.with(|core, now| core.disconnect(now, address));
     }
 
     /// Replaces the labels that are announced to all current and future peers.
     ///
-    /// Labels that start with `_` are reserved for the system: those in `labels` are ignored, and
-    /// the current ones are kept.
+    /// Labels that start with `_` are reserved for the system. Such entries in `labels` are ignored, and the current system labels are kept.
     ///
     /// # Errors
     ///
-    /// [`InvalidLabels`]: there are too many, or one is too long. Nothing has changed.
+    /// [`InvalidLabels`]: there are too many labels, or a name or value is too long. Nothing has changed.
     pub fn set_labels(&self, labels: Labels) -> Result<(), InvalidLabels> {
         self.handle.shared.with(|core, now| {
             let of_system = |name: &String| name.starts_with('_');
@@ -532,8 +516,7 @@ impl Node {
             all.retain(|name, _| of_system(name));
             all.extend(labels.into_iter().filter(|(name, _)| !of_system(name)));
             all.insert(PUBLISH_LABEL.to_owned(), self.incarnation().to_string());
-            // These are optional: without them the node has no pub/sub, and receives large messages
-            // unsplit.
+            // Drop the optional system labels to fit the limit. Without them the node has no pub/sub, and receives large messages unsplit.
             if all.len() > LABELS_MAX {
                 all.retain(|name, _| !name.starts_with(PUBLISH_LABEL) && name != PARTS_LABEL);
             }
@@ -545,7 +528,7 @@ impl Node {
         })
     }
 
-    /// Sets or removes one system label. For the program that runs the node.
+    /// Sets or removes one system label. Intended for the program that runs the node.
     #[doc(hidden)]
     pub fn set_system_label(&self, name: &str, value: Option<String>) {
         self.change_system_label(name, |_| value);
@@ -584,7 +567,7 @@ impl Node {
         })
     }
 
-    /// One of the [`peers`](Self::peers).
+    /// Returns the entry of [`peers`](Self::peers) for one node.
     #[doc(hidden)]
     pub fn peer(&self, node: &str) -> Option<PeerView> {
         self.handle.shared.read(|core| {
@@ -606,7 +589,7 @@ impl Node {
         })
     }
 
-    /// Waits until at least `wanted` peers that match have joined; returns all peers that match.
+    /// Waits until at least `wanted` matching peers have joined, and returns all matching peers.
     ///
     /// # Errors
     ///
@@ -668,13 +651,13 @@ impl Node {
         kept.filter(|kept| kept.is::<T>()).find_map(|kept| Arc::clone(kept).downcast().ok())
     }
 
-    /// Whether an application may send this message.
+    /// Checks that an application may send this message.
     pub(crate) fn check(&self, subject: &str, payload: &[u8]) -> Result<(), InvalidMessage> {
         let message = Message { system: false, ..Message::of_system(subject, payload) };
         self.handle.shared.read(|core| core.check(message))
     }
 
-    /// A random number; it is practically unique.
+    /// Returns a nonzero random number that is unique in practice.
     pub(crate) fn random_nonzero(&self) -> u64 {
         self.handle.shared.with(|core, _| core.random_nonzero())
     }

@@ -1,7 +1,7 @@
 //! The replicated services that every member runs.
 //!
-//! Hosting, status, health, metrics, dumps and recovery iterate over these and match on them, so a
-//! new service cannot be forgotten in any of them.
+//! Hosting, status, health, metrics, dumps and recovery all iterate over and match on [`Service`], so none of them can overlook a
+//! new service.
 
 use crate::{kv, log};
 
@@ -25,7 +25,7 @@ impl Service {
         Self::all(log::GROUPS_MAX).find(|service| service.name() == name)
     }
 
-    /// Its name in subjects, labels and metrics, which is also that of its directory.
+    /// The service's name in subjects, labels and metrics. Its data directory has the same name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Store => kv::SERVICE,

@@ -10,11 +10,8 @@
 //!   handler may have run.
 //! - **Hubs form a tree.** A hub can be behind another hub. An uplink that would create a loop is
 //!   refused, and the refusal names the existing route.
-//! - **One active uplink.** All nodes of a site may have the same uplinks: one is connected, and
-//!   another takes over when it fails. When a hub is lost, its nodes fail over to the next
-//!   configured hub, or to one that it advertised.
-//! - **Locality first.** A message for any one of several nodes stays in the sender's zone (label
-//!   `zone`), or else in its site, if a node there accepts it.
+//! - **One active uplink.** All nodes of a site may be configured with the same hubs: one node connects, and another takes over when that node fails. When a hub is lost, its nodes fail over to the next configured hub, or to an alternative that the lost hub advertised.
+//! - **Locality first.** A message for any one of several nodes goes to a node in the sender's zone (label `zone`) if one accepts it, and otherwise preferably to a node in the sender's site.
 //!
 //! Each site keeps its own store and log; replicas are not reached through hubs.
 //!
@@ -57,8 +54,7 @@ use crate::node::{Builder, IntoAddress, Node, RegisterError, SiteSettings, Start
 use crate::transport::Address;
 
 impl Builder {
-    /// Adds a hub: a node of another site that this node dials, and through which this node and its
-    /// site are reached.
+    /// Adds a hub: a node in another site that this node dials. Other sites reach this node and its site through the hub.
     ///
     /// With several hubs, the next is tried when one is lost or refuses. All nodes of a site may be
     /// given the same hubs: one node connects and the others stand by. [`Node::uplink`] reports the

@@ -232,13 +232,13 @@ pub struct Running {
 pub struct Follower {
     /// The follower's name.
     pub node: NodeId,
-    /// The last index it is known to have on disk.
+    /// The last index that the follower is known to have on disk.
     pub matched: u64,
-    /// The number of entries it is missing.
+    /// The number of entries that the follower is missing.
     pub lag: u64,
-    /// The state of replication to it.
+    /// The state of replication to the follower.
     pub state: FollowerState,
-    /// Whether it was active within the last election timeout.
+    /// Whether the follower was active within the last election timeout.
     pub active: bool,
 }
 
@@ -305,14 +305,12 @@ impl Status {
         replica::understood(&self.labels)
     }
 
-    /// The feature level that the members of the store have agreed on, according to this node. All
-    /// of them support it.
+    /// The feature level that the members of the store have agreed on, according to this node. Every member supports that level.
     pub fn agreed_level(&self) -> u32 {
         replica::agreed(&self.labels, crate::kv::SERVICE)
     }
 
-    /// The term in which the node claims to be leader, if it does. Of several nodes that claim
-    /// leadership, only the one with the highest term can still commit.
+    /// The term in which the node claims to be leader, or `None` if it is not leading. If several nodes claim leadership, only the node with the highest term can still commit.
     pub fn leads_in(&self) -> Option<u64> {
         self.running().filter(|running| running.role == Role::Leader).map(|running| running.term)
     }

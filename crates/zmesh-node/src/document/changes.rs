@@ -35,7 +35,7 @@ impl Changes {
         Self { follower: Arc::clone(follower), updates, number, with_own: false, waiting }
     }
 
-    /// Starts with the whole document, if it exists.
+    /// Makes the stream start with the whole document, if the document exists.
     pub fn from_start(self) -> Self {
         Self { number: 0, ..self }
     }
@@ -48,15 +48,11 @@ impl Changes {
 
     /// Returns the next change. Waits until there is one, even while the store is unreachable.
     ///
-    /// Changes arrive in order, each once. Applying all patches, [including one's
-    /// own](Self::with_own), reproduces the document. A reader that lags by more than
-    /// [`CHANGES_KEPT`](super::CHANGES_KEPT) changes gets the whole document instead of those that
-    /// it missed.
+    /// Changes arrive in order, each once. Applying all patches, [including the reader's own](Self::with_own), reproduces the document. A reader that lags by more than [`CHANGES_KEPT`](super::CHANGES_KEPT) changes gets the whole document instead of the missed changes.
     ///
     /// # Errors
     ///
-    /// - [`Error::Damaged`]: the stored data is not a valid document. The next call waits until
-    ///   that changes.
+    /// - [`Error::Damaged`]: the stored data is not a valid document. The next call waits until the stored data changes.
     /// - [`Error::Stopped`]: the node has stopped.
     ///
     /// # Cancel safety

@@ -37,10 +37,7 @@ pub struct Documents {
 
 /// An open document: a local copy that stays in sync with all others. Clones share the copy.
 ///
-/// Reads are served from the local copy. It includes every change made through it, and the changes
-/// of others as soon as they arrive; [`refresh`](Self::refresh) waits for all that were
-/// acknowledged before the call. A document that does not exist is `null`, and the first change
-/// creates it.
+/// Reads are served from the local copy. The copy includes every change made through this handle, and other writers' changes as soon as they arrive. [`refresh`](Self::refresh) waits for all changes that were acknowledged before the call. A document that does not exist is `null`, and the first change creates it.
 ///
 /// A change returns once a quorum has it on disk. Dropping the future of a change does not cancel
 /// it. Dropping the last clone discards the local copy; the document remains in the mesh.
@@ -52,19 +49,17 @@ pub struct Document {
 /// An entry in a list of documents.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub struct Listed {
-    /// Its name.
+    /// The document's name.
     pub document: String,
-    /// Its latest version.
+    /// The document's latest version.
     pub version: u64,
 }
 
-/// A change that is applied when awaited. Resolves to the version that contains it.
+/// A change that is applied when awaited. Resolves to the document version that contains the change.
 ///
 /// # Errors
 ///
-/// - [`Error::Conflict`]: another writer has changed the same part since the [base
-///   version](Self::on). The change was not applied, and the local copy includes the other
-///   writer's.
+/// - [`Error::Conflict`]: another writer has changed the same part since the [base version](Self::on). This change was not applied, and the local copy includes the other writer's change.
 /// - [`Error::Misfit`], [`Error::Invalid`], [`Error::Unfit`], [`Error::VersionUnknown`],
 ///   [`Error::Busy`]: the change was not applied.
 /// - [`Error::Store`]: with [`Effect::Unknown`](crate::error::Effect::Unknown), the change may have
@@ -220,8 +215,7 @@ impl Document {
         Edit { follower: Arc::clone(&self.follower), patch: read(&patch), on }
     }
 
-    /// Replaces the whole document: unconditionally, or with [`on`](Edit::on) only if it is still
-    /// at that version.
+    /// Replaces the whole document. The replacement is unconditional, unless [`on`](Edit::on) names a version that the document must still have.
     pub fn set(&self, document: &impl Serialize) -> Edit {
         let patch = json::value_of(document).map(replacing).map_err(Error::from);
         Edit { follower: Arc::clone(&self.follower), patch, on: None }
@@ -230,10 +224,7 @@ impl Document {
     /// Edits the document with a closure that receives it as a `T`. Returns the version that
     /// contains the change.
     ///
-    /// Only what the closure changes is written, so object fields that `T` does not define are
-    /// preserved. If another writer wins the race, the closure is called again on the updated
-    /// document, so there is never a conflict. It should have no effect other than modifying its
-    /// argument.
+    /// Only what the closure changes is written, so object fields that `T` does not define are preserved. If another writer wins the race, the closure is called again on the updated document, so there is never a conflict. The closure should therefore have no effect other than modifying its argument.
     ///
     /// # Errors
     ///
@@ -273,8 +264,7 @@ impl Document {
 }
 
 impl Edit {
-    /// Sets the base version of the change: that of the [`View`] from which it was derived. 0 means
-    /// that the document did not exist.
+    /// Sets the base version: the version of the [`View`] from which the change was derived. 0 means that the document did not exist.
     pub fn on(self, version: u64) -> Self {
         Self { on: Some(version), ..self }
     }

@@ -11,8 +11,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::kv;
 use crate::node::HandlerError;
 
-/// An error from a document operation. [`effect`](Self::effect) reports whether the change may have
-/// been applied, which is unknown only for some store errors.
+/// An error from a document operation. [`effect`](Self::effect) reports whether the change may have been applied. Only some store errors leave the outcome unknown.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -72,8 +71,7 @@ pub enum Error {
     /// The document would be too large, too deeply nested, or not valid JSON. Nothing was changed.
     #[error("the document would be {0}")]
     Unfit(#[from] Unfit),
-    /// The changes since the base version are unknown: it is too old, or the document never had it.
-    /// Nothing was changed.
+    /// The changes since the base version are unknown, because that version is too old or never existed. Nothing was changed.
     #[error("version {asked} cannot be compared with the current version, {present}")]
     VersionUnknown {
         /// The base version of the change.
@@ -91,7 +89,7 @@ pub struct Conflict {
     pub path: String,
     /// The node that made the earlier change.
     pub from: String,
-    /// The version that it produced, or 0 if it deleted the document.
+    /// The version that the earlier change produced, or 0 if it deleted the document.
     pub version: u64,
     /// The earlier change, as a JSON Patch.
     pub patch: Value,

@@ -1,5 +1,4 @@
-//! Shell: Keeps a local copy of a document in sync with the store, in a task that ends with the
-//! last handle.
+//! Shell: Keeps a local copy of a document in sync with the store. A background task does this until the last handle is dropped.
 //!
 //! [`Holder`] makes the decisions, and this module does the I/O. The copy's state belongs to one
 //! cluster, so every request is pinned to that cluster, and the document is reloaded if the cluster
@@ -23,10 +22,10 @@ use crate::replica::ClientError;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The delay before reloading a damaged document.
 const DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The maximum total size of a document's stored changes, far above what a valid document has.
+/// The maximum total size of a document's stored changes. Valid documents stay far below this limit.
 const LOADED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// An open document. Dropping it aborts the task.
+/// An open document. Dropping it aborts the background task.
 #[derive(Debug)]
 pub(super) struct Follower {
     shared: Arc<Shared>,
@@ -39,7 +38,7 @@ struct Shared {
     /// A store handle that is not pinned to a cluster.
     kv: Kv,
     state: Mutex<State>,
-    /// The sequence number of the last change. It is also signaled when the node stops.
+    /// The sequence number of the last change. Receivers are also notified when the node stops.
     updates: watch::Sender<u64>,
     /// Held while a change is written, so that one program's changes do not race each other.
     write_lock: tokio::sync::Mutex<()>,
@@ -197,7 +196,7 @@ impl Shared {
             if self.update(&kv, |holder| holder.apply_committed(draft, settled.revision))
                 == Err(Gap)
             {
-                // The change is committed. If this load fails, the task picks it up.
+                // The change is committed. If this load fails, the background task fetches the change later.
                 let _later = self.load().await;
             }
             return Ok(Some(version));

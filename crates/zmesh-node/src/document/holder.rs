@@ -1,7 +1,6 @@
 //! The local copy of a document: applies changes from the store and drafts new ones.
 //!
-//! The store delivers either the next change or a snapshot of the whole document, which replaces
-//! any previous state. Anything else is a [`Gap`] and forces a reload.
+//! The store delivers either the next change or a snapshot of the whole document, which replaces any previous state. A change that arrives out of sequence is a [`Gap`] and forces a reload.
 //!
 //! Recent changes are kept for two reasons: a change based on an earlier version is checked against
 //! them for conflicts, and readers of the change stream are served from them. There are no
@@ -28,22 +27,18 @@ use crate::kv::{Entry, Event, Page, Transaction};
 /// The number of changes between snapshots. The store keeps the changes since the second-to-last
 /// snapshot.
 const SNAPSHOT_INTERVAL: usize = 64;
-/// A snapshot is also written once the changes since the last one exceed both the document's size
-/// and this.
+/// A snapshot is also written when the changes since the last snapshot are larger than both the document and this many bytes.
 const SNAPSHOT_BYTES_MIN: usize = 16 * 1024;
 /// The number of recent changes that a [`Document`](super::Document) keeps, up to a total of 1 MiB.
 pub const CHANGES_KEPT: usize = 128;
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
-/// The size limit for other writers' changes. It is lenient, because they may count bytes
-/// differently.
+/// The size limit for other writers' changes. It is lenient, because other clients may count bytes differently.
 const ACCEPTED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 
 /// A document at one version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct View {
-    /// The version, which increases by one with each change, or 0 if the document does not exist. A
-    /// deleted and recreated document continues at a higher version if its creator has seen the
-    /// previous one.
+    /// The version, which increases by one with each change, or 0 if the document does not exist. If a document is deleted and recreated by a writer that saw the old document, it continues at a higher version.
     pub version: u64,
     /// The document, or `null` if it does not exist.
     pub value: Arc<Value>,
@@ -64,12 +59,11 @@ impl View {
 /// A change to a document.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// The version that it produced, or 0 if it deleted the document.
+    /// The version that the change produced, or 0 if it deleted the document.
     pub version: u64,
-    /// The node that made it.
+    /// The node that made the change.
     pub from: String,
-    /// The change as a JSON Patch. It replaces the whole document if earlier changes were skipped,
-    /// because the reader was too slow or they are no longer retained.
+    /// The change as a JSON Patch. If earlier changes were skipped, because the reader was too slow or they are no longer retained, the patch replaces the whole document.
     pub patch: Value,
 }
 
@@ -102,11 +96,10 @@ pub(super) struct Holder {
     /// Every change up to this store revision has been applied.
     seen: u64,
     recent: VecDeque<Recent>,
-    /// The sequence number of the last change in `recent`, or of a gap after it; and below that of
-    /// the last change by another writer.
+    /// The sequence number of the last change in `recent`, or of a later gap. `last_of_others` is the same, but ignores this copy's own changes.
     last: u64,
     last_of_others: u64,
-    /// The version of the last stored snapshot, and below the number and size of the changes since.
+    /// The version of the last stored snapshot. `since_snapshot` holds the number and total size of the changes after it.
     snapshot_version: u64,
     since_snapshot: (usize, usize),
 }
@@ -174,7 +167,7 @@ impl Holder {
         }
     }
 
-    /// Resets the position, because the next load comes from a different cluster.
+    /// Resets the store revision and the version, because the next load comes from a different cluster.
     pub(super) fn reset(&mut self) {
         self.seen = 0;
         self.view.version = 0;
@@ -264,8 +257,7 @@ impl Holder {
         Ok(())
     }
 
-    /// Drafts a change to the current document, or returns `None` for a no-op. With a base version
-    /// `on`, fails if another change has touched the same parts since.
+    /// Drafts a change to the current document, or returns `None` for a no-op. If a base version `on` is given, fails when a later change has touched the same parts.
     pub(super) fn draft(&self, patch: &Patch, on: Option<u64>) -> Result<Option<Draft>, Error> {
         self.view()?;
         let whole = replacement(patch);

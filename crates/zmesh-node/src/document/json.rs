@@ -15,7 +15,7 @@ pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum nesting depth of a document's arrays and objects. JSON parsers stop at 128, and the
 /// stored format wraps a document in a few more levels.
 pub const NESTING_MAX: usize = 100;
-/// A patch wraps each value in an array and an object.
+/// The maximum nesting depth of a patch, which wraps each value in an array and an object.
 pub(super) const PATCH_NESTING_MAX: usize = NESTING_MAX + 2;
 
 /// Why a value cannot be a document, or part of one.

@@ -66,8 +66,7 @@ pub(super) fn to_json(patch: &Patch) -> Value {
     serde_json::to_value(patch).expect("a patch has only string keys")
 }
 
-/// Returns the patched document and its size as JSON. `places` receives the parts that the patch
-/// touches, as far as it could be applied.
+/// Returns the patched document and its size as JSON. Records in `places` the parts that the patch touches, up to and including the first operation that fails.
 pub(super) fn apply(
     document: &Value,
     patch: &Patch,
@@ -75,7 +74,7 @@ pub(super) fn apply(
     places: &mut Places,
 ) -> Result<(Value, usize), Refusal> {
     let mut draft = document.clone();
-    // Each copy can double the document, so sizes are checked along the way.
+    // Each `copy` operation can double the document, so the size is checked before each one.
     let mut copied = 0;
     for (number, operation) in patch.iter().enumerate() {
         if let PatchOperation::Copy(copy) = operation

@@ -1,7 +1,7 @@
 //! The storage layout of a document: its latest version, and its recent changes with one key each.
 //!
 //! ```text
-//! _document/NAME                     the last change: VERSION@LIFE, the version as a decimal number
+//! _document/NAME                     the head: VERSION@LIFE, a decimal version and an incarnation
 //! _document.changes/NAME/VERSION     the change that produced this version; 16 hexadecimal digits
 //! ```
 //!
@@ -25,13 +25,11 @@ const CHANGES: &str = "_document.changes/";
 /// A change in its stored form.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct Record {
-    /// The node that made it.
+    /// The node that made the change.
     pub(super) from: String,
-    /// A random id of the open copy that made the change, by which a copy recognizes its own
-    /// changes.
+    /// A random id of the open copy that made the change. A copy uses it to recognize its own changes.
     pub(super) origin: String,
-    /// The document's incarnation. A recreated document has a new one, even with the same name and
-    /// versions.
+    /// The document's incarnation. A recreated document gets a new incarnation, even if its name and versions are the same.
     pub(super) life: String,
     /// The patch, or `None` if the whole document was replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -37,7 +37,7 @@ impl Any {
         Self { node, filter, choice: Choice::default() }
     }
 
-    /// How the peer is chosen [default: the one with the fewest requests in flight from this node].
+    /// Sets how the peer is chosen [default: the peer with the fewest requests in flight from this node].
     #[must_use]
     pub fn choose(mut self, by: Choice) -> Self {
         self.choice = by;

@@ -1,11 +1,6 @@
 //! Adaptive busy polling: whether an idle driver keeps polling or sleeps.
 //!
-//! Waking up takes 30 to 60 µs on a small machine, more than anything else in a round trip. A
-//! driver that keeps polling, yielding in between, notices a fast reply within a few µs; if the
-//! reply is late, CPU time up to the limit is wasted. So it polls only while most recent messages
-//! arrived within the limit, whether it was polling or sleeping at the time: a node that gets a
-//! thousand requests per second, or only pings, sleeps. Time that a replica spends waiting for a
-//! fast disk does not count.
+//! Waking up takes 30 to 60 µs on a small machine, more than anything else in a round trip. A driver that keeps polling, and yields between polls, notices a fast reply within a few µs. If the reply is late, the driver wastes CPU time up to the polling limit. So the driver polls only while most recent messages arrived within that limit, whether it was polling or sleeping at the time. A node that gets a thousand requests per second, or only pings, sleeps. Time that a replica spends waiting for a fast disk does not count towards the limit.
 //!
 //! Pure: time enters as `now`.
 
@@ -13,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::contention::Contention;
 
-/// The credit gained for an event within the limit, and lost for a late one.
+/// The polling credit gained when an event arrives within the limit, and lost when one is late.
 const GAIN: u8 = 1;
 const LOSS: u8 = 4;
 /// The credit required for polling, and the maximum credit.
@@ -22,8 +17,7 @@ const CREDIT_MAX: u8 = 8;
 
 /// A yield that returns within this time found no other thread that wanted the CPU.
 const UNCONTENDED_YIELD: Duration = Duration::from_micros(2);
-/// Polls without a yield after such a yield. A yield takes as long as a poll, and may delay a
-/// message.
+/// The number of polls that skip the yield after an uncontended yield. A yield takes as long as a poll, and may delay a message.
 const POLLS_WITHOUT_YIELD: u8 = 12;
 
 /// The busy-polling policy of one driver.
@@ -139,16 +133,14 @@ mod tests {
         assert!(!poll.keeps_polling(instant));
     }
 
-    /// A request and its reply, then a pause: only every second event is fast, so polling does not
-    /// pay.
+    /// Simulates a request and its reply, followed by a pause. Only every second event is fast, so polling does not pay off.
     #[test]
     fn pairs_are_not_worth_it() {
         let mut poll = BusyPoll::new(LIMIT);
         assert_eq!(wasted(&mut poll, [50, 1_000].repeat(1_000)), Duration::ZERO);
     }
 
-    /// A follower gets an entry, syncs it and answers. Returns whether it polled in the last of
-    /// many such rounds.
+    /// Simulates many rounds in which a follower receives an entry, syncs it and responds. Returns whether the follower polled in the last round.
     fn polls_through_syncs(between: Duration) -> bool {
         let (mut poll, mut now, sync) = (BusyPoll::new(LIMIT), instant(), LIMIT * 2);
         let mut round = || {

@@ -45,8 +45,7 @@ pub struct Request<R> {
 impl<R> Request<R> {
     /// Waits for the reply at most this long [default: the node's request timeout].
     ///
-    /// The remaining time is sent with the request: a node that receives it too late does not run
-    /// it.
+    /// The remaining time is sent with the request. A node that receives the request too late does not run the handler.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -60,16 +59,13 @@ impl<R> Request<R> {
         Request { shared, target, subject, body, timeout, system, provided, decode: undecoded }
     }
 
-    /// Sends the request only if the peer currently has this label; otherwise the error is
-    /// [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so
-    /// no other process gets it either.
+    /// Sends the request only if the peer currently has this label; otherwise the error is [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so it reaches only the process that announced the label.
     pub(crate) fn provided(mut self, announced: Option<RequiredLabel>) -> Self {
         self.provided = announced;
         self
     }
 
-    /// How one of the matching nodes is chosen [default: the one with the fewest requests in flight
-    /// from this node]. Has no effect on a request to a specific node.
+    /// Sets how a matching node is chosen [default: the node with the fewest requests in flight from this node]. Has no effect on a request to a specific node.
     pub fn choose(mut self, by: Choice) -> Self {
         if let Target::Any(_, choice) = &mut self.target {
             *choice = by;
@@ -265,7 +261,7 @@ impl<R: Send + 'static> IntoFuture for RequestAll<R> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        // All are sent before the first is awaited.
+        // Send all requests before awaiting the first reply.
         let sent: Vec<_> =
             self.requests.into_iter().map(|(node, request)| (node, request.send())).collect();
         Box::pin(async move {

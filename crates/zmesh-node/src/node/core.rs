@@ -88,7 +88,7 @@ pub(crate) struct Delivery {
     pub(crate) format: Format,
     pub(crate) payload: Bytes,
     pub(crate) headers: Headers,
-    /// After this time no caller waits for the handler.
+    /// When the caller stops waiting for the reply.
     pub(crate) deadline: Option<Time>,
 }
 
@@ -99,7 +99,7 @@ impl Delivery {
     }
 }
 
-/// Where to send the answer to a request; a tick has none.
+/// Where to send the answer to a request. Ticks are not answered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyTo {
     pub(crate) route: Route,
@@ -122,7 +122,7 @@ pub(crate) struct Message<'a> {
     pub(crate) subject: &'a str,
     pub(crate) format: Format,
     pub(crate) payload: &'a [u8],
-    /// Only sent to peers that understand them.
+    /// Sent only to peers that support headers.
     pub(crate) headers: &'a Headers,
     /// Whether the message may only be sent to peers that support headers.
     pub(crate) needs_headers: bool,
@@ -312,7 +312,7 @@ impl<T> Core<T> {
         })
     }
 
-    /// Diagnoses why an application message was addressed to a peer that has not joined.
+    /// Logs a likely cause if an application message was addressed to a peer that has not joined.
     fn note_absence(&mut self, now: Time, message: Message<'_>, is_absent: bool) {
         if is_absent && !message.system {
             self.note_no_receiver(now);
@@ -435,14 +435,14 @@ impl<T> Core<T> {
         let id = request.0.to_le_bytes();
         let message = Message::of_system(CANCEL_SUBJECT, &id);
         if route == loopback::LOOPBACK {
-            // If the queue is full, the handler's wait ends at the deadline instead.
+            // If the queue is full, the handler sees the cancellation at the request's deadline instead.
             drop(self.tick_itself(message));
         } else if self.has_capacity(route, message) {
             self.enqueue(now, route, Kind::Tick, RequestId::NONE, None, message);
         }
     }
 
-    /// Dials `address`, and again whenever the link is lost.
+    /// Dials `address`, and redials whenever the link is lost.
     pub(crate) fn connect(&mut self, now: Time, address: Address) -> Result<(), NotDialed> {
         if !self.discovery.is_ours(&address) {
             self.settings.trust.may_dial(&address)?;
@@ -452,7 +452,7 @@ impl<T> Core<T> {
         Ok(())
     }
 
-    /// A random number; it is practically unique.
+    /// Returns a nonzero random number that is unique in practice.
     pub(crate) fn random_nonzero(&mut self) -> u64 {
         self.rng.u64(1..)
     }
@@ -482,7 +482,7 @@ impl<T> Core<T> {
         if self.stopped {
             return;
         }
-        // Before the peers leave, so that the requests fail with `Stopped` and not `PeerLost`.
+        // Fail the requests before the peers leave, so that the error is `Stopped` and not `PeerLost`.
         for (_, waiting) in self.requests.drain() {
             self.resolve(waiting, Err(RequestError::Stopped));
         }
@@ -671,7 +671,7 @@ pub(crate) const CANCEL_SUBJECT: &str = "_cancel";
 /// The subject prefix of a flow-controlled tick, which is sent as a request.
 pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
 
-/// How long a goodbye has to be sent before its link is closed.
+/// How long a link stays open so that its goodbye can be sent.
 const GOODBYE_GRACE: Duration = Duration::from_millis(50);
 /// Maximum size of the message in an error reply.
 const ERROR_MESSAGE_BYTES_MAX: usize = 1_024;

@@ -12,27 +12,21 @@ use super::core::{Core, DRAINING_LABEL};
 
 /// A subject that no node handles: the response proves that a peer has read all earlier messages.
 const BARRIER_SUBJECT: &str = "_drain";
-/// How long a peer may take to respond to it.
+/// How long a peer may take to respond to the barrier request.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long to wait for requests that were in transit when their sender learned of the drain.
 const TRANSIT_GRACE: Duration = Duration::from_millis(50);
 
 impl Node {
-    /// Stops the node gracefully: it accepts no new requests, finishes and answers those in flight,
-    /// and then [stops](Self::stop), after `limit` at the latest.
+    /// Stops the node gracefully: refuses new requests, finishes and answers the requests in flight, and then [stops](Self::stop). Waits at most `limit` for them.
     ///
-    /// Peers are notified first, and choose other nodes for requests to [any](Self::request_any)
-    /// node. They see only the node's system labels. A request that still arrives is refused with
-    /// [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has no effect. Ticks are still
-    /// handled. Handlers can use the node until they are done.
+    /// Peers are notified first, and choose other nodes for [`request_any`](Self::request_any). From then on, peers see only this node's system labels. A request that still arrives is refused with [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has no effect. Ticks are still handled. Handlers can use the node until they are done.
     ///
-    /// Returns the number of messages that were unfinished at the limit; their callers do not know
-    /// whether they had an effect. 0 means that nothing was interrupted.
+    /// Returns the number of messages that were unfinished when `limit` expired. Their callers cannot know whether they had an effect. 0 means that nothing was interrupted.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the node continues to refuse requests. Call it again, or call
-    /// [`stop`](Self::stop).
+    /// If the future is dropped, the node continues to refuse requests. Call `drain` again, or call [`stop`](Self::stop).
     ///
     /// # Examples
     ///
@@ -48,8 +42,7 @@ impl Node {
         left
     }
 
-    /// The first phase of [`drain`](Self::drain). The node stays linked afterwards, so that the
-    /// program can release what its handlers used, and then [`stop`](Self::stop) it.
+    /// Runs the first phase of [`drain`](Self::drain), without stopping the node. The node stays linked, so that the program can release the resources that its handlers used before it calls [`stop`](Self::stop).
     ///
     /// # Cancel safety
     ///

@@ -1,8 +1,6 @@
 //! Shell: Drives one node: moves events from the transport into the core and effects out of it.
 //!
-//! It is one future on the user's runtime, current-thread or multi-thread: a dedicated thread would
-//! cost two wake-ups for every message. It works in turns of limited size and yields between them,
-//! so that a flood of messages does not starve other tasks.
+//! The driver is a single future on the user's runtime, either current-thread or multi-thread. A dedicated thread would cost two wake-ups for every message. The driver works in turns of limited size and yields between them, so that a flood of messages does not starve other tasks.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -51,16 +49,13 @@ pub(crate) struct Driver {
     /// When the last goodbye was passed to the transport.
     drained: Option<Time>,
     finished: watch::Sender<bool>,
-    /// Whether callers that got a reply run before the driver continues, so that their next
-    /// messages are sent earlier. Off if this would wake other threads, which would steal the
-    /// tasks.
+    /// Whether the driver yields after delivering a reply, so that the caller can send its next message sooner. Disabled on a multi-thread runtime, where the yield would wake other threads, which would steal the tasks.
     yields_to_callers: bool,
     /// Whether a caller got a reply since the driver last yielded.
     resolved: bool,
-    /// Whether the last poll ended with such a yield, so that requests may be waiting to be sent.
+    /// Whether the last poll ended by yielding to callers, which may have queued new requests.
     callers_ran: bool,
-    /// Whether a message went to a handler, and none was sent since: another task is likely to have
-    /// work.
+    /// Whether a message was delivered to a handler and nothing was sent since. If so, another task probably has work.
     delivered: bool,
     busy_poll: BusyPoll,
 }
@@ -90,7 +85,7 @@ impl Driver {
             resolved: false,
             callers_ran: false,
             delivered: false,
-            // On a multi-thread runtime another thread owns the I/O driver, and sleeps in it.
+            // Never busy-poll on a multi-thread runtime, where another thread owns tokio's I/O driver and sleeps in it.
             busy_poll: BusyPoll::new(if shares_one_thread { busy_poll } else { Duration::ZERO }),
         }
     }
@@ -248,9 +243,7 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
-        // A single message is the usual case. It is answered before the transport is polled again,
-        // so that the one poll that finds nothing happens after the send. For the same reason,
-        // messages from callers that have just run are sent first.
+        // Usually only one message is waiting, so the first turn reads just one event. Its reply is then sent before the extra transport poll that finds nothing. If callers have just run, the first turn reads no event, so that their messages are sent first.
         let mut events_max = if std::mem::take(&mut driver.callers_ran) { 0 } else { 1 };
         for _ in 0..TURNS_BEFORE_YIELD {
             let busy = driver.turn(cx, events_max);
@@ -269,7 +262,7 @@ impl Future for Driver {
                     // A message sent in the meantime wakes the driver ahead of tasks that have
                     // yielded.
                     driver.shared.lock().waker = Some(cx.waker().clone());
-                    // Yield to other processes only when this one has no work left.
+                    // Yield the CPU only when this process has no work left.
                     if !std::mem::take(&mut driver.delivered) && driver.busy_poll.yields() {
                         let from = now();
                         std::thread::yield_now();
@@ -303,8 +296,7 @@ fn now() -> Instant {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // The runtime may shut down before the node is stopped, and waiting callers must be
-        // notified. All other outputs of the core need a runtime.
+        // The runtime may shut down before the node is stopped. Waiting callers and event subscribers must still be notified. The core's other outputs need a runtime, so they are discarded.
         self.shared.with(|core, now| core.stop(now));
         self.advance();
         for output in std::mem::take(&mut self.outputs) {
@@ -318,7 +310,7 @@ impl Drop for Driver {
                 | Output::HangUp(_) => {}
             }
         }
-        // Handlers often hold a handle to their node, which would be a reference cycle.
+        // Drop the handlers to break reference cycles: they often hold a handle to their node.
         let registry = std::mem::take(&mut *self.shared.registry.write());
         drop(registry);
         self.finished.send_replace(true);

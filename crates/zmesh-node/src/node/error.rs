@@ -164,7 +164,7 @@ impl TickError {
         self.code().is_retryable()
     }
 
-    /// The same failure for a request, which defines the code and the message.
+    /// Converts to the equivalent request error, which defines the code and the message.
     fn as_request_error(&self) -> RequestError {
         match self.clone() {
             Self::Full { peer } => RequestError::Full { peer },
@@ -226,7 +226,7 @@ impl InvalidMessage {
     }
 }
 
-/// What a handler returns when it refuses a request.
+/// The error that a handler returns when it refuses or fails a request.
 ///
 /// `code` and `message` are sent to the caller. Any other error becomes [`ErrorCode::HandlerError`]
 /// with its text as the message.
@@ -265,7 +265,7 @@ impl HandlerError {
         Self::failed(message)
     }
 
-    /// A failure: what the handler changed is unknown.
+    /// Creates a failure. The caller must assume that the handler may have had an effect.
     pub fn failed(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::HandlerError, message)
     }
@@ -277,8 +277,7 @@ impl From<std::convert::Infallible> for HandlerError {
     }
 }
 
-/// Converts any error: a [`HandlerError`] stays as it is, any other becomes a
-/// [failure](HandlerError::failed) with its text and that of its causes.
+/// Converts a boxed error. A [`HandlerError`] is returned unchanged. Any other error becomes a [failure](HandlerError::failed) whose message includes the error's causes.
 impl From<Box<dyn Error + Send + Sync>> for HandlerError {
     fn from(error: Box<dyn Error + Send + Sync>) -> Self {
         match error.downcast::<Self>() {
@@ -324,7 +323,7 @@ pub enum StartError {
     NoRuntime,
 }
 
-/// A node announces at most 64 labels, with names and values of at most 256 bytes.
+/// The labels exceed the limits: at most 64 labels, with names and values of at most 256 bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("at most {LABELS_MAX} labels, with names and values of at most {LABEL_BYTES_MAX} bytes")]
 pub struct InvalidLabels;

@@ -82,7 +82,7 @@ pub enum Event {
         /// All of the peer's labels.
         labels: Labels,
     },
-    /// A link to a peer has left; exactly one for each `PeerJoined`.
+    /// A link to a peer has left. Emitted exactly once for each `PeerJoined`.
     PeerLeft {
         /// The peer.
         peer: NodeId,
@@ -95,7 +95,7 @@ pub enum Event {
     },
     /// The node is started; peers can dial `address`, if it listens.
     Ready {
-        /// Where peers can dial it.
+        /// The address at which peers can dial the node.
         address: Option<Address>,
     },
     /// An event of the listener.

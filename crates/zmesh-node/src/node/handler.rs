@@ -22,7 +22,7 @@ use crate::protocol::payload;
 use crate::time::{Clock, Time};
 use crate::transport::Route;
 
-/// A handler of any payload type, with the decoding inside.
+/// A type-erased handler, which decodes its own payload.
 pub(crate) type HandlerFn = Arc<dyn Fn(Call) -> HandlerFuture + Send + Sync>;
 /// The future of a running handler.
 pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = Outcome> + Send>>;
@@ -51,7 +51,7 @@ impl Peer {
         &self.node
     }
 
-    /// The subject of the message, with the words that `*` and `>` matched.
+    /// The actual subject of the message, not the pattern that matched it.
     pub fn subject(&self) -> &str {
         self.subject.as_str()
     }
@@ -208,7 +208,7 @@ impl Next {
                 self.position += 1;
                 middleware.handle(call, self)
             }
-            // Nothing of the handler runs before the middleware awaits it.
+            // Call the handler lazily, so that none of its code runs until the middleware awaits the future.
             None => Box::pin(async move { (self.handler)(call).await }),
         }
     }

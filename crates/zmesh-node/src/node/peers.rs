@@ -12,15 +12,13 @@ use crate::link::greeting::PeerInfo;
 use crate::protocol::system::Labels;
 use crate::transport::{Address, LinkId, Route, RoutingId};
 
-/// The label of a node that supports the `publish` module's messages. Its value is the incarnation,
-/// so that they reach no other incarnation. Every key may announce it.
+/// The label of a node that supports pub/sub. Its value is the node's incarnation, so that pub/sub messages cannot reach another incarnation. Keys of any role may announce it.
 pub(crate) const PUBLISH_LABEL: &str = "_publish";
-/// The label that a node announces when it dials another site. Every key may announce it.
+/// The label that a node announces when it dials another site. Keys of any role may announce it.
 pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
-/// The label of a short-lived node, such as a CLI command. It is not advertised to other sites.
-/// Every key may announce it.
+/// The label of a short-lived node, such as a CLI command. Such a node is not advertised to other sites. Keys of any role may announce the label.
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
-/// The label of a node that has subscriptions and will send them to publishers.
+/// The label of a node that has subscriptions. Publishers briefly wait for its list of subscriptions when it joins.
 pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
 #[derive(Debug)]
@@ -135,7 +133,7 @@ impl Peers {
         (peer.labels, peer.labels_of) = (info.labels, info.incarnation);
     }
 
-    /// A link has left; returns the incarnation of the peer that it belonged to.
+    /// Removes a link that has left, and returns the peer's incarnation on that link.
     pub(crate) fn left(&mut self, node: &NodeId, route: Route) -> Incarnation {
         let Some(peer) = self.peers.get_mut(node) else { return Incarnation::UNKNOWN };
         self.revision += 1;
@@ -170,8 +168,7 @@ impl Peers {
         changed
     }
 
-    /// Sets or removes the indirect route to a node. What a linked node announces directly takes
-    /// precedence.
+    /// Sets or removes the indirect route to a node. If the node is also linked, the labels and incarnation from the link take precedence.
     pub(crate) fn set_remote(&mut self, node: &NodeId, remote: Option<Remote>) -> RemoteChange {
         let Some(remote) = remote else {
             let Some(peer) = self.peers.get_mut(node) else { return RemoteChange::None };
@@ -260,14 +257,12 @@ impl Peers {
             .filter_map(|(node, peer)| Some((node, peer.linked_incarnation()?, &peer.labels)))
     }
 
-    /// Changes whenever a peer joins, leaves or announces something else.
+    /// A counter that changes whenever a peer joins, leaves or changes its labels.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Joined peers with their labels, sorted by id. A peer that is linked with two incarnations is
-    /// omitted while messages would reach a different incarnation than the one that announced the
-    /// labels.
+    /// Joined peers with their labels, sorted by id. Omits a peer whose labels came from a different incarnation than the one that messages would reach, which can happen while two incarnations are linked.
     pub(crate) fn announcing(&self) -> impl Iterator<Item = (&NodeId, &Labels)> {
         let known = self.peers.iter().filter(|(_, peer)| peer.reached() == Some(peer.labels_of));
         known.map(|(node, peer)| (node, &peer.labels))
@@ -334,7 +329,7 @@ impl Peers {
         }
     }
 
-    /// The links of a node to other incarnations than this one.
+    /// The routes on which `node` has joined with an incarnation other than `incarnation`.
     pub(crate) fn others(&self, node: &NodeId, incarnation: Incarnation) -> Vec<Route> {
         let Some(peer) = self.peers.get(node) else { return Vec::new() };
         let upstream = peer.upstream.map(|(link, of)| (Route::Upstream(link), of));
@@ -343,7 +338,7 @@ impl Peers {
         links.filter(|(_, of)| *of != incarnation).map(|(route, _)| route).collect()
     }
 
-    /// The linked incarnation of this node.
+    /// The incarnation of `node` at the other end of its direct link.
     pub(crate) fn reached(&self, node: &NodeId) -> Option<Incarnation> {
         self.peers.get(node).and_then(Peer::linked_incarnation)
     }
@@ -358,7 +353,7 @@ impl Peers {
         self.peers.values().filter(|peer| peer.is_linked()).count()
     }
 
-    /// One of the [`views`](Self::views).
+    /// Returns the entry of [`views`](Self::views) for one node.
     pub(crate) fn view(&self, node: &str, queued: impl Fn(Route) -> usize) -> Option<PeerView> {
         let (node, peer) = self.peers.get_key_value(node)?;
         peer.is_linked().then(|| peer.view(node, &queued))

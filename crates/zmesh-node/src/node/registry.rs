@@ -32,7 +32,7 @@ pub(crate) struct Handler {
 /// The ordering and queueing policy of a handler.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Order {
-    /// Handlers with the same number share their queues.
+    /// The queue number. Handlers with the same number share their queues.
     pub(crate) queue: u64,
     /// Whether each peer has a separate queue.
     pub(crate) is_by_peer: bool,
@@ -43,6 +43,5 @@ pub(crate) struct Order {
     pub(crate) keep: Keep,
 }
 
-/// The queue of handlers whose messages keep the order in which their peer sent them, whatever the
-/// subject.
+/// The number of the default queue. All handlers that use it process each peer's messages in send order, regardless of subject.
 pub(crate) const SHARED_QUEUE: u64 = 0;

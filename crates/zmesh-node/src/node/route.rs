@@ -1,7 +1,6 @@
 //! Peer selection: filters and load-balancing strategies.
 //!
-//! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of these by a
-//! [`Choice`]. Both see a peer only as a [`Candidate`].
+//! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of the matching peers, using the strategy that a [`Choice`] names. Filters and choosers see a peer only as a [`Candidate`].
 //!
 //! Pure: randomness is passed in, and equal inputs give equal choices.
 
@@ -27,9 +26,9 @@ pub struct Candidate<'a> {
     pub node: &'a NodeId,
     /// The peer's labels.
     pub labels: &'a Labels,
-    /// Whether we dialed it (a node may be linked both ways).
+    /// Whether we dialed the peer. A peer may be linked in both directions.
     pub up: bool,
-    /// Whether it dialed us.
+    /// Whether the peer dialed us.
     pub down: bool,
     /// The number of our requests in flight to the peer.
     pub in_flight: usize,
@@ -37,16 +36,14 @@ pub struct Candidate<'a> {
 
 /// A condition on peers. Cheap to clone.
 ///
-/// Equality ([`label`](Self::label), [`ne`](Self::ne), [`one_of`](Self::one_of)) compares texts.
-/// Order (`gt`, `gte`, `lt`, `lte`, `between`) compares numbers if both sides are finite decimal
-/// numbers, and otherwise texts byte by byte.
+/// Equality tests ([`label`](Self::label), [`ne`](Self::ne), [`one_of`](Self::one_of)) compare strings. Ordering tests (`gt`, `gte`, `lt`, `lte`, `between`) compare numerically if both sides are finite decimal numbers, and otherwise compare the strings byte by byte.
 ///
 /// A peer without the label never matches, except for `ne` and `not_one_of`, which it always
 /// matches. [`not`](Self::not) inverts the whole result, so `gt(..).not()` matches such a peer too.
 ///
 /// # Text form
 ///
-/// Conditions separated by commas, all of which must hold; the empty text matches every peer.
+/// A filter is a comma-separated list of conditions, all of which must hold. The empty string matches every peer.
 ///
 /// | text | filter |
 /// |---|---|
@@ -54,9 +51,9 @@ pub struct Candidate<'a> {
 /// | `zone!=b` | [`Filter::ne`] |
 /// | `zone=a\|b`, `zone!=a\|b` | [`Filter::one_of`], [`Filter::not_one_of`] |
 /// | `cores>4`, `cores>=4`, `cores<4`, `cores<=4` | [`Filter::gt`] and so on |
-/// | `host~^db[0-9]`, `host!~^db` | [`Filter::matches`], and not |
+/// | `host~^db[0-9]`, `host!~^db` | [`Filter::matches`] and its negation |
 /// | `host*=db` | [`Filter::contains`] |
-/// | `gpu`, `!gpu` | [`Filter::has`], and not |
+/// | `gpu`, `!gpu` | [`Filter::has`] and its negation |
 /// | `@up`, `@down` | [`Filter::up`], [`Filter::down`] |
 /// | `@self` | [`Filter::with_self`] |
 ///
@@ -186,7 +183,7 @@ impl Filter {
     /// Includes the sending node among the candidates, if its own labels match and it has a handler
     /// for the subject [default: only its peers].
     ///
-    /// For instances of one program that call any or all instances:
+    /// Useful when instances of one program call each other:
     ///
     /// ```
     /// # async fn example(node: zmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -253,7 +250,7 @@ impl Default for Filter {
     }
 }
 
-/// The text form, with parentheses, `or` and `not` for filters that it cannot express.
+/// Formats the filter in its text form. Filters that the text form cannot express are shown with parentheses, `or` and `not`.
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let joined = |f: &mut fmt::Formatter<'_>, filters: &[Self], between: &str| {
@@ -330,9 +327,7 @@ pub enum Choice {
     Random,
     /// Round robin: the least recently chosen peer, across all filters.
     RoundRobin,
-    /// The same node for the same key, as long as that node is available. When a node joins or
-    /// leaves, only its own keys move. All nodes make the same choice, in any language: see
-    /// [`sticky_weight`]. So a node that matches and has a handler may choose itself.
+    /// The same node for the same key, as long as that node is available. When a node joins or leaves, only its own keys move. All nodes make the same choice, in any language: see [`sticky_weight`]. The sender is therefore a candidate too, if it matches and has a handler.
     Sticky(Vec<u8>),
 }
 
@@ -414,11 +409,9 @@ impl Chooser {
     }
 }
 
-/// The weight of `node` for `key`: the candidate with the highest weight has the key (rendezvous
-/// hashing).
+/// The weight of `node` for `key`. The candidate with the highest weight owns the key (rendezvous hashing).
 ///
-/// FNV-1a over the key, a zero byte and the id, then the finalizer of SplitMix64, since FNV alone
-/// hardly mixes the last bytes into the high bits.
+/// The weight is the FNV-1a hash of the key, a zero byte and the node id, passed through the SplitMix64 finalizer. FNV alone hardly mixes the last bytes into the high bits.
 pub fn sticky_weight(key: &[u8], node: &NodeId) -> u64 {
     let bytes = key.iter().chain(&[0]).chain(node.as_str().as_bytes());
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {

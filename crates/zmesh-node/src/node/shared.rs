@@ -29,7 +29,7 @@ use crate::transport;
 pub(crate) enum Ticket {
     /// The caller that waits for the reply.
     Caller(oneshot::Sender<Result<Reply, RequestError>>),
-    /// No recipient: a flow-controlled tick's permit, which is released with the acknowledgement.
+    /// A flow-controlled tick has no waiting caller. Its permit is released when the acknowledgement arrives.
     Permit(Option<OwnedSemaphorePermit>),
 }
 
@@ -79,7 +79,7 @@ impl State {
         if self.core.has_work() || self.core.is_stopped() {
             return true;
         }
-        // A request to a full link causes no work, but its deadline may be the next one.
+        // A request queued on a full link creates no immediate work, but its deadline may be earlier than the driver's timer.
         let due = self.core.poll_timeout();
         due.is_some_and(|due| self.wakes_at.is_none_or(|at| due < at))
     }
@@ -133,8 +133,7 @@ impl Shared {
         }
     }
 
-    /// Whether a drain refuses this peer's requests. Finishing handlers may still call their own
-    /// node.
+    /// Whether this peer's requests are refused because the node is draining. The node's own requests are accepted, since unfinished handlers may still call their own node.
     pub(crate) fn refuses(&self, peer: &NodeId) -> bool {
         self.refuses.load(Ordering::Relaxed) && self.with(|core, _| core.identity().node != *peer)
     }
@@ -218,7 +217,7 @@ pub(crate) struct InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        // Resolved or not: the core ignores an id that is not in flight.
+        // Cancel only an unresolved request. If it resolves concurrently, the core ignores its id.
         if matches!(self.receiver.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
             self.shared.with(|core, now| core.cancel(now, self.request));
         }

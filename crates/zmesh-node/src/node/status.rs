@@ -7,7 +7,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::protocol::system::Labels;
 use crate::transport::{self, Address};
 
-/// Everything a node counted since it started. Every drop is in exactly one of these.
+/// A node's counters since startup. Every dropped message is counted in exactly one field.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Counters {
     /// Envelopes received and decoded.
@@ -18,13 +18,13 @@ pub struct Counters {
     pub rejected: BTreeMap<&'static str, u64>,
     /// Envelopes lost in transit, detected as gaps in a link's sequence numbers.
     pub lost_on_links: u64,
-    /// Ticks of peers that were lost with a connection, or on one, according to their pings.
+    /// Incoming ticks that were lost in transit or with a broken connection, according to the counts in the senders' pings.
     pub ticks_lost: u64,
     /// Requests and ticks that arrived after their deadline and were not executed.
     pub expired: u64,
     /// Our requests that were not answered in time.
     pub requests_timed_out: u64,
-    /// Our requests in flight to a peer that left.
+    /// Our requests that failed because the peer left while they were in flight.
     pub requests_lost: u64,
     /// Replies that arrived too late or twice.
     pub late_replies: u64,

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use crate::id::RequestId;
 use crate::transport::Route;
 
-/// Identifies a request: ids are assigned by the sender, which may have two links.
+/// Identifies a request. The route is part of the key because each sender assigns its own ids, and may have two links.
 type Key = (Route, RequestId);
 
 /// The unfinished incoming messages of a node, and their cancellation state.
@@ -31,7 +31,7 @@ pub(crate) struct Unfinished {
 #[derive(Debug, Default)]
 struct State {
     cancelled: bool,
-    /// The number of [`Hold`]s and waiters that refer to it.
+    /// The number of [`Hold`]s and waiters that refer to this state.
     holds: usize,
     wakers: Vec<Waker>,
 }

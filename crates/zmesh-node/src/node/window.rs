@@ -36,7 +36,7 @@ impl Windows {
         if let Some(window) = windows.get(&key) {
             return Arc::clone(window);
         }
-        // Idle windows are swept when their number doubles.
+        // Remove idle windows whenever the number of windows doubles.
         if windows.len() >= 64 && windows.len().is_power_of_two() {
             windows.retain(|_, window| window.permits.available_permits() < PERMITS as usize);
         }

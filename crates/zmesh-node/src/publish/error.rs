@@ -19,8 +19,7 @@ pub enum PublishError {
     /// The payload cannot be encoded, is larger than the limit, or the subject is not allowed.
     #[error("invalid message: {0}")]
     Invalid(#[from] InvalidMessage),
-    /// Appending the message to its topic failed, or the outcome is unknown. It was not sent to any
-    /// subscriber.
+    /// Appending the message to its topic failed, or the outcome is unknown. The message was not sent to any subscriber.
     #[error(transparent)]
     Log(#[from] log::Error),
     /// The node is at its label limit, and needs one more label for pub/sub.
@@ -29,13 +28,13 @@ pub enum PublishError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
-    /// The peer that should publish the message runs an earlier build.
+    /// The relay peer named by [`Publish::via`](super::Publish::via) runs an earlier build without pub/sub.
     #[error("{peer} runs a build that cannot publish: name another node")]
     TakesNoPart {
         /// The peer.
         peer: String,
     },
-    /// The peer that should publish the message has not confirmed it.
+    /// The relay peer named by [`Publish::via`](super::Publish::via) has not confirmed the message.
     #[error(transparent)]
     Via(RequestError),
 }

@@ -20,28 +20,24 @@ use crate::time::Time;
 
 /// How long an out-of-order message waits for its predecessors.
 const REORDER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of out-of-order messages per publisher. Beyond it, their predecessors are
-/// considered lost.
+/// Maximum number of out-of-order messages per publisher. If more arrive, the missing predecessors are considered lost.
 const EARLY_MAX: usize = 1_024;
 /// The approximate memory overhead of a message, excluding subject and payload.
 const MESSAGE_BYTES: usize = 128;
-/// The overhead including the longest subject and the largest headers.
+/// The maximum memory overhead of a message, including the longest subject and the largest headers.
 const OVERHEAD_BYTES_MAX: usize = 9 << 10;
 
 /// What happens when a subscriber does not keep up with the publishers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum OnSlow {
-    /// Publishers wait for capacity, each at most this long, and then drop the message. After such
-    /// a timeout they do not wait for the subscriber again until it has consumed a message. The
-    /// limits apply per publisher.
+    /// Each publisher waits at most this long for capacity, and then drops the message. After such a timeout, the publisher does not wait again until the subscriber has consumed a message. The queue limits apply per publisher.
     Block(Duration),
     /// The oldest messages are dropped.
     DropOldest,
     /// The subscription ends with [`Loss::TooSlow`].
     Fail,
-    /// Only the latest message of each subject is queued, at the position of the message that it
-    /// replaces. If there are too many subjects, the oldest messages are dropped.
+    /// Only the latest message of each subject is queued. It takes the position of the message that it replaces. If there are too many subjects, the oldest messages are dropped.
     KeepLatest,
 }
 
@@ -55,7 +51,7 @@ pub(super) struct Inbox {
     bytes: usize,
     /// The sequence number of the first queued item; items are numbered consecutively.
     first: u64,
-    /// The sequence number of each subject's message, if only the latest is kept.
+    /// For [`OnSlow::KeepLatest`]: the sequence number of each subject's queued message.
     latest: BTreeMap<Box<str>, u64>,
     /// Losses that precede the first queued item, by publisher.
     missing: BTreeMap<NodeId, u64>,
@@ -83,9 +79,9 @@ struct Source {
     announced: Counts,
     early: BTreeMap<u64, Early>,
     early_bytes: usize,
-    /// When the current gap, which may still be filled, was detected.
+    /// When the current gap in the sequence was detected. The missing messages may still arrive.
     incomplete: Option<Time>,
-    /// Messages in the inbox.
+    /// The number of this publisher's messages in the inbox.
     waiting: u64,
     lost: u64,
     reported: Progress,
@@ -95,7 +91,7 @@ struct Source {
 #[derive(Debug)]
 struct Early {
     since: Time,
-    /// Messages that the publisher had dropped by then.
+    /// How many messages the publisher had dropped when it sent this message.
     dropped: u64,
     message: Message,
 }
@@ -118,7 +114,7 @@ impl Inbox {
         }
     }
 
-    /// Adds a message and its counts from a node, which may have relayed it for another.
+    /// Adds a received message. `node` and `incarnation` identify the sender that maintains `counts`, which may be a relay rather than the original publisher.
     pub(super) fn receive(
         &mut self,
         now: Time,
@@ -131,7 +127,7 @@ impl Inbox {
             return;
         }
         let source = self.source(incarnation, node);
-        // The message was considered lost, and its successors may have been read.
+        // Ignore a message that was already declared lost: its successors may have been read.
         if counts.sent <= source.counts.sent {
             return;
         }
@@ -197,7 +193,7 @@ impl Inbox {
         self.end_reported
     }
 
-    /// The counts of a publisher's messages that are accounted for.
+    /// A publisher's counts up to which every message has been queued or declared lost.
     pub(super) fn counts(&self, incarnation: Incarnation) -> Counts {
         self.sources.get(&incarnation).map_or_else(Counts::default, |source| source.counts)
     }
@@ -392,8 +388,7 @@ impl Inbox {
         let Some(source) = self.sources.get_mut(&incarnation) else { return };
         source.waiting -= 1;
         source.lost += u64::from(is_lost);
-        // A publisher that does not block needs to know only of losses. For one that does, the
-        // first consumed message schedules a report, and half of the queue makes it urgent.
+        // A non-blocking subscription reports only losses. A blocking subscription also reports progress: the first consumed message schedules a report, and consuming half of the queue makes the report urgent.
         let taken = source.progress().taken - source.reported.taken;
         let is_reportable = taken == 1 || taken == (self.messages_max as u64).div_ceil(2);
         if is_lost || is_reportable && matches!(self.on_slow, OnSlow::Block(_)) {

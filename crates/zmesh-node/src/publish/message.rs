@@ -16,7 +16,7 @@ use crate::protocol::payload::{self, PayloadError};
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Message {
-    /// The node that published it.
+    /// The node that published the message.
     pub from: NodeId,
     /// How the payload is encoded.
     pub format: Format,
@@ -24,8 +24,7 @@ pub struct Message {
     pub payload: Bytes,
     /// The headers set by the publisher: see [`Publish::header`](super::Publish::header).
     pub headers: Headers,
-    /// Earlier messages of the same subject that this one has replaced: see
-    /// [`OnSlow::KeepLatest`](super::OnSlow).
+    /// The number of earlier messages of the same subject that this message replaced: see [`OnSlow::KeepLatest`](super::OnSlow).
     pub replaced: u64,
     /// The message's offset in its topic, for subscribers with a [`History`](super::History).
     pub offset: Option<u64>,
@@ -56,7 +55,7 @@ impl Message {
         json
     }
 
-    /// Its subject, with the words that `*` and `>` matched.
+    /// The actual subject of the message, not the pattern that matched it.
     pub fn subject(&self) -> &str {
         self.subject.as_str()
     }
@@ -65,7 +64,7 @@ impl Message {
     ///
     /// # Errors
     ///
-    /// [`PayloadError`]: it is of another type, or was published as raw bytes.
+    /// [`PayloadError`]: the payload has a different type, or was published as raw bytes.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
         match self.format {
             Format::MessagePack => payload::decode(&self.payload),

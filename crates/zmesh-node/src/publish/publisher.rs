@@ -5,8 +5,7 @@
 //!               ^ a subscription without capacity stays open until it has some, or times out
 //! ```
 //!
-//! Subscribers that lose their link are remembered for a while, and the messages that they miss are
-//! counted and reported when they return. A queue group is a subscription with several candidates.
+//! A subscriber that loses its link is remembered for a while. The messages that it misses are counted, and reported when it returns. A queue group is treated as one recipient with several candidate subscriptions.
 //!
 //! Pure: time enters as `now`.
 //!
@@ -54,7 +53,7 @@ pub(super) struct Publisher {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Link {
     pub(super) incarnation: Incarnation,
-    /// Whether it has subscriptions, or had some.
+    /// Whether the node has, or once had, subscriptions.
     pub(super) subscribes: bool,
 }
 
@@ -87,7 +86,7 @@ struct Credit {
     /// The size of each message that was sent and not yet consumed.
     outstanding: VecDeque<usize>,
     bytes: usize,
-    /// A wait timed out and nothing was consumed since, so the publisher does not wait again.
+    /// Whether a wait timed out and the subscriber has consumed nothing since. If so, the publisher does not wait again.
     stalled: bool,
 }
 
@@ -99,7 +98,7 @@ pub(super) struct Offer {
     open: Vec<Open>,
     /// Nodes whose send queues are currently full.
     full: BTreeSet<NodeId>,
-    /// The number of subscriptions to which it was sent; a queue group counts as one.
+    /// The number of subscriptions to which the message was sent; a queue group counts as one.
     pub(super) sent: usize,
 }
 
@@ -110,7 +109,7 @@ impl Offer {
     }
 }
 
-/// An unserved subscription, or the subscriptions of a queue group, one of which must be served.
+/// A recipient that has not been sent the message yet: either a single subscription, or the subscriptions of a queue group, of which one gets the message.
 #[derive(Debug)]
 struct Open(Vec<Key>);
 
@@ -118,7 +117,7 @@ struct Open(Vec<Key>);
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) node: NodeId,
-    /// The subscriptions, and their counts if the message is sent.
+    /// The subscription ids, each with the counts that it will have once the message is sent.
     pub(super) targets: Vec<(u64, Counts)>,
     open: Vec<Open>,
 }
@@ -131,7 +130,7 @@ pub(super) enum Sent {
     Yes,
 }
 
-/// Why a publisher refuses a subscriber's interest.
+/// Why a publisher refuses an [`Interest`], a subscriber's update of its subscriptions.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(transparent)]
@@ -158,8 +157,7 @@ pub struct SubscriberView {
     pub linked: bool,
     /// The number of messages sent to the subscription.
     pub sent: u64,
-    /// The number of messages that it missed: dropped because a queue was full, lost in transit, or
-    /// dropped by a slow subscriber.
+    /// The number of messages that the subscription missed: dropped because a queue was full, lost in transit, or dropped by a slow subscriber.
     pub lost: u64,
 }
 
@@ -173,7 +171,7 @@ impl Publisher {
         for (node, peer) in &mut self.peers {
             match linked.get(node) {
                 Some(link) if link.incarnation == peer.incarnation => {
-                    // Its subscriptions may have changed while it was disconnected.
+                    // The node's subscriptions may have changed while it was disconnected.
                     if peer.disconnected.take().is_some() {
                         self.expected.insert(node.clone(), now + INTEREST_WAIT);
                     }
@@ -322,8 +320,7 @@ impl Publisher {
         Offer { began: now, bytes, open, full: BTreeSet::new(), sent: 0 }
     }
 
-    /// Takes those subscriptions out of an offer that can be served now. The caller sends each
-    /// batch, and then calls [`settle`](Self::settle).
+    /// Removes from an offer the recipients that have capacity now, and returns them grouped by node. The caller sends each batch, and then calls [`settle`](Self::settle).
     pub(super) fn batches(&self, offer: &mut Offer) -> Vec<Batch> {
         let mut by_node: BTreeMap<NodeId, Vec<Batch>> = BTreeMap::new();
         let mut open = Vec::new();
@@ -382,8 +379,7 @@ impl Publisher {
         offer.open.extend(batch.open);
     }
 
-    /// Drops the message for recipients that do not block or have timed out. Returns until when to
-    /// wait for the others; `None` if the offer is done.
+    /// Drops the message for recipients that do not block or have timed out. Returns the deadline for waiting on the remaining recipients, or `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut Offer) -> Option<Time> {
         let mut until = None;
         let (began, full) = (offer.began, std::mem::take(&mut offer.full));
@@ -404,7 +400,7 @@ impl Publisher {
         }
     }
 
-    /// How long a publisher waits for a subscription.
+    /// How long to wait for capacity at a subscription; `None` if it is non-blocking, stalled or disconnected.
     fn block_timeout(&self, (node, id): &Key) -> Option<Duration> {
         let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
         let credit = peer.subscriptions.get(id)?.credit.as_ref()?;
@@ -491,7 +487,7 @@ impl Subscription {
 }
 
 impl Credit {
-    /// One message is always allowed, however large.
+    /// Whether a message of this size fits. One outstanding message is always allowed, however large.
     fn has_capacity(&self, bytes: usize) -> bool {
         let fits = self.bytes.saturating_add(bytes) <= self.bytes_max;
         self.outstanding.is_empty() || self.outstanding.len() < self.messages_max && fits

@@ -45,18 +45,15 @@ impl Publish {
         self
     }
 
-    /// Relays the message through a peer, which publishes it to the nodes linked to it. Two nodes
-    /// that only dial are not linked to each other, but may both be linked to one that listens.
+    /// Relays the message through a peer, which publishes it to its own peers. This connects two nodes that only dial: they cannot link to each other, but both can link to a node that listens.
     ///
-    /// The message still counts as this node's: it is not echoed back, and subscribers see this
-    /// node as the sender.
+    /// This node remains the publisher: the message is not echoed back to it, and subscribers see it as the sender.
     pub fn via(mut self, peer: impl AsRef<str>) -> Self {
         self.via = Some(peer.as_ref().into());
         self
     }
 
-    /// First appends the message to a topic of the log, for subscribers with a
-    /// [`History`](super::History). They are not included in the returned count.
+    /// Appends the message to a topic of the log before sending it, for subscribers with a [`History`](super::History). Those subscribers are not included in the returned count.
     pub fn keep(mut self, topic: &Topic) -> Self {
         self.topic = Some(Box::new(topic.clone()));
         self
@@ -76,7 +73,7 @@ impl Publish {
         if via.is_none()
             && let Some((sent, messages)) = Service::of(&node).extend_burst(&node, &content)
         {
-            // Four messages count as one unit of budget, so the task yields after about one burst.
+            // Every fourth message consumes one unit of tokio's cooperative budget, so the task yields about once per full burst.
             if messages % 4 == 0 {
                 tokio::task::consume_budget().await;
             }

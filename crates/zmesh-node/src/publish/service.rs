@@ -44,7 +44,7 @@ pub(super) struct Service {
     /// Notified when subscribers join, leave or consume messages.
     changed: Notify,
     subscribing: Mutex<Subscribing>,
-    /// Wakes the task.
+    /// Wakes the background task.
     work: Notify,
     /// Notified when a publisher responds.
     pub(super) answered: Notify,
@@ -61,7 +61,7 @@ struct Publishing {
 /// The linked nodes that support pub/sub.
 #[derive(Default)]
 struct Links {
-    /// The revision of the node's peer table from which this was read.
+    /// The revision of the node's peer table from which these links were read.
     revision: Option<u64>,
     refreshed: Time,
     nodes: BTreeMap<NodeId, Link>,
@@ -107,8 +107,7 @@ impl Service {
 
     // ---- publishing ------------------------------------------------------------------------
 
-    /// Finds the recipients of a message published by `from`. If the subscriptions of a newly
-    /// linked node are still expected, the error is the time until which to wait for them.
+    /// Finds the recipients of a message published by `from`. If a newly linked node has not sent its subscriptions yet, returns `Err` with the deadline for waiting on them.
     pub(super) fn offer(
         &self,
         node: &Node,
@@ -127,11 +126,11 @@ impl Service {
         }
     }
 
-    /// Retries `attempt` until it succeeds, after each change or at the time that it returned.
+    /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the deadline that the last attempt returned.
     pub(super) async fn wait<T>(&self, mut attempt: impl FnMut() -> Result<T, Time>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
-            // From here on no notification is missed.
+            // Register before the attempt, so that no notification is missed.
             changed.as_mut().enable();
             match attempt() {
                 Ok(found) => return found,
@@ -143,7 +142,7 @@ impl Service {
         }
     }
 
-    /// Sends a message to all recipients with capacity. Returns until when to wait for the others.
+    /// Sends a message to all recipients with capacity. Returns the deadline for waiting on the remaining recipients, if any.
     pub(super) fn serve(
         &self,
         node: &Node,
@@ -186,8 +185,7 @@ impl Service {
         }
     }
 
-    /// A burst that starts with this message; `None` if it must be sent unbatched, or is for this
-    /// node too.
+    /// Builds a burst that starts with this message. Returns `None` if the message must be sent unbatched, or if this node is among its recipients.
     fn burst(
         &self,
         links: &Links,
@@ -202,8 +200,7 @@ impl Service {
         Some(Burst { subject: BURST, heads: heads.collect::<Option<_>>()?, tail })
     }
 
-    /// Appends a message to the last burst if possible. Returns the burst's numbers of
-    /// subscriptions and messages.
+    /// Appends a message to the last burst if possible. Returns the number of subscriptions that get the burst, and the number of messages in it.
     pub(super) fn extend_burst(&self, node: &Node, content: &Content) -> Option<(usize, usize)> {
         let (in_burst, bytes) = (content.bytes_in_burst()?, content.payload.len());
         let Publishing { table, audience, .. } = &mut *self.publishing.lock();
@@ -228,8 +225,7 @@ impl Service {
         ))
     }
 
-    /// Sends a message to nodes of which some are in other sites, crossing each inter-site link
-    /// once.
+    /// Sends a message to several nodes, which may be in other sites. The message crosses each inter-site link only once.
     fn spread(
         &self,
         node: &Node,

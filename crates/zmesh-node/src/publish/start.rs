@@ -25,7 +25,7 @@ pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
 }
 
 fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
-    // The first two handlers never wait, so they run in arrival order.
+    // The interest, message and burst handlers never wait, so they run in arrival order.
     let (weak, receiver) = (node.downgrade(), Arc::clone(service));
     let interest = node.on_system(INTEREST, Role::Client).concurrent(usize::MAX);
     interest.request_raw(move |call| {

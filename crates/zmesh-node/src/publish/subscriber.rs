@@ -1,8 +1,6 @@
 //! The subscribing side of a node: its subscriptions, and what each publisher knows of them.
 //!
-//! A publisher gets the full list of subscriptions when it joins, and deltas afterwards. It
-//! confirms each revision, one at a time, so the node knows which publishers lack a subscription.
-//! The same requests report the subscriber's progress.
+//! A publisher gets the full list of subscriptions when it joins, and deltas afterwards. The publisher confirms each update before the next is sent, so the node knows which publishers lack a subscription. The updates also report the subscriber's progress.
 //!
 //! Pure: time enters as `now`.
 
@@ -21,8 +19,7 @@ use crate::time::{Time, earliest};
 const REMOVED_MAX: usize = 1_000;
 /// The delay before retrying a publisher that refused or did not respond.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long a disconnected publisher is remembered: longer than it remembers us, so that its counts
-/// never refer to state that we have dropped.
+/// How long a disconnected publisher is remembered. This is longer than a publisher remembers a subscriber, so that the publisher's counts never refer to state that we have dropped.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(900);
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
@@ -30,12 +27,12 @@ const REPORT_DELAY: Duration = Duration::from_millis(50);
 /// The state machine of a node's subscribing side.
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
-    /// By id, which is also the revision with which a subscription was added.
+    /// The subscriptions by id. A subscription's id is the revision at which it was added.
     subscriptions: BTreeMap<u64, Subscription>,
     revision: u64,
     /// The most recently removed subscriptions, as (revision, id).
     removed: VecDeque<(u64, u64)>,
-    /// A publisher whose revision is lower than this has missed a forgotten removal.
+    /// The revision of the newest removal evicted from `removed`. A publisher at a lower revision needs the full list.
     removed_since: u64,
     publishers: BTreeMap<NodeId, Publisher>,
     /// Publishers that lost their link, and when; they may reconnect and resume.
@@ -65,16 +62,16 @@ struct Subscription {
 #[derive(Debug)]
 struct Publisher {
     incarnation: Incarnation,
-    /// The revision that it has confirmed.
+    /// The latest subscription revision that this publisher confirmed.
     known: u64,
-    /// An update to it is in flight.
+    /// Whether an update to this publisher is in flight.
     is_updating: bool,
-    /// Its link has rejoined since that update was sent.
+    /// Whether the publisher's link has rejoined since the in-flight update was sent.
     has_rejoined: bool,
     retry_at: Option<Time>,
-    /// Why it has not confirmed the current revision.
+    /// Why the last update to this publisher failed.
     refusal: Option<String>,
-    /// The subscriptions whose progress must be reported to it, and by when.
+    /// The subscriptions whose progress must be reported to this publisher by `report_at`.
     reports: BTreeSet<u64>,
     report_at: Option<Time>,
 }

@@ -12,9 +12,9 @@ use crate::id::{Incarnation, NODE_ID_BYTES_MAX, NodeId};
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 
-/// The request that sends a subscriber's interest to a publisher.
+/// The request that sends a subscriber's [`Interest`] to a publisher.
 pub(super) const INTEREST: &str = "_publish.interest";
-/// The request to publish a message for the sender.
+/// The request that asks a peer to publish a message on the sender's behalf.
 pub(super) const RELAY: &str = "_publish.relay";
 /// The tick that carries a published message.
 pub(super) const MESSAGE: &str = "_publish.message";
@@ -26,7 +26,7 @@ pub(super) const BURST: &str = "_publish.burst";
 pub(super) struct Interest {
     /// The revision that this delta applies to; 0 for a full list.
     pub(super) base: u64,
-    /// Counts the changes of the subscriptions of one incarnation.
+    /// The subscription revision after this update. It increases with each subscribe and unsubscribe of one incarnation.
     pub(super) revision: u64,
     pub(super) added: Vec<Wanted>,
     pub(super) removed: Vec<u64>,
@@ -70,7 +70,7 @@ pub(super) struct Progress {
     pub(super) id: u64,
     /// The number of sent messages that were consumed or lost.
     pub(super) taken: u64,
-    /// How many of those the subscriber never saw.
+    /// How many of the `taken` messages were lost.
     pub(super) lost: u64,
 }
 
@@ -86,11 +86,11 @@ pub(super) enum Answer {
 /// Published messages for one node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Envelope {
-    /// The incarnation that sends and counts it.
+    /// The incarnation of the sender, which maintains the counts in `targets`.
     pub(super) origin: Incarnation,
-    /// The subscriptions that it is for, each with the counts that include the first message.
+    /// The target subscription ids, each with its counts up to and including the first message.
     pub(super) targets: Vec<(u64, Counts)>,
-    /// The node that published it, if that is not the sender.
+    /// The original publisher, if the sender is a relay.
     pub(super) from: Option<NodeId>,
     pub(super) contents: Vec<Content>,
 }
@@ -101,15 +101,14 @@ pub(super) struct Content {
     pub(super) format: Format,
     pub(super) subject: Subject,
     pub(super) payload: Bytes,
-    /// Not part of this encoding: they are carried in the envelope of the tick or request, or in
-    /// the record.
+    /// The headers are not part of this encoding. They are carried in the envelope of the tick or request, or in the topic record.
     pub(super) headers: Headers,
 }
 
 /// A message that is stored in a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Kept {
-    /// The incarnation that published it.
+    /// The incarnation that published the message.
     pub(super) origin: Incarnation,
     pub(super) from: NodeId,
     pub(super) content: Content,
@@ -190,8 +189,7 @@ impl Answer {
 }
 
 impl Envelope {
-    /// Encodes a message whose parts are borrowed, so that the payload is copied once for each
-    /// peer.
+    /// Encodes a message from borrowed parts, so that the payload is copied only once per peer.
     pub(super) fn encode(
         origin: Incarnation,
         targets: &[(u64, Counts)],
@@ -203,8 +201,7 @@ impl Envelope {
         out.freeze()
     }
 
-    /// Encodes the per-node head that precedes the [content](Content::encode), which all nodes
-    /// share.
+    /// Encodes the per-node head of a message. It precedes the [content](Content::encode), which is the same for all nodes.
     pub(super) fn head(
         origin: Incarnation,
         targets: &[(u64, Counts)],

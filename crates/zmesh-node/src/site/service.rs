@@ -4,7 +4,7 @@
 //! One task manages the uplink and the neighbours. For each neighbour with routes to other sites,
 //! another task long-polls for changes to those routes.
 //!
-//! Lock order: the state before the node.
+//! Lock order: the service's state, then the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,14 +37,13 @@ const LEADS_LABEL: &str = "_site.leads";
 const NO_HUB_LABEL: &str = "_site.no-hub";
 /// How long a poll for changes is held open if there are none.
 const POLL_HOLD: Duration = Duration::from_secs(20);
-/// The request timeout of such a poll.
+/// The request timeout of a poll for changes.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before a failed poll is retried.
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent polls served.
 const POLLS_MAX: usize = 8_192;
-/// A step scans all links. With many links, it waits this long per link and batches the changes;
-/// otherwise the time for nodes to join would grow with the square of their number.
+/// Each step scans all links. With at least `MANY_LINKS` links, the task pauses this long per link to batch changes. Otherwise the time for nodes to join would grow with the square of their number.
 const PAUSE_PER_LINK: Duration = Duration::from_micros(50);
 const MANY_LINKS: u32 = 100;
 
@@ -65,7 +64,7 @@ pub(super) struct Service {
 struct State {
     table: Table,
     uplinks: Option<Uplinks>,
-    /// Nodes whose hub this one is.
+    /// The nodes that use this node as their hub.
     joined: BTreeMap<NodeId, Behind>,
     /// Neighbours that are being polled.
     polled: BTreeSet<(NodeId, Incarnation)>,
@@ -85,14 +84,14 @@ struct Link {
     incarnation: Incarnation,
     labels: Arc<Labels>,
     address: Option<Address>,
-    /// The address at which it was dialed as a hub.
+    /// The address at which this node dialed the peer as a hub, if it did.
     uplink: Option<Address>,
-    /// It dialed this node as its hub.
+    /// Whether the peer dialed this node to use it as a hub.
     wants_hub: bool,
-    /// It links this site to others.
+    /// Whether the peer links this site to other sites.
     leads: bool,
     is_visitor: bool,
-    /// It does not act as a hub.
+    /// Whether the peer declines to act as a hub.
     is_no_hub: bool,
 }
 
@@ -332,7 +331,7 @@ impl Service {
             Candidate { node: requester, labels: &labels, up: false, down: true, in_flight: 0 };
         let is_new =
             state.joined.get(requester).is_none_or(|behind| behind.incarnation != incarnation);
-        // If two routes appeared concurrently, both ends detect it and one of them disconnects.
+        // A node that has already joined is not checked. If a second route appeared concurrently, the nodes with the uplinks detect it and one of them disconnects.
         let other_route =
             if is_new { state.table.other_route(requester, incarnation) } else { None };
         let refusal = if let Some(route) = other_route {
@@ -367,7 +366,7 @@ impl Service {
         let until = self.clock.now() + POLL_HOLD;
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
-            // From here on no notification is missed.
+            // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
             if self.has_stopped.load(Ordering::Acquire) {
                 return Err(shutting_down());
@@ -418,7 +417,7 @@ impl State {
         self.linked = linked;
     }
 
-    /// The side of a linked node; `None` while a hub join between the two is still pending.
+    /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other as a hub but has not been admitted yet.
     fn side(&self, link: &Link) -> Option<Side> {
         let hub = self.uplinks.as_ref().and_then(Uplinks::hub);
         let is_joined =
@@ -454,7 +453,7 @@ impl State {
         to_poll.into_iter().filter(|one| self.polled.insert(one.clone())).collect()
     }
 
-    /// Hubs that could replace this node: first others of its site, then nodes behind it.
+    /// Hubs that could replace this node: first the other nodes of its site, then the nodes that use it as their hub.
     fn other_hubs(&self) -> Vec<Address> {
         let is_hub = |link: &&Link| !link.is_no_hub && self.side(link) == Some(Side::Inside);
         let of_site = self.linked.iter().filter(is_hub);

@@ -26,8 +26,7 @@ use crate::protocol::system::Labels;
 
 /// Maximum number of nodes that one neighbour may offer.
 pub(crate) const OFFERS_MAX: usize = 10_000;
-/// Maximum number of tombstones of removed nodes. A requester that missed a dropped one gets a full
-/// list.
+/// Maximum number of tombstones of removed nodes. A requester that has not seen an evicted tombstone gets a full list.
 const TOMBSTONES_MAX: usize = 1_000;
 /// Maximum number of nodes in one response, and its approximate maximum size.
 const PAGE_NODES_MAX: usize = 1_000;
@@ -40,7 +39,7 @@ pub(crate) enum Side {
     Inside,
     /// Another site.
     Outside,
-    /// No site: it is connected briefly and is not advertised to other nodes.
+    /// No site: the neighbour is connected only briefly, and is not advertised to other nodes.
     Visitor,
 }
 
@@ -87,7 +86,7 @@ pub(crate) struct Seen {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Duplicate {
     pub(crate) node: NodeId,
-    /// The routes to both, including the destination.
+    /// The route to each of the two processes, including the destination.
     pub(crate) routes: [Vec<NodeId>; 2],
 }
 
@@ -260,8 +259,7 @@ impl Table {
             && !offer.path.contains(via)
     }
 
-    /// Recomputes the route to a node. A name stays with its current incarnation as long as that is
-    /// reachable, and the shortest route to it is chosen.
+    /// Recomputes the route to a node. A direct link always wins. Otherwise the name stays with its current incarnation while that incarnation is reachable, and the shortest route is chosen.
     fn choose(&mut self, node: &NodeId) {
         if *node == self.own {
             return;
@@ -328,7 +326,7 @@ impl Table {
         std::mem::take(&mut self.new_duplicates)
     }
 
-    /// An indirect route to a node that requester to join, including both endpoints.
+    /// Returns an existing indirect route to a node that asks to join, including both endpoints.
     pub(crate) fn other_route(
         &self,
         node: &NodeId,
@@ -374,7 +372,7 @@ impl Table {
     /// The response to a neighbour's poll from `seen`; `None` if it is not linked.
     pub(crate) fn page(&self, requester: &NodeId, seen: Seen) -> Option<Page> {
         let side = self.neighbours.get(requester)?.neighbour.side;
-        // A full list contains no node that was already removed when the list started.
+        // Tombstones from before the current full list started are not needed, because that list already omits their nodes.
         let has_missed = seen.revision.max(seen.began) < self.forgotten;
         let is_full = seen.revision == 0 || seen.revision > self.revision || has_missed;
         let since = if is_full { 0 } else { seen.revision };

@@ -33,7 +33,7 @@ pub(super) struct Join {
 pub(super) struct Joined {
     /// The reason and a message, if the hub refuses.
     pub(super) refusal: Option<(Reason, String)>,
-    /// Other hubs, in the order in which they are to be tried when this one is lost or refuses.
+    /// Alternative hubs, in the order in which to try them if this hub refuses or is lost.
     pub(super) hubs: Vec<Address>,
 }
 

@@ -13,7 +13,7 @@ use crate::transport::Kind;
 
 /// Maximum number of concurrent status requests.
 pub(super) const ANSWERS_MAX: usize = 64;
-/// Less specific than [`SUBJECT`], so that a program's own, more detailed handler takes precedence.
+/// The default handler's pattern. It is less specific than [`SUBJECT`], so that a program's own, more detailed handler takes precedence.
 const PATTERN: &str = "_mesh.*";
 
 /// Registers the default `_mesh.status` handler on a new node.
@@ -70,7 +70,7 @@ impl Build {
         let (libzmq, curve) = crate::transport::libzmq::version();
         #[cfg(not(feature = "libzmq"))]
         let (libzmq, curve) = ("none".to_owned(), false);
-        // The node would not listen on such an address unless insecure mode was allowed.
+        // A node without keys can listen on a non-local address only in insecure mode.
         let insecure = !node.encrypted && node.address.as_ref().is_some_and(|it| !it.is_local());
         let version = env!("CARGO_PKG_VERSION").to_owned();
         Self { version, libzmq, curve, insecure, transport, read_leases: false, sync: None }

@@ -10,8 +10,7 @@ use crate::keys;
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
 
-/// Registers a `_mesh.status` handler on `node`. It keeps neither the node nor the replicas
-/// running.
+/// Registers a `_mesh.status` handler on `node`. The handler holds only weak references, so it keeps neither the node nor the replicas running.
 ///
 /// # Errors
 ///

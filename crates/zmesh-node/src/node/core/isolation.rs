@@ -1,5 +1,4 @@
-//! Logs why messages find no receiver, if the cause is how this node is connected. The error itself
-//! is returned to the program, which often does not report it.
+//! Logs a warning when a message finds no receiver because of how this node is connected. The program also gets an error, but often does not report it.
 
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ impl Isolation {
         Self { joined: now, warned: None }
     }
 
-    /// A peer has joined; others may follow.
+    /// Records that a peer has joined, which restarts the grace period.
     pub(super) const fn joined(&mut self, now: Time) {
         self.joined = now;
     }

@@ -1,5 +1,4 @@
-//! Links to other sites. They are the only connection between two sites: neither site dials the
-//! other's nodes or learns their addresses, since most would be unreachable.
+//! Links to other sites. Such a link is the only connection between two sites: neither site dials the other's nodes or learns their addresses, since most would be unreachable.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use crate::time::Time;
 use crate::transport::{Address, LinkId, Route};
 
 impl<T> Core<T> {
-    /// Dials a node of another site, and again whenever the link is lost.
+    /// Dials a node of another site, and redials whenever the link is lost.
     pub(crate) fn connect_outside(&mut self, now: Time, address: Address) -> Result<(), NotDialed> {
         if !self.discovery.is_ours(&address) {
             self.settings.trust.may_dial_outside(&address)?;
@@ -66,8 +65,7 @@ impl<T> Core<T> {
         Arc::new(identity)
     }
 
-    /// Filters the information of a peer that this node dialed: a hub's address and site-local
-    /// labels are dropped.
+    /// Filters what a dialed peer announces. If the peer is a hub in another site, its address and site-local labels are dropped.
     pub(super) fn seen_by(&self, link: LinkId, mut info: PeerInfo) -> PeerInfo {
         if self.leads_outside(link) {
             info.address = None;

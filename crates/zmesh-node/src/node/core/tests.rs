@@ -85,7 +85,7 @@ fn request_to_a_dialer_fails_when_its_connection_ends() {
     assert!(world.peers(1).is_empty());
 }
 
-/// The ten steps of an upstream peer, and the seven of a downstream peer, in their order.
+/// The lifecycle events of an upstream and a downstream peer occur in the documented order.
 #[test]
 fn lifecycles_are_those_of_the_guide() {
     let mut world = World::pair();
@@ -346,8 +346,7 @@ fn wall_clock_steps_change_nothing() {
     assert!(!times_out(true), "the test misses a node that uses the wall clock");
 }
 
-/// A node that is dialed by two of its addresses has one link in the end; it must be routable all
-/// the time, and the older link leaves before the newer one joins.
+/// A node that is dialed at two of its addresses ends up with one link. The node stays routable throughout, and the older link leaves before the newer one joins.
 #[test]
 fn second_address_of_a_peer_takes_over_the_link() {
     let mut world = World::pair();

@@ -1,4 +1,4 @@
-//! Records why links are missing, and reports it in log output, events and the node's status.
+//! Records why links are missing, and reports the causes in log output, events and the node's status.
 
 use super::Core;
 use crate::id::NodeId;
@@ -32,7 +32,7 @@ impl<T> Core<T> {
         unlinked.map(|address| Unlinked::new(self.missing.cause(&address), address)).collect()
     }
 
-    /// Records what a dialer event means for its address.
+    /// Records the cause if a dialer event leaves its address without a link.
     pub(super) fn note_dialer(&mut self, now: Time, address: &Address, event: &DialerEvent) {
         match event {
             DialerEvent::Closed { reason } => self.not_linked(now, address, reason.clone(), false),

@@ -41,8 +41,7 @@ impl<T> Core<T> {
         self.drain_client(now, link);
     }
 
-    /// Redials under a new routing id: a listener may accept a connection and not read it, because
-    /// it has not noticed that the previous connection with the same id ended.
+    /// Redials with a new routing id. A listener that has not noticed the end of the previous connection may accept a new connection with the same id and never read from it.
     fn redial(&mut self, now: Time, link: LinkId) {
         let Some(entry) = self.dialers.get(&link) else { return };
         let address = entry.address.clone();
@@ -112,8 +111,7 @@ impl<T> Core<T> {
 
     fn drain_client(&mut self, now: Time, link: LinkId) {
         while let Some(output) = self.poll_dialer(link) {
-            // Layers report from the bottom up: the dialer's own event, which follows its joins
-            // and leaves, comes before the node's.
+            // Events are reported from the lowest layer up. The dialer emits its own event after a join or leave, so handle that event first, before the node's.
             if matches!(output, dialer::Output::Joined(_) | dialer::Output::Left(_))
                 && let Some(report) = self.poll_dialer(link)
             {
@@ -187,7 +185,7 @@ impl<T> Core<T> {
 
     pub(super) fn drain_server(&mut self, now: Time) {
         while let Some(output) = self.listener.poll_output() {
-            // As for a dialer: first the listener's own event, then what it means for the node.
+            // As in `drain_client`, report the listener's own event before the node's.
             if matches!(output, listener::Output::Joined { .. } | listener::Output::Left { .. })
                 && let Some(report) = self.listener.poll_output()
             {
@@ -219,8 +217,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles a route without a connection: the peer that dialed us is gone, or about to
-    /// reconnect. Links that we dialed report this themselves.
+    /// Handles an inbound route that has lost its connection: the peer that dialed us is gone, or about to reconnect. Outbound links report their own disconnects.
     pub(super) fn unreachable(&mut self, now: Time, route: Route) {
         if let Route::Downstream(route) = route {
             self.listener.handle(now, listener::Input::Unreachable { route });
@@ -269,8 +266,7 @@ impl<T> Core<T> {
         self.discovery.handle(now, discovery::Input::Joined { dialed, peer: info.clone() });
         self.linked(self.dialed_address(route).as_ref(), &info.node);
         let effects: Vec<_> = std::iter::from_fn(|| self.discovery.poll_output()).collect();
-        // A second link that we dialed to the same node replaces the first, which leaves before the
-        // second joins.
+        // If we dialed the same node twice, the new link replaces the old one. Hang up first, so that the old link leaves before the new one joins.
         let is_hang_up = |effect: &_| matches!(effect, discovery::Output::HangUp { .. });
         let (hang_ups, others): (Vec<_>, Vec<_>) = effects.into_iter().partition(is_hang_up);
         hang_ups.into_iter().for_each(|effect| self.discovery_output(now, effect));
@@ -315,8 +311,7 @@ impl<T> Core<T> {
         self.tick_counts.keep((peer.clone(), direction), incarnation, tick_count);
         tracing::info!(%peer, ?direction, %reason, "peer left");
         let waiting = match (reason, route) {
-            // Messages that were accepted before we left are still sent, and the goodbye after
-            // them.
+            // On a local stop, keep the queue: messages that were already accepted are still sent, followed by the goodbye.
             (LeaveReason::Stopped, _) => VecDeque::new(),
             (_, Route::Downstream(_)) => self.queues.close(route),
             (_, Route::Upstream(_)) => self.queues.reset(route),
@@ -327,7 +322,7 @@ impl<T> Core<T> {
                 false => self.unsent(&queued),
             }
         }
-        // Messages that were still queued had no effect; for the others that is unknown.
+        // Requests that were still queued have failed above without effect. The rest were sent, so their effect is unknown.
         self.lose_requests(route, &peer);
         self.cancel_forwarded_from(now, route);
         self.event(Event::PeerLeft { peer: peer.clone(), incarnation, direction, reason });

@@ -40,9 +40,7 @@ impl Audience {
 }
 
 impl Publisher {
-    /// The recipients of a burst that starts with this message, if the batches cover all
-    /// subscribers with one batch per node. `None` if a queue group is involved, or a node does not
-    /// support bursts.
+    /// Returns the recipients of a burst that starts with this message. Returns `None` unless `batches` covers all subscribers with one batch per node, no queue group is involved, and every linked recipient supports bursts.
     pub(in crate::publish) fn audience(
         &self,
         from: &NodeId,
@@ -112,7 +110,7 @@ impl Publisher {
             let Some(peer) = self.peers.get_mut(node) else { continue };
             let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
             if peer.disconnected.is_some() {
-                // The first one was counted with its offer.
+                // The first message was already counted as dropped when its offer was created.
                 subscription.counts.dropped += messages - 1;
                 continue;
             }

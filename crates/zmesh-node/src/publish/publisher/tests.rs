@@ -80,7 +80,7 @@ fn every_matching_subscription_gets_a_message_once() {
     assert_eq!(publisher.served, 1);
 }
 
-/// This also holds for a message that this node relays for another.
+/// The echo rule also applies to a message that this node relays for another node.
 #[test]
 fn own_messages_are_delivered_only_with_echo() {
     let echo = Wanted { echo: true, ..wanted(1, "x") };
@@ -142,14 +142,14 @@ fn messages_wait_for_the_subscriptions_of_a_new_node() {
     publisher.apply(&node("a"), Incarnation(1), everything(vec![wanted(1, "x")])).unwrap();
     publisher.linked(secs(0), &linked);
     assert_eq!(publisher.expects_until(secs(0)), None);
-    // It may have subscribed to more while it had no link.
+    // The node may have added subscriptions while it had no link.
     publisher.linked(secs(5), &BTreeMap::new());
     assert_eq!(publisher.expects_until(secs(5)), None);
     publisher.linked(secs(6), &linked);
     assert_eq!(publisher.expects_until(secs(6)), Some(secs(7)));
 }
 
-/// A publisher waits once, and not again for a subscriber that consumes nothing.
+/// A publisher waits only once for a subscriber that consumes nothing.
 #[test]
 fn publisher_waits_for_a_blocking_subscriber_up_to_a_limit() {
     let mut publisher = publisher(&[("a", waiting(1, "x")), ("b", wanted(1, "x"))]);

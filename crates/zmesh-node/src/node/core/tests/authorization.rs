@@ -19,7 +19,7 @@ fn list(entries: &[(usize, &str, Role)]) -> Arc<AllowList> {
 const PEERS: [(usize, &str, Role); 3] =
     [(0, "a", Role::Peer), (1, "b", Role::Peer), (2, "c", Role::Peer)];
 
-/// A world of nodes with keys, which all have this list.
+/// Creates a world of nodes with keys, which all share this allow-list.
 fn keyed(nodes: usize, entries: &[(usize, &str, Role)]) -> World {
     let mut world = World::default();
     for number in 0..nodes {
@@ -158,7 +158,7 @@ fn clients_get_no_peer_privileges() {
     world.nodes[0].core.settings.trust = Trust::Told;
     world.connect(0, 1);
     world.run_for(5.0);
-    // Its name is "a", which is not on the list.
+    // The client's name is "a", which is not on the list.
     assert_eq!(world.peers(1), ["a"]);
     let core = &world.nodes[1].core;
     let any = Filter::any();
@@ -168,7 +168,7 @@ fn clients_get_no_peer_privileges() {
     world.request(0, 1, 1.0, 1).unwrap();
     world.settle();
     assert_eq!(world.nodes[1].deliveries[0].role, Role::Client);
-    // Its gossip is ignored too: only the client knows c.
+    // The client's gossip is ignored too: only the client knows c.
     let known = crate::protocol::system::KnownPeers {
         peers: vec![crate::protocol::system::KnownPeer {
             node: name(2),

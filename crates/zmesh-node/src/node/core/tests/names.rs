@@ -16,7 +16,7 @@ fn incarnation(world: &World, node: usize) -> Incarnation {
     world.nodes[node].core.identity().incarnation
 }
 
-/// The process that `node` is linked to under that name, by all of its links.
+/// The process that all links of `node` reach under the shared name.
 fn owner(world: &World, node: usize) -> Option<Incarnation> {
     let peers = &world.nodes[node].core.peers;
     let reached = peers.reached(&worker())?;
@@ -29,8 +29,7 @@ fn causes(world: &World, node: usize) -> Vec<String> {
     unlinked.into_iter().map(|unlinked| unlinked.cause).collect()
 }
 
-/// Regardless of which side dialed, an active process keeps the name, and a replaced one does not
-/// get it back.
+/// Regardless of which side dialed, an active process keeps the name, and a replaced process does not get the name back.
 #[test]
 fn name_is_kept_while_its_process_is_active_and_not_returned() {
     let mut world = World::default();
@@ -103,8 +102,7 @@ fn halves_of_a_mesh_agree_on_one_process() {
     assert_eq!(causes(&world, first).len(), 2, "both nodes report the conflict");
 }
 
-/// A process that only listens is never refused. The node that dials it reports the holder of its
-/// name.
+/// A process that only listens never gets a refusal. Instead, the node that dials it reports which process holds the name.
 #[test]
 fn process_that_only_listens_learns_that_its_name_is_taken() {
     let mut world = World::default();

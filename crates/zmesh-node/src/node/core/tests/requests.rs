@@ -33,7 +33,7 @@ fn reply_resolves_its_request_once() {
     assert_eq!(world.nodes[0].core.in_flight(), 0);
 }
 
-/// A peer of the released build refuses envelopes with headers, so it gets none.
+/// A peer that runs an earlier release refuses envelopes with headers, so it is sent no headers.
 #[test]
 fn headers_are_sent_only_to_peers_that_understand_them() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
@@ -45,8 +45,7 @@ fn headers_are_sent_only_to_peers_that_understand_them() {
         let greeting = Identity::new("test", node.parse().unwrap(), Incarnation(666)).greeting();
         let (_, mut payload) = System::Hello(greeting).encode();
         if is_released {
-            // The last element holds the sender's features, and the first byte the number of
-            // elements.
+            // The handshake's first byte holds the number of elements, and its last element holds the sender's features.
             payload.pop();
             payload[0] -= 1;
         }
@@ -157,8 +156,7 @@ fn requests_that_arrive_too_late_are_not_executed() {
     assert_eq!(left, Duration::from_secs(2), "the time in transit is deducted");
 }
 
-/// The receiver's answer to a request that came too late reaches a caller that still waits, such
-/// as one whose clock runs slower.
+/// If a request arrives too late, the refusal still reaches a caller that is waiting, for example because its clock runs slower.
 #[test]
 fn expired_request_is_refused_as_such() {
     let mut world = World::pair();
@@ -329,7 +327,7 @@ fn reply_over_the_limit_becomes_an_error_that_names_it() {
     assert!(message.contains("65536"), "{message}");
 }
 
-/// What one side counts as sent the other counts as received, and every request has one outcome.
+/// One side's sent count equals the other side's received count, and every request has one outcome.
 #[test]
 fn counters_add_up() {
     let mut world = World::pair();

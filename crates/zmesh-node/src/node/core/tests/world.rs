@@ -18,9 +18,9 @@ pub(super) struct Sim {
     pub(super) full: bool,
     /// Answers every request with its own payload.
     pub(super) echo: bool,
-    /// The key it authenticates with when it dials; its own trust policy is in its settings.
+    /// The key that the node authenticates with when it dials. Its trust policy is in its settings.
     pub(super) key: Option<PublicKey>,
-    /// The keys that its transport accepts; ignored while it has no key.
+    /// The keys that the node's transport accepts; ignored if the node has no key.
     pub(super) allowed: Arc<AllowList>,
     incoming: VecDeque<transport::Event>,
     dials: Vec<Dial>,
@@ -56,7 +56,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Adds a node; its name is a letter and its number is returned.
+    /// Adds a node, named by a letter, and returns its index.
     pub(super) fn add(&mut self, change: impl FnOnce(&mut Settings)) -> usize {
         let number = self.nodes.len();
         let mut settings = self.settings(number);
