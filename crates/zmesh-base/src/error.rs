@@ -142,7 +142,7 @@ error_codes! {
     ProposalsFull = 40, "PROPOSALS_FULL", None, true;
     /// The session has expired; an earlier submission of the command may have been applied.
     SessionExpired = 41, "SESSION_EXPIRED", Unknown, false;
-    /// Another command used this sequence number; this one was not applied.
+    /// Another command already used this sequence number; the new command was not applied.
     SerialMismatch = 42, "SERIAL_MISMATCH", None, false;
     /// The client has already released the result for this sequence number.
     StaleSerial = 43, "STALE_SERIAL", Unknown, false;

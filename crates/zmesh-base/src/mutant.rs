@@ -1,4 +1,4 @@
-//! Deliberate bugs that unit tests switch on, to prove that they would catch them.
+//! Deliberate bugs that unit tests switch on, to prove that the tests detect them.
 
 /// Declares a module for one deliberate bug. Outside unit tests, its `is_planted` is constant
 /// `false`. This is a macro because `cfg(test)` only applies to the crate under test.
@@ -18,7 +18,7 @@ macro_rules! mutant {
                 false
             }
 
-            /// Whether `check`, which must pass without the bug, panics with it.
+            /// Runs `check` without the bug, which must pass, and then with it. Returns whether the second run panicked.
             #[cfg(test)]
             pub(crate) fn breaks(check: impl Fn()) -> bool {
                 check();

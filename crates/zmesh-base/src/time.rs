@@ -1,7 +1,7 @@
 //! Shell: Time for the state machines, which receive it as a parameter.
 //!
 //! [`Time`] is monotonic and counts from an arbitrary start, so that a simulation can begin at
-//! zero and a test can do arithmetic. Only shells read a clock, through [`Clock`].
+//! zero and a test can do arithmetic. Only modules marked `Shell:` read a clock, through [`Clock`].
 
 #[doc(hidden)]
 pub mod histogram;
@@ -17,7 +17,7 @@ use std::time::Duration;
 pub struct Time(Duration);
 
 impl Time {
-    /// The start.
+    /// The start of the process or simulation.
     pub const ZERO: Self = Self(Duration::ZERO);
 
     /// The point `since_start` after the start.
@@ -65,7 +65,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Starts counting.
+    /// Creates a clock that reads zero now.
     pub fn start() -> Self {
         Self { start: tokio::time::Instant::now() }
     }
@@ -75,7 +75,7 @@ impl Clock {
         Time(self.start.elapsed())
     }
 
-    /// The runtime's instant for `time`, to sleep until.
+    /// Converts `time` to a runtime instant, for use with `sleep_until`.
     pub fn instant(&self, time: Time) -> tokio::time::Instant {
         self.start + time.0
     }

@@ -1,7 +1,6 @@
 //! Shell: File system calls that the standard library lacks.
 //!
-//! Syncs need nothing here: on macOS, `File::sync_data` and `File::sync_all` issue `F_FULLFSYNC`,
-//! which also flushes the drive's cache.
+//! Syncing needs no platform code: on macOS, `File::sync_data` and `File::sync_all` issue `F_FULLFSYNC`, which also flushes the drive's cache.
 
 use std::fs::File;
 use std::io;
@@ -37,7 +36,7 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
 ///
 /// The disk is full or has failed.
 pub fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
-    // On macOS the call is emulated, and ends by setting the length.
+    // On macOS `fallocate` is emulated and sets the file length, which could shrink the file.
     if bytes == 0 || cfg!(target_vendor = "apple") && file.metadata()?.len() >= bytes {
         return Ok(true);
     }

@@ -1,4 +1,4 @@
-//! Shell: Who may access a file.
+//! Shell: File permission checks.
 
 use std::fs::Metadata;
 

@@ -1,4 +1,4 @@
-//! Shell: Inspects processes, and adjusts the limits of this one.
+//! Shell: Inspects processes, and adjusts the resource limits of the current process.
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, setrlimit};
 
@@ -12,16 +12,16 @@ pub use linux::{adopt_orphans, all, find, own_executable, started};
 #[cfg(not(target_os = "linux"))]
 pub use portable::{adopt_orphans, all, find, own_executable, started};
 
-/// An entry of the process table. Processes outside the container have no pid.
+/// An entry of the process table. A related id is `None` if it refers to a process outside this container.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Listed {
-    /// The process.
+    /// The process id.
     pub pid: Pid,
-    /// Its parent.
+    /// The id of the parent process.
     pub parent: Option<Pid>,
-    /// Its process group.
+    /// The process group id.
     pub group: Option<Pid>,
-    /// Its session.
+    /// The session id.
     pub session: Option<Pid>,
 }
 

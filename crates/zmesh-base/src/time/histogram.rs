@@ -1,7 +1,6 @@
 //! A lock-free latency histogram.
 //!
-//! Pure. Recording a duration costs one comparison for each limit below it and two additions, from
-//! any thread.
+//! Pure. Any thread may record a duration, which costs a linear search of the buckets and two atomic additions.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -24,15 +24,14 @@ const LEADER: u8 = 0x11;
 const QUORUM: u8 = 0x12;
 const ALL: u8 = 0x13;
 
-/// The result of a committed and applied command, of an answered query, or of a command that
-/// reached the lower [level](AckLevel) its caller requested.
+/// The result of a command or query. A command is committed and applied, unless its caller requested a lower [level](AckLevel).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Applied {
     /// The log index of the command; for a query, the applied index it was answered at.
     pub index: u64,
     /// The term of the command; for a query, the current term.
     pub term: u64,
-    /// The durability of the command; for a query, that of the state it read.
+    /// The durability of the command or, for a query, of the state that was read.
     pub level: AckLevel,
     /// The state machine's response; empty for a command acknowledged below the quorum level.
     pub response: Bytes,
@@ -116,7 +115,7 @@ impl fmt::Display for Acks {
 #[error("expected `none`, `leader`, `quorum`, `all`, or `all:N` for at least N replicas")]
 pub struct InvalidAcks;
 
-/// `all` without a number requires no minimum.
+/// Parses a level. A plain `all` means `all:1`, which the leader satisfies by itself.
 impl FromStr for Acks {
     type Err = InvalidAcks;
 
@@ -137,8 +136,7 @@ impl FromStr for Acks {
 
 /// The durability of an acknowledged write. The discriminants are part of the wire format.
 ///
-/// The `Unsynced` levels count copies that were written but possibly not synced: the write may be
-/// lost if that many machines lose power. Replicas that do not sync every write announce this.
+/// The `Unsynced` levels count copies that were written but possibly not synced: the write may be lost if all machines with a copy lose power. These levels are reported when replicas are configured not to sync every write.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[repr(u8)]
@@ -244,7 +242,7 @@ pub enum Acknowledged {
     Sent,
     /// The leader has the command. It will be committed soon, or lost with the leader.
     Accepted {
-        /// Its position in the leader's log, which is its final log index if it is committed.
+        /// The command's position in the leader's log, which is final once it is committed.
         index: u64,
         /// The term of that entry.
         term: u64,

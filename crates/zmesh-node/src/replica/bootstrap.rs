@@ -162,7 +162,7 @@ fn adopt(
 ) -> Result<Store, BootstrapError> {
     check_owner(&store, node)?;
     let identity = store.identity();
-    // From here on only the WAL holds the Raft id, so neither can be lost without the other.
+    // From here on only the WAL holds the Raft id, so the id cannot outlive a lost WAL.
     remove_raft_id_file(disk, dir)?;
     if store.log().last_index() > Bootstrap::INDEX {
         announce_member(node, name);
@@ -180,7 +180,7 @@ fn check_owner(store: &Store, node: &Node) -> Result<(), BootstrapError> {
     Err(BootstrapError::Owner { owner: owner.clone(), node: node.id().clone() })
 }
 
-/// Returns the rejoin required before using a directory that was not shut down cleanly, if any.
+/// Returns the rejoin that is required if the directory may have lost acknowledged writes.
 fn required_rejoin(
     store: &Store,
     pending: Option<Rejoin>,
@@ -190,13 +190,13 @@ fn required_rejoin(
     }
     let rejoin = Rejoin::of(store, pending).map_err(BootstrapError::Log)?;
     if rejoin.is_none() {
-        // No other member can have the lost writes or be misled by their loss.
+        // This is the only member, so no other replica has the lost writes or relies on them.
         tracing::warn!("writes from before the system crash may have been lost");
     }
     Ok(rejoin)
 }
 
-/// Replaces the old Raft id if the replica rejoined under a new one. Returns only if that fails.
+/// Completes a pending rejoin by replacing the old Raft id in the membership. Returns only if that fails.
 pub(super) async fn finish(
     (disk, dir): (Arc<dyn Disk>, PathBuf),
     node: Node,
@@ -268,8 +268,7 @@ async fn fetch_bootstrap(
     found
 }
 
-/// Waits until every initial member has announced its Raft id, or one of them has formed a cluster
-/// that includes ours.
+/// Waits until every initial member has announced its Raft id, or one of them has formed a cluster that includes our Raft id.
 async fn wait_for_initial_members(
     node: &Node,
     name: &str,
@@ -318,11 +317,10 @@ async fn wait_for_initial_members(
     }
 }
 
-/// Whether other initial members have formed a cluster different from the one we would form now.
+/// Whether another initial member has already formed a cluster that differs from the cluster we would form now.
 enum PeerCluster {
     NotYet,
-    /// Our Raft id is among its members. Another initial member has since lost its directory or
-    /// acknowledged writes.
+    /// The cluster includes our Raft id. It differs because another initial member has changed its Raft id since, after losing its directory or acknowledged writes.
     IncludesUs(Bootstrap),
     ExcludesUs {
         cluster: String,

@@ -1,7 +1,6 @@
 //! A replica's persistent state: the WAL with its metadata, the snapshots, and small marker files.
 //!
-//! [`Store`](store::Store) does the writing; each of the other modules reads, verifies, repairs or
-//! records one thing.
+//! [`Store`](store::Store) owns the data directory. The other modules implement snapshots, marker files, verification, repair and recovery.
 
 mod condemned;
 mod error;

@@ -42,8 +42,7 @@ const FRAME_BYTES: usize = 8 * 1024;
 /// How often a leader checks whether all members announce a newer feature level.
 const LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a replica serves status requests while blocked on disk, and the maximum age of that
-/// status.
+/// How often a replica that is blocked on disk answers status requests, and how often the cached status for these answers is refreshed.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -129,8 +128,7 @@ pub(super) async fn run<M: Machine>(
     ended
 }
 
-/// Waits for disk I/O. If it is slow, status requests are served from the cached status, because
-/// the writing thread holds the log, which a fresh status needs.
+/// Waits for disk I/O, answering status requests from the cached status meanwhile. A fresh status would need the log, which the writing thread has locked.
 async fn serve_status_during<D>(
     status: &Status,
     shared: &Shared,
@@ -196,7 +194,7 @@ struct Driver<M> {
     waiting: Waiting,
     /// The cached status and the time of its next refresh.
     cached_status: (Status, Time),
-    /// A write that a slow disk is still syncing, and one that has completed since the last turn.
+    /// The write that a slow disk is still syncing. It moves to `written` on completion, for the next turn to process.
     syncing: Option<Syncing>,
     written: Option<Written>,
     /// Snapshot work on another thread, which keeps the directory locked until it finishes.
@@ -221,7 +219,7 @@ struct Driver<M> {
 }
 
 impl<M> Drop for Driver<M> {
-    /// After this, another process may vote with the directory.
+    /// Withdraws the published term, because another process may now open the directory and vote.
     fn drop(&mut self) {
         self.shared.term.store(0, Ordering::SeqCst);
     }
@@ -259,8 +257,7 @@ impl<M: Machine> Driver<M> {
                     None => std::future::pending().await,
                 }
             };
-            // Completed work has priority: it is rare and keeps the directory locked. The order is
-            // fixed so that simulations are reproducible.
+            // Finished background work has priority: it is rare, and keeps the directory locked until it is collected. The order is fixed so that simulations are reproducible.
             tokio::select! {
                 biased;
                 read = scrub => {
@@ -271,7 +268,7 @@ impl<M: Machine> Driver<M> {
                 }
                 done = job => {
                     self.job = None;
-                    // An image that panics would panic on every retry.
+                    // A job that panicked would panic on every retry, so stop the replica.
                     let done = done.map_err(|error| Stopped::new(StopCause::Failed, &error))?;
                     self.core.job_done(done);
                 }
@@ -321,7 +318,7 @@ impl<M: Machine> Driver<M> {
             self.core.prefer_as_leader(&labels::preferred_leaders(&self.node));
         }
         let mut work = Work::new(self.syncing.is_some());
-        // A long sync leaves a backlog to apply. No caller waits for it, so yield to other threads.
+        // A long sync leaves a backlog of entries to apply. On a follower no caller waits for them, so yield to other threads while applying.
         work.pause = self.waiting.is_slow().then_some(std::thread::yield_now);
         if let Some(written) = self.written.take() {
             self.written(&mut work, written);
@@ -428,7 +425,7 @@ impl<M: Machine> Driver<M> {
         if matches!(sent, Some(Ok(()))) {
             return;
         }
-        // A member that joined after the names were loaded is reached by the next message.
+        // The recipient may have joined after the names were loaded. Reload them for the next message.
         if sent.is_none() {
             self.read_members();
         }
@@ -454,8 +451,7 @@ impl<M: Machine> Driver<M> {
         announce::announce_agreed(&self.node, self.name, self.agreed);
     }
 
-    /// Announces the applied index to clients, so that their new named commands are not mistaken
-    /// for evicted ones.
+    /// Announces the applied index. Clients send it as the start index of their named commands, which are rejected as possibly evicted if that index is too old.
     fn announce_applied(&self) {
         let applied = self.core.applied();
         self.shared.applied.store(applied, Ordering::Relaxed);
@@ -472,7 +468,7 @@ impl<M: Machine> Driver<M> {
             let job = if files.blocks() { job.with_image(throttled) } else { job };
             self.job = Some(spawn_background(files.blocks(), move || {
                 let done = job.run(&files);
-                // The log holds the directory lock until this point.
+                // The log handle holds the directory lock, which must be kept until the job has finished.
                 drop(log);
                 done
             }));
@@ -499,7 +495,7 @@ impl<M: Machine> Driver<M> {
         let (bytes, log) = (self.scrub_limiter.step_bytes(), self.store.log());
         self.pass = Pass::Reading(spawn_background(self.store.files().blocks(), move || {
             let step = scrubber.step(bytes);
-            // The log holds the directory lock until this point.
+            // The log handle holds the directory lock, which must be kept until the step has finished.
             drop(log);
             (scrubber, step)
         }));
@@ -548,7 +544,7 @@ impl<M: Machine> Driver<M> {
             announce::announce_member(&self.node, self.name);
         }
         let names = members.into_iter().map(|m| (m.raft_id, m.node)).collect();
-        // Admitted replicas stay admitted until their addition or removal has been applied.
+        // Keep the names of admitted non-members until their addition or removal has been applied.
         for (raft_id, node) in std::mem::replace(&mut self.names, names) {
             if self.core.consensus().is_admitted(raft_id) {
                 self.names.entry(raft_id).or_insert(node);

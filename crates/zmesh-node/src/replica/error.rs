@@ -118,9 +118,9 @@ pub enum ReplicaError {
     /// leader changed.
     #[error("committed at index {index}, but not on all in-sync replicas")]
     NotOnAll {
-        /// Its log index.
+        /// The log index of the write.
         index: u64,
-        /// The term of the leader that proposed it.
+        /// The term in which the write was proposed.
         term: u64,
     },
     /// A learner cannot lead. Nothing was changed.
@@ -256,7 +256,7 @@ pub enum ClientError {
     Unknown {
         /// The code of the first error.
         code: ErrorCode,
-        /// Its message.
+        /// The message of the first error.
         message: String,
         /// The id with which [`Client::inquire`](super::Client::inquire) can look up the outcome
         /// later; `None` for a command without a session.
@@ -309,7 +309,7 @@ impl ClientError {
         Self::Refused { code: error.code(), message: error.to_string() }
     }
 
-    /// The last submission was refused, but an earlier one may have been applied.
+    /// The error for a command whose last submission was rejected, although an earlier submission may have been applied.
     pub(super) fn unknown_by_session(error: SessionError, id: CommandId) -> Self {
         let message = match error == SessionError::Expired && id.is_name() {
             true => "the replicas have evicted its result because of later writes".to_owned(),
@@ -318,7 +318,7 @@ impl ClientError {
         Self::Unknown { code: error.code(), message, command: Some(id) }
     }
 
-    /// An earlier submission may have been applied in a cluster that no longer exists.
+    /// The error for a command that may have been applied in a cluster that no longer exists.
     pub(super) fn unknown_in(was: Uuid, is: Uuid) -> Self {
         let message = format!(
             "it may have been applied in cluster {was}; nothing was done in the current cluster {is}"
@@ -336,7 +336,7 @@ impl ClientError {
         }
     }
 
-    /// The deadline passed before anything was sent.
+    /// The error for a deadline that passed before anything was sent.
     pub(super) fn late() -> Self {
         let error = ReplicaError::NoQuorum;
         Self::Refused { code: error.code(), message: error.to_string() }
@@ -396,8 +396,7 @@ pub enum StopCause {
     Configuration,
     /// Files are damaged or missing. Nothing was changed on disk.
     Corrupt,
-    /// The disk or the consensus layer failed. Acknowledged writes are on the disks of a quorum; a
-    /// restart will show what this disk holds.
+    /// The disk or the consensus layer failed. Acknowledged writes are on the disks of a quorum; the state of the local disk is unknown until a restart.
     Failed,
 }
 

@@ -153,7 +153,7 @@ impl Replica {
                     tracing::warn!(cause = ?stopped.cause, reason = %stopped.reason, "the replica has stopped");
                 }
             }
-            // Stop attracting clients, especially those searching for the leader.
+            // Withdraw the labels so that clients stop sending requests to this node.
             announce::withdraw(&of_node, name);
             running.stop(stopped);
         });
@@ -195,7 +195,7 @@ impl Replica {
                 match (leader, self.is_stopped()) {
                     (Some(leader), false) => return Some(leader),
                     (_, true) => return None,
-                    // The handle owns the sender, so this only returns on a change.
+                    // The handle owns the sender, so the channel cannot close and this waits for a change.
                     (None, false) => drop(leadership.changed().await),
                 }
             }
@@ -347,7 +347,7 @@ impl Replica {
             if let Phase::Stopped(stopped) = &*self.handle.shared.progress.lock() {
                 return stopped.clone();
             }
-            // The handle owns the sender, so this only returns on a change.
+            // The handle owns the sender, so the channel cannot close and this waits for a change.
             drop(leadership.changed().await);
         }
     }
@@ -380,8 +380,7 @@ impl Replica {
         self.handle.shared.agreed.load(Ordering::Relaxed)
     }
 
-    /// The applied index last announced to clients, which is recent enough for their named
-    /// commands.
+    /// The applied index last announced to clients, who use it as the start index of named commands.
     pub(crate) fn announced_applied(&self) -> u64 {
         self.handle.shared.applied.load(Ordering::Relaxed)
     }
@@ -436,8 +435,7 @@ impl Drop for PanicGuard {
     }
 }
 
-/// Waits until another cluster announces that it superseded this one. The replica then stops, and
-/// the reason describes how to recover.
+/// Waits until another cluster announces that it superseded `cluster`. Returns the stop reason, which describes how to join the new cluster.
 async fn superseded(shared: &Shared, node: &Node, name: &str, cluster: Uuid) -> Stopped {
     let by = successor(node, name, cluster).await;
     // Only one task waits for this, so the cell is still empty.

@@ -8,8 +8,7 @@ use crate::node::Node;
 use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use crate::protocol::system::Labels;
 
-/// The label listing the services for which a node has, or had, a member's directory. All services
-/// share it, because the number of labels is limited.
+/// The label listing the services in which a node's data directory is, or was, a member. All services share this label, because the number of labels is limited.
 pub(super) const MEMBERS_LABEL: &str = "_members";
 
 /// The label in which the leader announces its role.
@@ -86,7 +85,7 @@ pub(super) fn announced_by(
     Some((raft_id_of(&peer.labels, name, cluster)?, understood(&peer.labels)))
 }
 
-/// The Raft id of a directory that belongs to the cluster.
+/// The Raft id in a peer's labels, if the peer's directory belongs to `cluster`.
 fn raft_id_of(labels: &Labels, name: &str, cluster: &str) -> Option<u64> {
     let ours = labels.get(&cluster_label(name)).is_some_and(|label| label == cluster);
     let raft_id = labels.get(&raft_id_label(name)).filter(|_| ours)?;

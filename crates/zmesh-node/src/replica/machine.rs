@@ -90,8 +90,7 @@ pub trait Machine {
         None
     }
 
-    /// Whether `index` is so old that clients need a newer applied index soon, because the state
-    /// machine is about to evict the data that deduplicates their commands.
+    /// Whether the applied index announced to clients, `index`, should be refreshed. This is true when the state machine will soon evict its deduplication records for commands after that index.
     fn is_long_ago(&self, _index: u64) -> bool {
         false
     }
@@ -115,7 +114,7 @@ pub trait Machine {
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot>;
 }
 
-/// Writes a state as it was when the image was taken. Equal states write equal bytes.
+/// A captured state, as a closure that serializes it. Equal states must produce equal bytes.
 pub type Image = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// A replicated timer: a command to propose after a delay.
@@ -136,14 +135,13 @@ pub struct Alarm {
 
 /// The newest feature level that this build supports.
 ///
-/// The members of a cluster [agree](Effects::level) on a level when all of them announce it. What a
-/// level adds:
+/// The members of a cluster [agree](Effects::level) on a level when all of them announce it. Each level adds these features:
 ///
 /// | level | |
 /// |---|---|
 /// | 1 | the first release |
-/// | 2 | numbers [above](crate::replica::submission::Submission::Above) another; commands bound to one incarnation of a topic |
-/// | 3 | [named](crate::replica::CommandId) commands; [mirrors](crate::mirror); records with [headers](crate::log::WithHeaders) |
+/// | 2 | [raising assigned numbers](crate::replica::submission::Submission::Above); commands bound to one incarnation of a topic |
+/// | 3 | [named](crate::replica::CommandId) commands; mirrors; records with [headers](crate::log::WithHeaders) |
 pub const FEATURE_LEVEL: u32 = LEVEL_MAX;
 
 thread_local! {
@@ -168,7 +166,7 @@ pub struct Effects {
     pub(super) alarms: Vec<(u64, Option<Alarm>)>,
     pub(super) marked: bool,
     pub(super) level: u32,
-    /// The offset of assigned numbers from log indexes.
+    /// The offset added to a log index to get the command's [number](Self::number).
     pub(super) lift: u64,
 }
 
@@ -195,9 +193,7 @@ impl Effects {
         self.level.min(own_level())
     }
 
-    /// The number that the command at `index` assigns to what it creates, such as a revision:
-    /// higher than those of all commands before it, even if the state continues that of another
-    /// cluster. See [`Submission::Above`](crate::replica::submission::Submission::Above).
+    /// The number that the command at `index` assigns to what it creates, such as a revision. It is higher than the numbers of all earlier commands, even if the state was taken over from another cluster. See [`Submission::Above`](crate::replica::submission::Submission::Above).
     pub fn number(&self, index: u64) -> u64 {
         index.saturating_add(self.lift)
     }

@@ -103,13 +103,12 @@ pub(super) fn term_subject(name: &str) -> String {
     ["_", name, ".term"].concat()
 }
 
-/// `raft id u64 | term u64`, little endian.
+/// Encodes a term response as `raft id u64 | term u64`, little endian.
 pub(super) fn encode_term(raft_id: u64, term: u64) -> [u8; 16] {
     (u128::from(term) << 64 | u128::from(raft_id)).to_le_bytes()
 }
 
-/// `count u8 | raft id u64 of each follower | query`. Returns `None` if there are too many
-/// followers.
+/// Encodes a parallel read as `count u8 | raft id u64 of each follower | query`. Returns `None` if there are too many followers.
 pub(super) fn with_followers(
     raft_ids: impl ExactSizeIterator<Item = u64>,
     query: &[u8],
@@ -129,7 +128,7 @@ pub(super) fn split_followers(mut bytes: Bytes) -> Option<(Vec<u64>, Bytes)> {
     Some((raft_ids, bytes))
 }
 
-/// `index u64 | term u64 | level u8 | response`, little endian.
+/// Encodes a response as `index u64 | term u64 | level u8 | response`, little endian.
 pub(super) fn encode(applied: &Applied) -> Bytes {
     let mut bytes = BytesMut::with_capacity(17 + applied.response.len());
     bytes.put_u64_le(applied.index);

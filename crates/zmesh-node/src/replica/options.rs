@@ -28,9 +28,7 @@ pub struct Options {
     /// longer for a slow or dead replica; with smaller values, a short pause drops a replica from
     /// the in-sync set.
     pub in_sync_lag_max: Duration,
-    /// Maximum lag, in entries, at which a learner may be promoted [default: 1,000]. With larger
-    /// values the quorum may have to wait for it; with smaller values it may never get close enough
-    /// under load.
+    /// Maximum lag, in entries, at which a learner may be promoted [default: 1,000]. With larger values the quorum may have to wait for the new voter; with smaller values a learner may never get close enough under load.
     pub promote_lag_max: u64,
     /// Maximum command size in bytes [default: 8 MiB + 8 KiB].
     pub command_bytes_max: usize,
@@ -60,17 +58,11 @@ pub struct Options {
     /// The interval between the end of one scrub pass and the start of the next [default: 1 day].
     /// Longer intervals detect corruption later; shorter ones add disk load.
     pub scrub_interval: Duration,
-    /// Whether a leader may serve reads locally for a quarter of the minimum election timeout after
-    /// a quorum has responded to it [default: false]. This relies on clocks: none may run twice as
-    /// fast as another, or stop while the others keep running, as in a paused virtual machine. If
-    /// other replicas have a shorter election timeout, the leader contacts a quorum more often;
-    /// with builds that do not report their promises, it does so for every read. Without leases,
-    /// every read is confirmed by a quorum and no clock is trusted.
+    /// Whether the leader uses read leases [default: false]. After a quorum has responded, the leader then serves reads locally for a quarter of the minimum election timeout. Without leases, every read is confirmed by a quorum and no clock is trusted.
+    ///
+    /// Leases rely on clocks: none may run twice as fast as another, or stop while the others keep running, as in a paused virtual machine. If other replicas have a shorter election timeout, the lease is shorter. If they run builds that do not report how long they withhold their votes, every read is confirmed by a quorum.
     pub read_leases: bool,
-    /// The average write latency at or above which the replica sleeps during disk writes
-    /// [default: 1 ms; zero means always]. Below it, the replica first busy-polls for 0.2 ms, and a
-    /// busy-polling node keeps polling during the write. With larger values a slow disk costs more
-    /// CPU time; with smaller values a single write takes up to 0.1 ms longer.
+    /// The average write latency at or above which the replica sleeps during disk writes [default: 1 ms; zero means always]. On a faster disk, the replica busy-polls for 0.2 ms before it sleeps, and a node that uses busy-polling continues to poll during the write. With larger values a slow disk costs more CPU time; with smaller values a single write takes up to 0.1 ms longer.
     pub write_aside_from: Duration,
     /// How often a leader measures follower lag [default: 2 s]. This only affects the status;
     /// followers catch up regardless.
@@ -148,12 +140,12 @@ impl ReplicaSettings {
 /// does not vote with its remaining data.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum SyncMode {
-    /// When it is synced; many writes share one sync.
+    /// A write counts once it is synced. Concurrent writes share one sync.
     #[default]
     Always,
-    /// When it is written; it is synced after at most this time.
+    /// A write counts once it is written, and is synced within this interval.
     Interval(Duration),
-    /// When it is written; the operating system decides when to sync it.
+    /// A write counts once it is written. The operating system decides when to sync it.
     Never,
 }
 

@@ -15,29 +15,28 @@ pub struct Roster {
     pub service: String,
     /// The node that answered.
     pub node: NodeId,
-    /// The role of its replica.
+    /// The role of the responding replica.
     pub role: Role,
-    /// The term of its replica.
+    /// The term of the responding replica.
     pub term: u64,
     /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The commit index of its replica.
+    /// The commit index of the responding replica.
     pub commit: u64,
     /// The members, sorted by name.
     pub members: Vec<RosterMember>,
 }
 
-/// One member.
+/// A member in a [`Roster`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RosterMember {
-    /// Its name.
+    /// The member's node id.
     pub node: NodeId,
-    /// The Raft id of its directory, 16 hexadecimal digits.
+    /// The Raft id of the member's data directory, as 16 hexadecimal digits.
     pub raft_id: String,
-    /// Whether it votes; otherwise it is a learner.
+    /// Whether the member is a voter rather than a learner.
     pub voter: bool,
-    /// Its replication progress. Only present for followers, and only in a response from the
-    /// leader.
+    /// The member's replication progress. Only present for followers, and only in a response from the leader.
     #[serde(flatten)]
     pub progress: Option<RosterProgress>,
 }
@@ -45,13 +44,13 @@ pub struct RosterMember {
 /// A member's replication progress, as seen by the leader.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RosterProgress {
-    /// The number of entries it is behind.
+    /// The number of entries by which the member lags the leader.
     pub lag: u64,
-    /// Its replication state.
+    /// The member's replication state.
     pub state: FollowerState,
-    /// Whether the leader has heard from it within the last election timeout.
+    /// Whether the leader has heard from the member within the last election timeout.
     pub active: bool,
-    /// The bytes received so far of a snapshot being sent to it; 0 if there is none.
+    /// The bytes that the member has received of a snapshot in transit; 0 if there is none.
     pub snapshot_bytes: u64,
     /// The size of that snapshot.
     pub snapshot_bytes_total: u64,
@@ -62,15 +61,15 @@ pub struct RosterProgress {
 pub struct HashReport {
     /// The node that answered.
     pub node: NodeId,
-    /// The Raft id of its directory, 16 hexadecimal digits.
+    /// The Raft id of the replica's data directory, as 16 hexadecimal digits.
     pub raft_id: String,
-    /// The highest log index that it has applied.
+    /// The replica's applied index.
     pub applied: u64,
-    /// The hashes at its newest marks, oldest first.
+    /// The hashes at the most recent marks (log entries at which states are compared), oldest first.
     pub hashes: Vec<HashAt>,
-    /// Marks that were skipped because the state at the previous one was still being hashed.
+    /// The number of marks skipped because the previous mark's state was still being hashed.
     pub skipped: u64,
-    /// The latest divergence it has detected.
+    /// The latest divergence that the replica has detected.
     pub divergence: Option<Divergence>,
 }
 
@@ -79,7 +78,7 @@ pub struct HashReport {
 pub struct HashAt {
     /// The log index of the entry.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry.
     pub term: u64,
     /// FNV-1a over the bytes of the snapshot of that state, 16 hex digits.
     pub hash: String,
@@ -94,7 +93,7 @@ impl Roster {
     }
 }
 
-/// States that should be equal but differ.
+/// A mismatch between the states of replicas at the same log index.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub struct Divergence {
     /// The log index after which the states differ; they may have differed before.

@@ -1,9 +1,6 @@
-//! Shell: Exposes a replica as a service of its node. Commands and queries arrive as requests, and
-//! messages from other replicas as ticks.
+//! Shell: Exposes a replica as a service of its node. Commands and queries arrive as requests, and messages from other replicas as ticks (one-way messages).
 //!
-//! A client may contact any replica. A follower forwards the operation to the leader, and waits
-//! while there is none. An operation is retried only if it definitely had no effect. A node with
-//! the leader's name may belong to another cluster; nothing is forwarded to it.
+//! A client may contact any replica. A follower forwards the operation to the leader, and waits while there is no leader. An operation is retried only if it definitely had no effect. It is never forwarded to a node that has the leader's name but belongs to another cluster.
 //!
 //! | subject | |
 //! |---|---|
@@ -56,7 +53,7 @@ const OPERATIONS_MAX: usize = 65_536;
 /// upper bound.
 const RETURN_SHARE: u32 = 10;
 const RETURN_MAX: Duration = Duration::from_millis(100);
-/// The timeout for a node that claims leadership to have it confirmed by a quorum.
+/// How long to wait for a quorum to confirm a node that claims leadership.
 const CONFIRMATION_MAX: Duration = Duration::from_millis(200);
 /// The delay before a retry when the leader has not changed.
 const RETRY_WAIT: Duration = Duration::from_millis(20);
@@ -451,7 +448,7 @@ fn failed(operation: Operation, error: RequestError) -> HandlerError {
         (RequestError::Invalid(invalid), _) => {
             HandlerError::new(invalid.code(), invalid.to_string())
         }
-        // It was sent and not answered, so it may still be committed.
+        // The request was sent but not answered, so it may still be committed.
         (other, Operation::Command | Operation::Member(_)) if unknown => {
             HandlerError::new(ErrorCode::QuorumFailed, other.to_string())
         }
@@ -464,8 +461,7 @@ fn is_gone(error: &ReplicaError) -> bool {
     matches!(error, ReplicaError::Stopped | ReplicaError::Superseded { .. })
 }
 
-/// Whether an operation may be retried, which requires that it had no effect. Queries never have
-/// one.
+/// Whether a failed operation may be retried. The error must be transient, and a command must definitely have had no effect.
 fn should_retry(operation: Operation, refusal: &HandlerError) -> bool {
     let is_safe = operation != Operation::Command || refusal.code.effect() == Effect::None;
     is_safe
@@ -487,7 +483,7 @@ fn refusal(error: &ReplicaError, leader: Option<(NodeId, String)>) -> HandlerErr
     HandlerError::new(error.code(), message)
 }
 
-/// `session u64 | serial u64`, little endian.
+/// Decodes a command id from `session u64 | serial u64`, little endian.
 fn decode_id(mut bytes: Bytes) -> Option<CommandId> {
     let (session, serial) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
     bytes.is_empty().then_some(CommandId { session, serial })

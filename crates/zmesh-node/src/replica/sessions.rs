@@ -9,8 +9,7 @@
 //!
 //! A client that writes only once uses a [named command](names) instead of opening a session.
 //!
-//! Pure and deterministic. Invariants: each sequence number of a session is applied at most once; a
-//! session's id is the number of the command that opened it, and is never reused.
+//! Pure and deterministic. Invariants: each sequence number of a session is applied at most once; a session's id is the [number](Effects::number) of the command that opened it, and is never reused.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -39,15 +38,11 @@ const LEAP: u64 = 1 << 40;
 /// all replicas.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct SessionLimits {
-    /// Maximum number of sessions [default: 4,096]. Opening another evicts the one idle the
-    /// longest. In addition, the responses to 16 named commands are cached per allowed session.
+    /// Maximum number of sessions [default: 4,096]. Opening another evicts the longest-idle session. This also sizes the cache of named (sessionless) commands, which holds 16 times as many responses.
     pub sessions: usize,
-    /// Maximum number of cached responses per session [default: 1,024]. At the limit, its commands
-    /// are rejected.
+    /// Maximum number of cached responses per session [default: 1,024]. At the limit, the session's new commands are rejected.
     pub results: usize,
-    /// Maximum size of the cached responses per session, in bytes [default: 256 KiB]. At the limit,
-    /// its commands are rejected until the client acknowledges some responses, so it is exceeded by
-    /// at most one response. Responses to named commands share 64 times this budget.
+    /// Maximum size of the cached responses per session, in bytes [default: 256 KiB]. At the limit, the session's new commands are rejected until the client acknowledges some responses, so the limit is exceeded by at most one response. Responses to named commands share 64 times this budget.
     pub result_bytes: usize,
 }
 
@@ -72,11 +67,11 @@ impl Default for SessionLimits {
 pub struct Sessions<M> {
     inner: M,
     limits: SessionLimits,
-    /// Shared with images that are being written.
+    /// The open sessions by id. Each is shared copy-on-write with snapshots that are being written.
     sessions: BTreeMap<u64, Arc<Session>>,
-    /// Commands without a session.
+    /// The cache of named commands, which have no session.
     names: Names,
-    /// The offset of assigned numbers from log indexes; see [`Effects::number`].
+    /// The offset added to a log index to get the command's [number](Effects::number).
     lift: u64,
 }
 
@@ -84,13 +79,13 @@ pub struct Sessions<M> {
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Session {
     idle: Duration,
-    /// The number assigned to its last submission.
+    /// The [number](Effects::number) of the session's latest submission.
     active: u64,
     /// The lowest sequence number whose outcome the client still needs.
     lowest: u64,
     /// The unacknowledged responses, by sequence number.
     kept: BTreeMap<u64, Kept>,
-    /// Their size in bytes.
+    /// The total size of the responses in `kept`, in bytes.
     kept_bytes: usize,
 }
 
@@ -417,7 +412,7 @@ impl Session {
             return;
         }
         self.lowest = lowest;
-        // One at a time: usually there is only one.
+        // Remove entries individually instead of splitting the map: usually there is only one.
         while let Some(first) = self.kept.first_entry().filter(|first| *first.key() < lowest) {
             self.kept_bytes -= first.remove().response.len();
         }

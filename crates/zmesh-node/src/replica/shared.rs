@@ -26,8 +26,7 @@ use crate::replica::submission::CommandId;
 use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
 
-/// Maximum number of operations in the inbox. The core has separate limits for those it has
-/// accepted.
+/// Maximum number of operations in the inbox. The core has separate limits for operations that it has accepted.
 const INBOX_MAX: usize = 65_536;
 /// Maximum number of frames in the inbox. Excess frames are dropped, which Raft treats like a slow
 /// network.
@@ -118,14 +117,13 @@ pub(super) struct Shared {
     pub(super) applied: AtomicU64,
     /// The Raft id, once the driver runs.
     pub(super) raft_id: OnceLock<u64>,
-    /// This replica has sent no vote in a later term than this. Zero while no driver owns the
-    /// directory.
+    /// An upper bound on the terms in which this replica has sent votes, served to parallel reads. Zero while no driver owns the directory.
     pub(super) term: AtomicU64,
     /// The initial members, once the cluster has formed.
     pub(super) bootstrap: OnceLock<Bytes>,
     /// The cluster that the directory belongs to, once known.
     pub(super) cluster: OnceLock<Uuid>,
-    /// The cluster that superseded this one.
+    /// The cluster that superseded this replica's cluster, if any.
     pub(super) successor: OnceLock<Uuid>,
     /// The timeout of requests that the replica makes to answer an operation.
     pub(super) request_timeout: Duration,
@@ -266,7 +264,7 @@ impl Shared {
                 }
                 (inbox.frames, inbox.frame_bytes) = (inbox.frames + 1, frame_bytes);
             }
-            // An overloaded replica must still be able to report that, and to stop.
+            // These are exempt from the limit: an overloaded replica must still report its status and shut down.
             Input::Resign { .. } | Input::Status { .. } => {}
             Input::Inquire { .. }
             | Input::Member { .. }

@@ -29,7 +29,7 @@ impl InSync {
 pub struct Status {
     /// Raft id of this replica.
     pub raft_id: u64,
-    /// Its role.
+    /// The Raft role of this replica.
     pub role: Role,
     /// The current term.
     pub term: u64,
@@ -88,20 +88,20 @@ pub struct Acknowledging {
 /// Snapshot statistics since the replica started.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Snapshots {
-    /// The last index in the newest one, if there is one.
+    /// The last log index in the newest snapshot, if there is one.
     pub index: Option<u64>,
-    /// Bytes of its file.
+    /// The file size of the newest snapshot, in bytes.
     pub bytes: u64,
     /// The number of snapshots on disk.
     pub kept: usize,
-    /// Whether one is being written.
+    /// Whether a snapshot is being written.
     pub writing: bool,
-    /// Snapshots that were written.
+    /// The number of snapshots written.
     pub taken: u64,
     /// Snapshots received and installed because this replica needed entries that the leader had
     /// compacted.
     pub installed: u64,
-    /// Snapshots that could not be written.
+    /// The number of snapshots that could not be written.
     pub failed: u64,
     /// Snapshots that are being sent to followers.
     pub sending: Vec<Transfer>,
@@ -109,15 +109,15 @@ pub struct Snapshots {
     pub receiving: Option<Transfer>,
 }
 
-/// The results of comparing states, counted since the start.
+/// Counters of state hash comparisons since startup.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Hashes {
     /// The newest hashes of this replica, oldest first.
     #[serde(skip)]
     pub own: Vec<StateHash>,
-    /// How often the state of this replica was equal to those of the members that had sent theirs.
+    /// The number of comparisons in which this replica's hash matched all hashes received from other members.
     pub equal: u64,
-    /// Marks that were skipped because the state at the previous one was still being hashed.
+    /// The number of marks skipped because the previous mark's state was still being hashed.
     pub skipped: u64,
     /// The latest divergence detected.
     pub divergence: Option<Divergence>,
@@ -134,8 +134,7 @@ pub struct Scrub {
     pub damaged: u64,
     /// Files that could not be read.
     pub failed: u64,
-    /// The first corruption found. A replica with corrupt files transfers and avoids leadership,
-    /// but otherwise participates, because its in-memory state is correct.
+    /// The first corruption found. A replica with corrupt files gives up leadership when it can, but otherwise participates, because its in-memory state is correct.
     pub damage: Option<String>,
 }
 
@@ -158,7 +157,7 @@ pub struct Transfer {
 pub struct Waiting {
     /// The number of proposals.
     pub proposals: usize,
-    /// Bytes of their commands.
+    /// The total size of the proposed commands, in bytes.
     pub bytes: usize,
     /// The number of reads.
     pub reads: usize,
@@ -168,11 +167,11 @@ pub struct Waiting {
 /// became the leader.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Repair {
-    /// The number of checks.
+    /// The number of samples taken.
     pub rounds: u64,
-    /// Followers that lagged at the last check.
+    /// The number of followers that lagged in the latest sample.
     pub behind: usize,
-    /// Entries by which lagging followers caught up, over all checks.
+    /// The total number of entries that lagging followers have caught up.
     pub entries: u64,
 }
 

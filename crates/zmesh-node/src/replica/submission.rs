@@ -19,8 +19,7 @@
 //!             5 | index u64                                            names evicted up to index
 //! ```
 //!
-//! The highest bit of a name's first number distinguishes it from a session id. Earlier builds
-//! therefore treat a named command as belonging to an expired session, and all builds behave alike.
+//! A name is a unique command id that needs no session. It occupies the session and serial fields, with the highest bit set to distinguish it from a session id. Builds that predate names find no such session, and reject the command as expired. Newer builds do the same below feature level 3.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -36,7 +35,7 @@ pub const IDLE_MIN: Duration = Duration::from_secs(1);
 /// measured.
 pub const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The highest number allowed in [`Submission::Above`]. It leaves an equally large range above it.
+/// The highest number allowed in [`Submission::Above`]. This leaves 2^62 further numbers to assign.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
 /// The [feature level](super::FEATURE_LEVEL) that introduces named commands.
@@ -95,7 +94,7 @@ impl CommandId {
         Self { session, serial: u64::from_be_bytes(rest) | NAME }
     }
 
-    /// Whether this is a name.
+    /// Whether this id is a name rather than a session and sequence number.
     pub(crate) const fn is_name(self) -> bool {
         self.session & NAME != 0
     }
@@ -130,8 +129,7 @@ impl IdempotencyKey {
         CommandId::named(self.name)
     }
 
-    /// The value sent in place of the client's start index, since a keyed write may be retried at
-    /// any time.
+    /// The value sent in the start index field. A write with a key may be retried at any time, so it has no start index and sends its content hash instead.
     pub(super) const fn began(self) -> u64 {
         CONTENT | self.content & (CONTENT - 1)
     }
@@ -140,13 +138,9 @@ impl IdempotencyKey {
 /// The payload of a proposal: a command with its session, or an operation on a session.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Submission {
-    /// Raises all future assigned numbers above a given one: session ids and the
-    /// [numbers](crate::replica::Effects::number) of the inner state machine. When this cluster
-    /// takes over another's data, that cluster's clients then cannot mistake new numbers for their
-    /// own. Requires feature level 2.
+    /// Raises all numbers assigned from now on above `number`: session ids and the [numbers](crate::replica::Effects::number) of the inner state machine. Use it when taking over another cluster's data, so that new numbers cannot collide with those that its clients still hold. Requires feature level 2.
     Above {
-        /// At most [`NUMBER_MAX`](crate::replica::submission::NUMBER_MAX). If numbers are higher
-        /// already, nothing changes.
+        /// The number to exceed, at most [`NUMBER_MAX`](crate::replica::submission::NUMBER_MAX). Nothing changes if assigned numbers are already higher.
         number: u64,
     },
     /// Ends a session. Ending an unknown session is not an error.
@@ -158,8 +152,7 @@ pub enum Submission {
     Expire {
         /// The session.
         session: u64,
-        /// The [number](crate::replica::Effects::number) of its last command when the timer was
-        /// set.
+        /// The [number](crate::replica::Effects::number) of the session's latest command when the idle timer was set.
         seen: u64,
     },
     /// A no-op that marks the log position at which the replicas compare their states. The leader
@@ -170,10 +163,7 @@ pub enum Submission {
     Numbered {
         /// The session and sequence number (starting at 1), or a name.
         id: CommandId,
-        /// The lowest sequence number whose outcome the client still needs; results below it are
-        /// dropped. For a named command, this is a log index that was applied before the first
-        /// submission. If names of later commands have been evicted, the command is rejected,
-        /// because it may have been among them.
+        /// The lowest sequence number whose outcome the client still needs; results below it are dropped. For a named command, this is the start index: a log index that was applied before the first submission. If any name after that index has been evicted, an unknown command is rejected, because it may have been applied and evicted too.
         lowest: u64,
         /// The command for the machine.
         command: Bytes,
@@ -195,10 +185,9 @@ pub enum Submission {
 /// The outcome of a submission.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Outcome {
-    /// It was applied: by this submission, or by an earlier one of the same command.
+    /// The command was applied, by this submission or by an earlier submission.
     Done {
-        /// The log index at which it was first applied or, for a newly opened session, the session
-        /// id.
+        /// The log index at which the command was first applied or, for a newly opened session, the session id.
         index: u64,
         /// The machine's response at that time.
         response: Bytes,
@@ -210,7 +199,7 @@ pub enum Outcome {
 /// The outcome of a command that was submitted earlier.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Inquiry {
-    /// It was applied.
+    /// The command was applied.
     Done {
         /// The log index.
         index: u64,

@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
 
-    /// A client would otherwise wait until its deadline.
+    /// A dropped ticket must still reply, or its client would wait until the deadline.
     #[tokio::test]
     async fn ticket_is_answered_once_even_if_dropped() {
         let (sender, answers) = mpsc::channel();

@@ -24,16 +24,16 @@ pub fn boot_time_micros() -> Option<i64> {
         let uptime = micros(clock_gettime(ClockId::Boottime));
         micros(clock_gettime(ClockId::Realtime)) - uptime
     };
-    // Preemption between the two readings can only increase a sample.
+    // Preemption between the two clock readings inflates a sample, so use the minimum.
     (0..8).map(sample).min()
 }
 
-/// Identifies the current mount of the file system of `dir`: a scope, and an id unique within it.
+/// Identifies the current mount of the file system that contains `dir`. Returns a scope and an id that is unique within that scope.
 pub fn mount_id(dir: &Path) -> Option<(String, u64)> {
     volume_inode(dir).or_else(|| namespace_mount_id(dir))
 }
 
-/// The inode under `/sys/fs` of a file system that is backed by a block device.
+/// Identifies a mount by the inode of its directory under `/sys/fs`. Requires a file system that is backed by a block device.
 fn volume_inode(dir: &Path) -> Option<(String, u64)> {
     let device = fs::metadata(dir).ok()?.dev();
     let link = format!("/sys/dev/block/{}:{}", major(device), minor(device));

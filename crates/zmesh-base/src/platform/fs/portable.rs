@@ -6,22 +6,22 @@
 use std::io;
 use std::path::Path;
 
-/// Unknown.
+/// Always `None`: the boot id is not available on this platform.
 pub fn boot_id() -> Option<String> {
     None
 }
 
-/// Unknown.
+/// Always `None`: the boot time is not available on this platform.
 pub fn boot_time_micros() -> Option<i64> {
     None
 }
 
-/// Unknown.
+/// Always `None`: mount ids are not available on this platform.
 pub fn mount_id(_dir: &Path) -> Option<(String, u64)> {
     None
 }
 
-/// Not available.
+/// Fails: copy-on-write cannot be disabled on this platform.
 ///
 /// # Errors
 ///

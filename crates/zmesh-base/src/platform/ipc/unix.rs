@@ -54,7 +54,7 @@ impl Drop for Listener {
 /// Nothing listens there, or access is denied.
 pub async fn connect(name: &str) -> io::Result<Stream> {
     match abstract_address(name) {
-        // This is how tokio spells an abstract name.
+        // Tokio expects an abstract name to start with a NUL byte.
         Some(_) => Stream::connect(format!("\0{}", &name[1..])).await,
         None => Stream::connect(name).await,
     }

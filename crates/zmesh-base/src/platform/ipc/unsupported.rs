@@ -4,31 +4,31 @@
 use std::io;
 use std::task::{Context, Poll};
 
-/// Never connected; any stream type will do.
+/// A placeholder stream type; no connection is ever established.
 pub type Stream = tokio::net::TcpStream;
 
-/// Has no values.
+/// An uninhabited type: no listener can be created.
 #[derive(Debug)]
 pub enum Listener {}
 
 impl Listener {
-    /// Fails.
+    /// Always fails as unsupported.
     pub fn bind(_name: &str) -> io::Result<Self> {
         Err(unsupported())
     }
 
-    /// Cannot be called.
+    /// Unreachable, because no listener exists.
     pub fn poll_accept(&self, _cx: &mut Context<'_>) -> Poll<io::Result<Stream>> {
         match *self {}
     }
 }
 
-/// Fails.
+/// Always fails as unsupported.
 pub async fn connect(_name: &str) -> io::Result<Stream> {
     Err(unsupported())
 }
 
-/// Fails.
+/// Always fails as unsupported.
 pub fn probe(_name: &str) -> io::Result<()> {
     Err(unsupported())
 }

@@ -32,7 +32,7 @@ pub(in crate::replica) struct Attempts {
 }
 
 impl Attempts {
-    /// A command without a session.
+    /// Attempts for a command without a session, which is retried only if it had no effect.
     pub(super) fn once() -> Self {
         Self {
             is_repeatable: false,
@@ -44,19 +44,17 @@ impl Attempts {
         }
     }
 
-    /// A read-only operation. Each attempt gets all the remaining time, because a replica that
-    /// cannot serve it returns an error.
+    /// Attempts for a read-only operation. Each gets all the remaining time, because a replica that cannot serve the operation returns an error.
     pub(super) fn read_only() -> Self {
         Self { is_repeatable: true, ..Self::once() }
     }
 
-    /// A command with a session. Its first submissions have short timeouts, so that a paused or
-    /// isolated replica does not consume the whole budget.
+    /// Attempts for a deduplicated command. The first attempts have short timeouts, so that a paused or isolated replica does not consume the whole budget.
     pub(super) fn numbered() -> Self {
         Self { limit: Some(SUBMISSION_MIN), ..Self::read_only() }
     }
 
-    /// A membership query or an idempotent membership change. It may have to wait for an election.
+    /// Attempts for a membership query or an idempotent membership change, which may have to wait for an election.
     pub(in crate::replica) fn of_members() -> Self {
         Self { limit: Some(CHANGE_MIN), ..Self::read_only() }
     }
@@ -95,8 +93,7 @@ impl Attempts {
         error.is_retryable() || error.code() == ErrorCode::NoReplica
     }
 
-    /// The final error. The outcome is unknown if any attempt may have had an effect. A cluster
-    /// change is always reported.
+    /// Chooses the error to report after the last attempt. The outcome is unknown if any attempt may have had an effect, but a cluster change takes precedence.
     pub(super) fn conclude(&self, last: ClientError) -> ClientError {
         match (&self.uncertain, last) {
             (None, last) | (Some(_), last @ ClientError::OtherCluster { .. }) => last,

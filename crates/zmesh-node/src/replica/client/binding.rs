@@ -6,10 +6,8 @@
 //!
 //! - It stays bound as long as one of these replicas is connected, regardless of what other
 //!   replicas announce.
-//! - If another cluster announces that it superseded this one, the client switches immediately.
-//! - If only replicas of another cluster are connected, it switches once that cluster runs on all
-//!   nodes that had replicas of the old one, or after a grace period in which none of those nodes
-//!   was connected.
+//! - If another cluster announces that it superseded the bound cluster, the client switches immediately.
+//! - If only replicas of another cluster are connected, the client switches once that cluster runs on every node that hosted the old cluster, or else after a grace period.
 //! - It never returns to a cluster that it has left.
 //!
 //! Pure: time enters as `now`, and the linked peers are passed in.
@@ -48,16 +46,16 @@ pub(super) struct LabelNames {
 pub(super) struct ReplicaInfo {
     node: NodeId,
     raft_id: u64,
-    /// `None` until its cluster has formed.
+    /// The replica's cluster; `None` until it has formed.
     cluster: Option<Uuid>,
-    /// The clusters that its cluster superseded.
+    /// The clusters that `cluster` superseded.
     former: Vec<Uuid>,
     leads: bool,
-    /// The feature level that its cluster has agreed on.
+    /// The feature level that the cluster has agreed on.
     level: u32,
-    /// The newest feature level that its build supports.
+    /// The newest feature level that the replica's build supports.
     supported: u32,
-    /// A log index that it has applied.
+    /// A lower bound on the replica's applied index.
     applied: u64,
 }
 
@@ -66,7 +64,7 @@ pub(super) struct ReplicaInfo {
 pub(super) struct ClusterBinding {
     current: Option<Current>,
     left: Vec<Uuid>,
-    /// When the cluster was first and last found to be undecidable.
+    /// The first and latest times at which cluster selection was inconclusive, for the grace period.
     undecided: Option<(Time, Time)>,
     /// The cached route, with the peer table revision it is valid for.
     route: Option<(u64, Arc<Route>)>,
@@ -82,15 +80,15 @@ struct Current {
 /// The replicas that requests may be sent to.
 #[derive(Debug)]
 pub(super) struct Route {
-    /// Their cluster. `None` if it has not formed, which their responses will report.
+    /// The replicas' cluster. `None` if it has not formed, in which case they respond with an error.
     pub(super) cluster: Option<Uuid>,
     /// The label that a replica must have to receive a request.
     pub(super) announced: Option<RequiredLabel>,
-    /// The highest feature level that one of them announces as agreed.
+    /// The highest agreed feature level that any of the replicas announces.
     pub(super) level: u32,
-    /// The newest feature level that all of them support. Other members may not support it.
+    /// The newest feature level that all of these replicas support. Disconnected members may not support it.
     pub(super) supported: u32,
-    /// The highest log index that one of them announces as applied.
+    /// The highest applied index that any of the replicas announces.
     pub(super) applied: u64,
     pub(super) replicas: Vec<NodeId>,
     leaders: Vec<NodeId>,
@@ -118,7 +116,7 @@ impl LabelNames {
         }
     }
 
-    /// The label that a replica of a cluster has.
+    /// The label that a peer must announce to count as a replica of `cluster`.
     pub(super) fn announced(&self, cluster: Uuid) -> RequiredLabel {
         RequiredLabel { label: Arc::clone(&self.cluster), value: cluster.to_string().into() }
     }

@@ -1,4 +1,4 @@
-//! The id by which a client's command is deduplicated: a sequence number in its session, or a name.
+//! The id by which a client's command is deduplicated: a sequence number in a session, or a name (a unique id that needs no session).
 //!
 //! Pure.
 
@@ -14,12 +14,12 @@ pub(super) enum Identity {
     Serial(SequenceNumber),
 }
 
-/// A command without a session.
+/// The id of a named command, which needs no session.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Name {
     pub(super) id: CommandId,
     pub(super) cluster: Uuid,
-    /// An index of the log that was applied before the command was submitted.
+    /// The start index: a log index that was applied before the command was first submitted.
     pub(super) began: u64,
 }
 
@@ -43,8 +43,7 @@ impl Identity {
         }
     }
 
-    /// The low-water mark for deduplication: replicas may drop sequence numbers below it, or names
-    /// up to this index.
+    /// The low-water mark sent with the command: the lowest sequence number that the session still needs or, for a named command, its start index.
     pub(super) fn lowest(&self) -> u64 {
         match self {
             Self::Name(name) => name.began,

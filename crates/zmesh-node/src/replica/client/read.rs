@@ -35,7 +35,7 @@ impl Client {
     ) -> Result<(NodeId, Applied), ClientError> {
         let is_only_read = self.shared.parallel.lock().begin();
         let _counted = Counted(&self.shared.parallel);
-        // Boxed, so that the many reads of a busy client stay small.
+        // Boxed to keep this future small, since a busy client has many reads in flight.
         if is_only_read
             && let Some(answer) = Box::pin(self.read_in_parallel(route, &query, deadline)).await?
         {

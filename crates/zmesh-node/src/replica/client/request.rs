@@ -16,8 +16,7 @@ use crate::replica::error::ClientError;
 use crate::replica::operation::Operation;
 use crate::time::{Clock, Time};
 
-/// The fraction of the timeout that must remain for another attempt (one fifth), and its upper
-/// bound: twice what a replica reserves for delivering the response.
+/// Another attempt requires one fifth of the timeout to remain, but never more than 200 ms. That is twice what a replica reserves for delivering the response.
 const ATTEMPT_SHARE: u32 = 5;
 const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
 
@@ -117,8 +116,7 @@ impl Client {
         binding.decide(self.clock.now(), (revision, &seen), &self.labels)
     }
 
-    /// Sends a request to the given replica, which must belong to this client's cluster if it has
-    /// one. If replicas of two clusters are connected, the caller's choice decides.
+    /// Sends a request to the given replica, which must belong to this client's cluster. If the client's cluster is undecided, for example because two clusters are connected, any replica is accepted.
     pub(super) async fn request_replica(
         &self,
         replica: &NodeId,

@@ -18,15 +18,14 @@ use crate::replica::submission::CommandId;
 /// this many results.
 const WINDOW: u64 = 1_024;
 
-/// One session.
+/// Assigns the sequence numbers of one session.
 #[derive(Debug)]
 pub(super) struct Sequencer {
     cluster: Uuid,
     session: u64,
     state: Mutex<State>,
     capacity: Notify,
-    /// The FIFO queue of waiting callers. Each holds a clone; only the first holds the lock and
-    /// checks for capacity.
+    /// A FIFO queue of callers waiting for capacity in the window. Each caller holds a clone of the `Arc`; only the first in line holds the lock and checks for capacity.
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -34,7 +33,7 @@ pub(super) struct Sequencer {
 struct State {
     next: u64,
     in_flight: BTreeSet<u64>,
-    /// Commands abandoned without an outcome, which may be looked up later.
+    /// The lost commands: those abandoned without a known outcome, which may be looked up later.
     lost: BTreeSet<u64>,
 }
 
@@ -59,7 +58,7 @@ impl Sequencer {
         }
     }
 
-    /// The cluster that has the session.
+    /// The cluster in which the session was opened.
     pub(super) fn cluster(&self) -> Uuid {
         self.cluster
     }
@@ -129,13 +128,12 @@ impl SequenceNumber {
         self.sequencer.cluster
     }
 
-    /// The lowest sequence number still needed, which is at most this one.
+    /// The lowest sequence number that the session still needs. It is never above `self`.
     pub(super) fn lowest(&self) -> u64 {
         self.sequencer.state.lock().lowest()
     }
 
-    /// Evicts a lost command if it is what prevents the replicas from dropping later results.
-    /// Returns whether it did.
+    /// Evicts the oldest outstanding command if it is lost, so that the replicas can drop later results. Returns whether a command was evicted.
     pub(super) fn evict_lost(&self) -> bool {
         let mut state = self.sequencer.state.lock();
         let lowest = state.lowest();
@@ -201,7 +199,7 @@ mod tests {
         assert_eq!(refused.lowest(), slow.serial);
     }
 
-    /// Otherwise some of thousands of callers would wait until their deadline.
+    /// Without FIFO order, some of thousands of callers would starve until their deadline.
     #[tokio::test]
     async fn waiting_callers_are_served_in_order() {
         let sequencer = Arc::new(Sequencer::new(Uuid::nil(), 7));

@@ -28,9 +28,9 @@ use crate::time::Time;
 /// The writes waiting to reach their level, and the in-sync set.
 pub(super) struct Acknowledgements<T> {
     tracker: Tracker,
-    /// `leader` writes, as index and term, in proposal order.
+    /// The index and term of each pending `leader` write, in proposal order.
     on_leader: VecDeque<(u64, u64)>,
-    /// Applied `all` writes, in index order.
+    /// Applied `all` writes that are waiting for the in-sync replicas, in index order.
     on_all: VecDeque<Held<T>>,
     /// The latest change of the in-sync set, until it is taken.
     change: Option<InSync>,
@@ -52,7 +52,7 @@ struct Tracker {
     lag_max: Duration,
     /// How long a new leader assumes that the others are in sync.
     grace: Duration,
-    /// A longer gap between two calls means that this process was paused.
+    /// A longer gap between two calls of `observe` means that this process was paused.
     pause_max: Duration,
     /// The term in which this replica is the leader.
     term: Option<u64>,
@@ -78,7 +78,7 @@ impl Tracker {
     /// Updates the in-sync set, and returns whether it changed.
     ///
     /// `voters` yields the other voters, each with its last persisted index and whether it was
-    /// recently active. A silent voter that was caught up may since have lost entries.
+    /// recently active. An inactive voter earns no in-sync time, because it may have lost entries.
     fn observe(
         &mut self,
         now: Time,
@@ -93,8 +93,7 @@ impl Tracker {
             self.extend_by_pause(pause);
         }
         self.observed = now;
-        // A new leader does not know the followers' progress, and must not wait long for a dead
-        // one.
+        // A new leader does not know the followers' progress, so it assumes that they are in sync. The grace period is short, in case one of them is dead.
         let trust = is_new_term.then(|| now + self.grace.min(self.lag_max));
         let mut before = std::mem::take(&mut self.followers);
         let (mut left, mut joined) = (0, 0);
@@ -146,8 +145,7 @@ impl Tracker {
 }
 
 impl Follower {
-    /// The follower counts as in sync until `trusted_until`. If that is `None`, it must catch up
-    /// first.
+    /// Creates a follower that counts as in sync until `trusted_until`. If that is `None`, the follower must catch up first.
     fn new(now: Time, last: u64, trusted_until: Option<Time>) -> Self {
         let is_in_sync = trusted_until.is_some();
         Self { checkpoint: (now, last), until: trusted_until, matched: 0, is_in_sync }

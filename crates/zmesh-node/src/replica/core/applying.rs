@@ -12,7 +12,7 @@ use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
 use crate::wal;
 
-/// The number of entries between two calls of the yield hook: about 0.1 ms of work.
+/// The number of entries applied between two calls of the `pause` callback: about 0.1 ms of work.
 const PAUSE_AFTER: u64 = 128;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
@@ -133,9 +133,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.command_bytes -= operation.size;
             let Some(ticket) = operation.ticket else { continue };
             if (index, term) == (entry.index, entry.term) {
-                // A quorum may have been faster than the local disk. A caller that requested
-                // `leader` still gets that level, because programs compare it with their request. A
-                // leader that is the only voter is itself a quorum.
+                // A quorum may have been faster than the local disk. A `leader` write is still reported at the `leader` level, because callers compare the level with their request. The exception is a leader that is the only voter, since it is itself a quorum.
                 let (level, response) = match operation.acks {
                     Acks::Leader if self.has_other_voters() => {
                         (AckLevel::Leader.held(self.consensus.is_synced()), Bytes::new())
@@ -148,7 +146,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 let applied = Applied { index, term, level, response };
                 self.acknowledge(applied, operation.acks, operation.deadline, ticket);
             } else {
-                // Another entry is committed at this index, so this one never will be.
+                // A different entry was committed at this index, so the proposal can never commit.
                 let error = ReplicaError::NotLeader { leader: self.leader() };
                 self.answer(ticket, Err(error));
             }

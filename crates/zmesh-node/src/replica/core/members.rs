@@ -19,22 +19,22 @@ use crate::time::Time;
 pub enum MemberChange {
     /// Add a member that receives all entries but does not vote.
     AddLearner {
-        /// Its name.
+        /// The name of the new member.
         node: NodeId,
-        /// The Raft id of its directory.
+        /// The Raft id of the new member's data directory.
         raft_id: u64,
     },
     /// Promote a learner to a voter.
     Promote(NodeId),
     /// Remove a member permanently.
     Remove(NodeId),
-    /// Replace a member's old Raft id by that of its new directory, as a learner.
+    /// Replace a member's old Raft id with the id of its new data directory, which joins as a learner.
     Replace {
-        /// Its name.
+        /// The name of the member.
         node: NodeId,
-        /// The Raft id of its old directory.
+        /// The Raft id of the old data directory.
         former: u64,
-        /// The Raft id of its new directory.
+        /// The Raft id of the new data directory.
         raft_id: u64,
     },
     /// Transfer leadership to a voter.
@@ -87,7 +87,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     fn may_add(&self, node: NodeId, raft_id: u64) -> Result<Option<Change>, ReplicaError> {
         let mut members = self.consensus.membership().members();
         match members.find(|member| member.node == node || member.raft_id == raft_id) {
-            // The node announced this Raft id before the removal; a new directory needs a new one.
+            // The node still announces a Raft id that was removed. Removed ids are never reused.
             None if self.consensus.was_removed(raft_id) => {
                 Err(ReplicaError::MemberUnknown { node })
             }
@@ -128,7 +128,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Err(ReplicaError::NotLeader { leader: None })
     }
 
-    /// Checks that the other voters can form a quorum without this one.
+    /// Checks that the remaining voters can form a quorum without `member`.
     fn check_quorum_without(&self, member: &Member) -> Result<(), ReplicaError> {
         let others = self.consensus.membership().members();
         let others = others.filter(|other| other.voter && other.raft_id != member.raft_id);
@@ -141,8 +141,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Ok(())
     }
 
-    /// Validates a replacement. It is a single step, so that the node remains a member throughout
-    /// and a retried request cannot remove its new Raft id.
+    /// Validates the replacement of a Raft id. The removal and the addition form one change, so that the node remains a member throughout and a retried request cannot remove its new Raft id.
     fn may_replace(
         &self,
         node: &NodeId,

@@ -1,11 +1,7 @@
 //! Snapshot retention: which snapshots are kept, how far the log may be compacted, and which
 //! snapshot followers are offered.
 //!
-//! A self-contained state machine needs two snapshots: the newest and, while the disk has space,
-//! the previous one in case the newest is corrupt. A state machine that refers to the log also
-//! needs older entries, and so does a replica that starts from a snapshot. So one snapshot is kept
-//! from before the low-water mark, the oldest entry that the state machine refers to, and followers
-//! are offered that snapshot:
+//! A self-contained state machine needs two snapshots: the newest and, while the disk has space, the previous one in case the newest is corrupt. Other state machines refer to log entries; the oldest such entry is the low-water mark. Every replica needs the entries from that mark on, including a replica that starts from a snapshot. One snapshot from before the low-water mark (S0) is therefore kept, and is offered to followers:
 //!
 //! ```text
 //!        S0   low-water mark    S1          S2          S3       now
@@ -13,14 +9,11 @@
 //!        compacted up to here   kept, so that one of them is the next S0
 //! ```
 //!
-//! S0 itself may refer to even older entries, which a replica that starts from it lacks. By the
-//! time that replica has caught up, commands have dropped these references, since the low-water
-//! mark is past S0 and never decreases.
+//! The state in S0 may refer to entries before S0, which a replica that starts from S0 lacks. This is harmless: the low-water mark has since moved past S0 and never decreases, so these references are gone once the replica has caught up.
 //!
-//! The snapshots in between only determine how early disk space is freed, so some of them are
-//! dropped.
+//! The snapshots between S0 and the newest only determine how early disk space is freed, so some of them are dropped.
 //!
-//! Pure. Invariant: the snapshots are sorted by index, and no two have the same one.
+//! Pure. Invariant: the snapshots are sorted by index, and their indexes are distinct.
 
 use crate::consensus::Snapshot;
 use crate::wal::Point;
@@ -41,7 +34,7 @@ pub(super) struct Retention {
 #[derive(Debug)]
 struct Kept {
     point: Point,
-    /// The size and checksum of its file, once verified.
+    /// The size and checksum of the snapshot file, once verified.
     file: Option<Snapshot>,
 }
 
@@ -50,9 +43,9 @@ struct Kept {
 pub(super) enum Offered<'a> {
     /// No snapshot is old enough to preserve the entries that the state machine refers to.
     Nothing,
-    /// This snapshot, once its file has been verified.
+    /// The snapshot at this point can be offered once its file has been verified.
     Unverified(Point),
-    /// This snapshot, whose file is verified.
+    /// This snapshot is verified and can be offered.
     Verified(&'a Snapshot),
 }
 
@@ -64,7 +57,7 @@ impl Retention {
         Self { kept, is_low_on_space: false, compacted: 0 }
     }
 
-    /// Adds the newest snapshot. It replaces one at the same index.
+    /// Adds the newest snapshot, replacing any snapshot at the same index.
     pub(super) fn put(&mut self, snapshot: Snapshot) {
         let point = snapshot.point;
         self.kept.retain(|kept| kept.point.index < point.index);
@@ -76,7 +69,7 @@ impl Retention {
         self.is_low_on_space = is_low_on_space;
     }
 
-    /// Drops all other snapshots, because the log now starts after this one.
+    /// Keeps only `snapshot`, because the log now starts after it.
     pub(super) fn begin_with(&mut self, snapshot: Snapshot) {
         self.kept.clear();
         self.put(snapshot);
@@ -101,7 +94,7 @@ impl Retention {
     /// Whether [`Self::prune`] would advance the compaction point.
     pub(super) fn needs_pruning(&self, low_water: Option<u64>) -> bool {
         let Some(base) = self.base(low_water) else { return false };
-        // With a single snapshot, the log before it is also kept until its space is needed.
+        // On a full disk, the log before the oldest snapshot can be compacted even if no snapshot is dropped.
         base > 0 || (self.is_low_on_space && self.kept[0].point.index > self.compacted)
     }
 
@@ -146,10 +139,7 @@ impl Retention {
         }
     }
 
-    /// The snapshot up to which the log may be compacted. It precedes the low-water mark and is no
-    /// later than the second newest, so that a corrupt newest snapshot loses no data. On a full
-    /// disk that would leave no space for the next snapshot, and hence for compaction, so the
-    /// newest one is then allowed.
+    /// The position of the snapshot up to which the log may be compacted. That snapshot precedes the low-water mark. It is normally no later than the second newest, so that a corrupt newest snapshot loses no data. On a full disk the newest is allowed, because keeping two would leave no space for the next snapshot and so prevent compaction.
     fn base(&self, low_water: Option<u64>) -> Option<usize> {
         let kept_min = if self.is_low_on_space { 1 } else { 2 };
         let last = self.kept.len().checked_sub(kept_min)?;

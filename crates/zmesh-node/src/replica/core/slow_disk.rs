@@ -1,9 +1,6 @@
-//! Slow-disk detector: finds out whether the leader's disk is much slower than those of a quorum of
-//! followers.
+//! Slow-disk detector: finds out whether the leader writes much more slowly than a quorum of followers.
 //!
-//! It samples one entry at a time, comparing the latency of a quorum without the leader to that of
-//! the leader's disk. If all disks are equally slow, or two of three are, no such quorum is faster
-//! and the leader stays.
+//! It samples one entry at a time, and compares how long the leader's disk and a quorum of followers take to persist it. If all disks are equally slow, or two of three are, the followers are no faster and the leader keeps its role.
 //!
 //! Pure.
 
@@ -11,8 +8,7 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// A write is late if it takes longer than the followers' latency times this factor, plus this
-/// margin.
+/// A write is late if it takes longer than the followers' latency times `LATE_FACTOR`, plus `LATE_MARGIN`.
 const LATE_FACTOR: u32 = 3;
 const LATE_MARGIN: Duration = Duration::from_millis(10);
 /// The number of consecutive late entries that marks a disk as slow. A single one may be an
@@ -34,7 +30,7 @@ pub(super) struct SlowDiskDetector {
 struct Sample {
     index: u64,
     began: Time,
-    /// When a quorum of followers had persisted it.
+    /// When a quorum of followers had persisted the entry.
     committed: Option<Time>,
 }
 

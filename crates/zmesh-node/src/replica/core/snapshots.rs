@@ -50,13 +50,13 @@ pub(super) struct Snapshots {
     warned: bool,
     /// The size of the entries applied since the newest snapshot.
     bytes: u64,
-    /// The point of the snapshot being written, and `bytes` at that point.
+    /// The point of the snapshot being written, and the value of `bytes` when it was taken.
     writing: Option<(Point, u64)>,
     jobs: VecDeque<Job>,
     busy: bool,
     /// Whether a snapshot is needed because there is none to offer, or the newest is damaged.
     wanted: bool,
-    /// Whether the disk is too full for the log, and whether it was too full for the last snapshot.
+    /// Whether the disk is too full for the log. `was_refused` is set if the last snapshot failed for lack of space.
     log_is_full: bool,
     was_refused: bool,
     not_before: Time,
@@ -139,8 +139,7 @@ impl Snapshots {
 
     /// Drops log entries and files that are no longer needed.
     ///
-    /// A background job may have renamed a file without having reported it yet. A snapshot that is
-    /// being written or received is therefore kept, whether or not its file exists.
+    /// A snapshot that is being written or received is always kept, because a background job may have given its file the final name without having reported that yet.
     fn prune(&mut self) {
         let mut keep: Vec<Point> = self.transfers.pinned().collect();
         let oldest = keep.iter().map(|point| point.index).min().unwrap_or(u64::MAX);
@@ -161,8 +160,7 @@ impl Snapshots {
             Err(error) => {
                 tracing::warn!(%error, "no snapshot was written; the log keeps its entries");
                 self.failed += 1;
-                // Any space that can be freed will be free by the next turn, so retry once
-                // immediately.
+                // On a full disk, pruning frees space by the next turn, so retry once immediately.
                 let retry_now = error.is_full() && !std::mem::replace(&mut self.was_refused, true);
                 self.not_before = if retry_now { now } else { now + RETRY_DELAY };
                 return;
@@ -248,9 +246,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.snapshots.busy || self.failure.is_some() {
             return None;
         }
-        // A leader may apply entries that only its followers have persisted. A snapshot of that
-        // state must wait until the local log has them too, because the log must continue from
-        // there.
+        // A leader may apply entries that only its followers have persisted. A snapshot of that state must wait until the local log has these entries too, so that there is no gap between the log and the snapshot.
         let written = self.consensus.persisted_index();
         let may_begin =
             |job: &Job| !matches!(job, Job::Write { point, .. } if point.index > written);
@@ -355,7 +351,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.snapshots.low_water = self.machine.log_floor();
         self.snapshots.prune();
         self.update_offered_snapshot();
-        // Whether these proposals were committed can no longer be determined.
+        // The snapshot covers the indexes of these proposals, so their outcome can no longer be determined.
         let later = self.proposed.split_off(&(index + 1, 0));
         for operation in std::mem::replace(&mut self.proposed, later).into_values() {
             self.command_bytes -= operation.size;
@@ -407,7 +403,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Takes a snapshot if one is due. The machine is between two commands here.
+    /// Takes a snapshot if one is due. Must be called between two commands.
     pub(super) fn take_snapshot(&mut self) {
         self.update_offered_snapshot();
         if self.consensus.take_snapshot_wanted() {

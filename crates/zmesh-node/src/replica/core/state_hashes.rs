@@ -26,9 +26,9 @@ pub(super) struct Marks {
     last: u64,
     /// Whether a state is being hashed, or is about to be.
     is_hashing: bool,
-    /// The format of that state.
+    /// The snapshot format of the state being hashed.
     format: u32,
-    /// Marks that were skipped because the state at the previous one was still being hashed.
+    /// The number of marks skipped because the previous mark's state was still being hashed.
     skipped: u64,
     /// Frames for the other members. They are sent even if the comparison stops this replica.
     frames: Vec<(u64, Bytes)>,
@@ -77,7 +77,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.condemned
     }
 
-    /// Takes an image of the state after the entry that was just applied, which is a mark.
+    /// Handles a mark that was just applied: captures the state and queues a job to hash it.
     pub(super) fn mark(&mut self, point: Point) {
         self.marks.last = point.index;
         if self.marks.is_hashing {
@@ -89,7 +89,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.snapshots.push_job(Job::Sum { point, image });
     }
 
-    /// On a leader, proposes a mark if one is due and entries were applied since the last.
+    /// On a leader, proposes a mark if it is due and entries were applied since the last mark.
     pub(super) fn propose_mark(&mut self) {
         let Some(due) = self.mark_due().filter(|due| *due <= self.now) else { return };
         self.marks.due = due.max(self.now) + self.options.hash_interval;

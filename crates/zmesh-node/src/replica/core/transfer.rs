@@ -1,10 +1,6 @@
 //! Transfers snapshot files between replicas.
 //!
-//! The receiver requests chunks a few at a time, and requests missing ones again. It is therefore
-//! never overloaded, a lost chunk costs only that chunk, and a transfer resumes after a lost
-//! connection or with a new leader that has the same file. The sender only tracks the receiver's
-//! progress. If the receiver stays silent, the sender aborts, and the leader offers a snapshot
-//! again.
+//! The receiver requests chunks a few at a time, and repeats unanswered requests. As a result, the receiver is never overloaded, only lost chunks are resent, and a transfer resumes after a lost connection or with a new leader that has the same file. The sender only tracks the receiver's progress. If the receiver stays silent, the sender aborts, and the leader offers a snapshot again.
 //!
 //! Pure: time enters as `now`, file operations leave as [`FileWork`].
 
@@ -188,8 +184,7 @@ impl Transfers {
             }
             None => known.cloned(),
         };
-        // A receiver with the right file only requests existing chunks. Other requests get no data,
-        // and do not mark the file as suspect.
+        // An out-of-range request is the receiver's error. It gets no data, and does not mark the file as corrupt.
         let is_there = |snapshot: &Snapshot| offset < snapshot.bytes && bytes > 0;
         match snapshot.filter(is_there) {
             Some(snapshot) if self.reads < READS_MAX => {
@@ -245,14 +240,13 @@ impl Transfers {
         Some(&incoming.offer.snapshot)
     }
 
-    /// Takes the snapshot that [`Self::ready`] returned; its installation is to be
-    /// [reported](Self::settled).
+    /// Takes the snapshot that [`Self::ready`] returned. The caller must report the result of installing it with [`Self::settled`].
     pub(crate) fn take_ready(&mut self) -> Option<Offer> {
         self.ready()?;
         self.incoming.take().map(|incoming| incoming.offer)
     }
 
-    /// Reports the result to the sender.
+    /// Reports the result of an installation to the sender.
     pub(crate) fn settled(&mut self, offer: &Offer, arrived: bool) {
         let content = Content::End { arrived, damaged: false };
         self.send(offer.from, offer.snapshot.point, content);

@@ -1,9 +1,6 @@
 //! Persists a replica's vote promise across restarts.
 //!
-//! After responding to a leader, a replica votes for no other candidate for half of its election
-//! timeout, and a read lease may rely on that. The promise must hold after a restart, even with a
-//! shorter election timeout. The file `promise` therefore stores the longest promise that may still
-//! be in force, in milliseconds.
+//! After responding to a leader, a replica promises not to vote for another candidate for half of its election timeout. Read leases rely on this promise, so it must hold after a restart, even with a shorter election timeout. The file `promise` therefore stores the duration of the longest promise that may still be in force, in milliseconds.
 //!
 //! Pure except for disk access.
 
@@ -16,7 +13,7 @@ use crate::wal::Disk;
 
 const FILE: &str = "promise";
 
-/// Returns the previously stored promise, and stores `promise` for the next start if it is longer.
+/// Returns the previously stored duration, and replaces it with `promise` if that is longer.
 ///
 /// # Errors
 ///

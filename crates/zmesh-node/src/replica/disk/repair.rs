@@ -1,9 +1,6 @@
 //! Plans and applies repairs to a corrupt directory.
 //!
-//! Nothing is ever deleted: obstructing files are renamed. Data that may have been acknowledged is
-//! discarded only with the caller's explicit consent. A replica that has lost such data must not
-//! vote under its old Raft id, so most corruption requires rejoining as a new member. A replica
-//! whose WAL was truncated rejoins automatically at startup.
+//! Nothing is ever deleted: files that prevent a start are renamed. Data that may have been acknowledged is discarded only with the caller's explicit consent. A replica that has lost such data must not vote under its old Raft id, so most corruption requires rejoining as a new member. A replica whose WAL was truncated rejoins automatically at startup.
 //!
 //! Pure except for disk access.
 
@@ -51,7 +48,7 @@ pub enum Action {
     Rename {
         /// The file.
         file: PathBuf,
-        /// The name according to its content.
+        /// The original name, derived from the file's content.
         to: PathBuf,
     },
     /// This file cannot be repaired.
@@ -173,7 +170,7 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// A damaged snapshot is not needed if the log continues from an intact one, or is complete.
+    /// Plans the repair of a damaged snapshot. It can be quarantined if the log is complete, or continues from an intact snapshot.
     fn snapshot(&self, file: &Path, reason: &str) -> Action {
         let reaches = match self.report.snapshot_index {
             Some(index) => index + 1 >= self.report.first_index,
@@ -258,7 +255,7 @@ fn io_error(operation: &'static str, file: &Path) -> impl Fn(io::Error) -> Repai
 }
 
 impl Report {
-    /// Whether the log has all entries from the first one.
+    /// Whether the log has never been compacted.
     fn has_complete_log(&self) -> bool {
         self.first_index <= crate::consensus::membership::Bootstrap::INDEX + 1
     }

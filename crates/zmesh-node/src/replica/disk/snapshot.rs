@@ -8,9 +8,7 @@
 //! end     0 u32 | chunks u32 | body bytes u64 | CRC32C of the whole file before u32
 //! ```
 //!
-//! A file is written under a temporary name, synced, and renamed when complete; the rename is
-//! synced before the file is relied on. All data is verified before use: a whole file when it is
-//! loaded or received, each chunk during a restore, and each part when it is sent.
+//! A file is written under a temporary name, synced, and renamed when complete; the rename is synced before the file is relied on. All data is verified before use: a whole file when it is loaded or received, each chunk during a restore, and each part (a byte range requested by another replica) when it is sent.
 //!
 //! Touches the disk only through [`wal::Disk`](crate::wal::Disk), so a simulation runs this code.
 //! Memory: one chunk, and four bytes for each 64 KiB of a file.
@@ -54,7 +52,7 @@ struct Shared {
     dir: PathBuf,
     cluster: Uuid,
     cancelled: AtomicBool,
-    /// Checksums of the blocks of each checked file, by index.
+    /// The block checksums of each verified file, by snapshot index.
     sums: Mutex<BTreeMap<u64, (Point, Sums)>>,
     incoming: Mutex<Option<Box<dyn DiskFile>>>,
 }
@@ -82,7 +80,7 @@ impl SnapshotScrub {
 pub(crate) struct Loaded {
     /// The newest intact snapshot.
     pub(crate) newest: Option<Snapshot>,
-    /// The points of older ones, in order, according to their file names.
+    /// The points of the older snapshots in ascending order, parsed from their file names.
     pub(crate) older: Vec<Point>,
 }
 
@@ -109,7 +107,7 @@ impl SnapshotFiles {
         self.shared.disk.blocks()
     }
 
-    /// Whether [`Self::cancel`] was called.
+    /// The flag that [`Self::cancel`] sets.
     pub(crate) fn cancelled(&self) -> &AtomicBool {
         &self.shared.cancelled
     }
@@ -181,7 +179,7 @@ impl SnapshotFiles {
         }
         let first = crate::consensus::membership::Bootstrap::INDEX;
         match damaged {
-            // The log is complete.
+            // The log has never been compacted, so no snapshot is needed.
             _ if compaction <= first => Ok(Loaded::default()),
             Some(error) => Err(error),
             None => Err(SnapshotError::Missing { dir: self.shared.dir.clone(), compaction }),

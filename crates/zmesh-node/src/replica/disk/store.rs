@@ -38,7 +38,7 @@ pub struct Store {
     dir: PathBuf,
     confidence: Confidence,
     mode: SyncMode,
-    /// The requested sync mode if its marker did not fit on disk, and the time of the next retry.
+    /// The requested sync mode and the time of the next retry, if the disk was too full for the unsynced-writes marker.
     wanted: Option<(SyncMode, Time)>,
     /// When [`Self::sync_due`] first found unsynced writes.
     unsynced_since: Option<Time>,
@@ -67,8 +67,7 @@ impl Store {
         raft_id: u64,
         bootstrap: &Bootstrap,
     ) -> Result<Self, StoreError> {
-        // An interrupted attempt may have been for another cluster: the id depends on all initial
-        // members, and one of them may have lost its directory since.
+        // An interrupted attempt may have used another cluster id. That id depends on the Raft ids of all initial members, and one of them may have lost its directory since.
         if let Some(existing) = Wal::identity(disk.as_ref(), dir)?
             && (&existing.node, existing.raft_id) == (&node, raft_id)
             && existing.cluster != bootstrap.cluster_id()
@@ -130,9 +129,7 @@ impl Store {
         self.confidence
     }
 
-    /// Sets when writes are synced [default: [`SyncMode::Always`]]. All earlier writes are already
-    /// synced, since opening a WAL syncs it. Check [`Self::confidence`] first: this call overwrites
-    /// the marker it is derived from.
+    /// Sets when writes are synced [default: [`SyncMode::Always`]]. All earlier writes are already synced, since opening a WAL syncs it. Check [`Self::confidence`] first, because this call overwrites the unsynced-writes marker, the only record that writes may have been lost.
     ///
     /// # Errors
     ///
@@ -169,7 +166,7 @@ impl Store {
         self.mode != SyncMode::Always
     }
 
-    /// Records a disk failure in the directory, unless all acknowledged writes were synced.
+    /// Records after a disk failure that acknowledged writes may be lost. Does nothing if every write was synced.
     ///
     /// # Errors
     ///
@@ -191,8 +188,7 @@ impl Store {
         }
     }
 
-    /// Whether unsynced writes have to be synced now: the interval has passed since the first call
-    /// that found some. A driver calls this in every turn.
+    /// Whether the sync interval has elapsed since this method first saw unsynced writes. A driver calls this in every turn.
     #[doc(hidden)]
     pub fn sync_due(&mut self, now: Time) -> bool {
         if !self.wal.lock().has_unsynced() {
@@ -216,7 +212,7 @@ impl Store {
     pub fn close(&mut self, commit: u64) -> Result<(), StoreError> {
         self.wal.lock().sync()?;
         match self.store_commit(commit) {
-            // Without the commit index, the next start learns it from the others.
+            // The disk is full. The commit index is optional: after a restart, the leader supplies it.
             Err(error) if error.is_retryable() => {}
             stored => stored?,
         }
@@ -239,7 +235,7 @@ impl Store {
         self.writer().persist(persist, || {})
     }
 
-    /// Whether term and vote of a write are on disk, even if the rest is not.
+    /// Whether the term and vote in `persist` are on disk, even if its entries are not.
     pub(crate) fn has_promised(&self, persist: &Persist) -> bool {
         let stored = self.hard_state();
         persist.hard_state.is_none_or(|it| (it.term, it.vote) == (stored.term, stored.vote))
@@ -299,7 +295,7 @@ impl Store {
         self.wal.lock().needs_space()
     }
 
-    /// Reserves the space for [`Self::begin_after`], so that it cannot fail for lack of it.
+    /// Reserves disk space so that [`Self::begin_after`] cannot fail on a full disk.
     pub(crate) fn prepare_to_begin_after(&mut self, point: Point) -> Result<(), StoreError> {
         Ok(self.wal.lock().prepare_reset(point)?)
     }
@@ -314,7 +310,7 @@ impl Store {
         Ok(self.wal.lock().find_room()?)
     }
 
-    /// Whether there was free space when it was last needed.
+    /// Whether the last attempt to allocate disk space succeeded.
     pub fn has_room(&self) -> bool {
         self.wal.lock().has_room()
     }
@@ -349,7 +345,7 @@ impl Store {
         self.loaded.newest.as_ref()
     }
 
-    /// Older snapshots that are still there, in order. The log continues from each of them.
+    /// The older snapshots on disk, in ascending order. The log has all entries after each of them.
     pub fn older_snapshots(&self) -> &[Point] {
         &self.loaded.older
     }
@@ -366,7 +362,7 @@ impl Store {
         Ok(())
     }
 
-    /// Makes builds that do not support the feature level refuse the directory.
+    /// Records the agreed feature level, so that builds that do not support it refuse to open the directory.
     pub(crate) fn agree(&self, level: u32) -> Result<(), StoreError> {
         Ok(self.wal.lock().require_format(level)?)
     }
@@ -410,7 +406,7 @@ impl Store {
         let files = SnapshotFiles::new(Arc::clone(&disk), dir, identity.cluster);
         files.sweep()?;
         let mut loaded = files.load(wal.compaction().index)?;
-        // A snapshot contains the feature level of its members, as entries do.
+        // The feature level may have been raised by a snapshot rather than by a log entry.
         if let Some(newest) = &loaded.newest {
             wal.require_format(newest.membership.level())?;
         }

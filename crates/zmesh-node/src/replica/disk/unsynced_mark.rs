@@ -1,14 +1,9 @@
 //! The unsynced-writes marker, which reveals after a restart whether acknowledged writes may have
 //! been lost.
 //!
-//! A replica that does not sync every write acknowledges entries that it may lose in a host crash.
-//! If it then restarted and voted, a leader lacking committed entries could be elected, so it must
-//! detect possible loss. Before the first unsynced write, it creates a marker in its directory that
-//! identifies the system's [uptime](crate::wal::Uptime). A clean shutdown syncs everything and
-//! removes the marker, so finding one at startup means an unclean shutdown. Nothing is lost if the
-//! uptime is unchanged, because the operating system keeps written data while it runs and the file
-//! system stays mounted. The exception is a disk failure, so a replica that stops for that reason
-//! removes the uptime from its marker.
+//! A replica that does not sync every write acknowledges entries that it may lose in a host crash. If it then restarted and voted, a leader lacking committed entries could be elected. The replica must therefore detect possible loss.
+//!
+//! Before the first unsynced write, it creates a marker file that records the current [uptime](crate::wal::Uptime), which identifies the boot and the mount. A clean shutdown syncs everything and removes the marker, so a marker at startup means an unclean shutdown. Nothing is lost if the uptime is unchanged, because the operating system keeps written data while it runs and the file system stays mounted. The exception is a disk failure, so a replica that stops for that reason removes the uptime from its marker.
 //!
 //! Touches the disk only through [`Disk`]. Invariant: no unsynced write happens in a directory
 //! without a marker for the current uptime.
@@ -113,7 +108,7 @@ pub(crate) fn replace(disk: &dyn Disk, dir: &Path, name: &str, content: &[u8]) -
         file.sync_data()
     };
     if let Err(error) = write() {
-        // The next attempt, or the next start, would remove it as well.
+        // Errors are ignored: the next attempt or the next start removes the temporary file.
         disk.remove(&draft).ok();
         return Err(error);
     }

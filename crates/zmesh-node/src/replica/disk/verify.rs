@@ -40,7 +40,7 @@ pub struct Report {
     pub raft_id: Option<String>,
     /// The newest term that the replica has seen.
     pub term: u64,
-    /// The highest index that it has stored as committed; the actual one may be higher.
+    /// The stored commit index; the actual commit index may be higher.
     pub commit: u64,
     /// The first index still in the log.
     pub first_index: u64,
@@ -52,7 +52,7 @@ pub struct Report {
     pub synced_offset: u64,
     /// The last index in the newest intact snapshot.
     pub snapshot_index: Option<u64>,
-    /// Every file.
+    /// The result for each file.
     pub files: Vec<FileReport>,
 }
 
@@ -60,7 +60,7 @@ pub struct Report {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VerifyError {
-    /// A replica is running on it; its writes would look like damage.
+    /// A replica is running on the directory, and its writes would look like damage.
     #[error("{} is in use by another process", dir.display())]
     InUse {
         /// The directory.

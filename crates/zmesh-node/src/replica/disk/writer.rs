@@ -1,9 +1,6 @@
 //! Shell: Writes a replica's WAL without blocking anything but that replica.
 //!
-//! Any disk may hang, for example when a backup freezes it. Waiting on the replica's own thread
-//! would block everything else there, such as the application's handlers. So another thread writes.
-//! A wakeup takes as long as a write on a fast disk, so the replica briefly busy-polls for the
-//! result before it sleeps, and lets other tasks run in between.
+//! Any disk may hang, for example when a backup freezes it. Writing on the replica's own thread would then block every other task on that thread, such as the application's handlers, so writes run on a separate thread. Waking a sleeping thread takes as long as a write on a fast disk. The replica therefore busy-polls briefly for the result before it sleeps, yielding to other tasks between polls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,8 +40,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// See [`Store::persist`](crate::replica::Store::persist). `readable` is called when only a
-    /// sync is left, which does not prevent reads of the log.
+    /// See [`Store::persist`](crate::replica::Store::persist). `readable` is called once the entries are written and only the sync remains; the log can be read from then on.
     pub(crate) fn persist(
         &self,
         persist: &Persist,
@@ -113,7 +109,7 @@ impl Writer {
     }
 }
 
-/// The feature level that the members agree on with this entry.
+/// The new agreed feature level, if this entry sets one.
 fn agreed_in(entry: &Entry) -> Option<u32> {
     if entry.kind == EntryKind::Membership { decode_level(&entry.data) } else { None }
 }
@@ -121,10 +117,10 @@ fn agreed_in(entry: &Entry) -> Option<u32> {
 /// A write and its result.
 pub(crate) type Written = (Persist, Result<(), StoreError>);
 
-/// The state of a write when the replica may continue.
+/// The state of a write when [`Waiting::write`] returns.
 #[derive(Debug)]
 pub(crate) enum Begun {
-    /// It is done.
+    /// The write has finished.
     Done(Written),
     /// The disk is slow. Nothing else may be written until this write [finishes](Waiting::finish).
     Syncing(Syncing),
@@ -267,7 +263,7 @@ mod tests {
 
     use super::*;
 
-    /// The node adds this duration to an instant, and polls that long if the disk hangs.
+    /// The duration must be bounded: the node adds it to an instant, and busy-polls that long if the disk hangs.
     #[tokio::test]
     async fn polling_during_a_write_is_bounded_regardless_of_the_option() {
         assert_eq!(Waiting::new(Clock::start(), true, Duration::MAX).worth_polling(), SLOW_FROM);

@@ -78,9 +78,7 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// The sender's Raft id in a frame, if it belongs to `node`. A node may have two ids: that of
-    /// an old directory, according to the locally applied log, and that of the directory that has
-    /// since replaced it.
+    /// Returns the sender's Raft id from a frame, if that id belongs to `node`. A node may have two ids: an old one that the locally applied membership still lists, and the id of the directory that has since replaced it.
     fn sender(&mut self, node: &NodeId, frame: &Bytes) -> Option<u64> {
         let raft_id = wire::sender(frame)?;
         if self.names.get(&raft_id) != Some(node) {
@@ -92,9 +90,7 @@ impl<M: Machine> Driver<M> {
         (self.names.get(&raft_id) == Some(node)).then_some(raft_id)
     }
 
-    /// Admits frames from a replica that is not yet a member according to the locally applied log,
-    /// because it has since joined or replaced its directory. Its handshake authenticates it. A
-    /// member that has a leader does not need to admit other replicas.
+    /// Accepts frames from a replica that the locally applied membership does not list yet, because it joined or replaced its directory later. The node's handshake has authenticated it. This is only needed while the local replica has no leader or is not a member itself.
     fn admit(&mut self, node: &NodeId) {
         let consensus = self.core.consensus();
         let is_leaderless = consensus.leader().is_none();
@@ -107,8 +103,7 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// The Raft id of a linked node's directory, if that belongs to this cluster, and the newest
-    /// feature level that the node supports.
+    /// The Raft id and the newest supported feature level that a connected node announces, if its directory belongs to this cluster.
     fn announced(&self, node: &NodeId) -> Option<(u64, u32)> {
         let cluster = self.core.consensus().cluster().to_string();
         labels::announced_by(&self.node, self.name, node, &cluster)

@@ -1,9 +1,7 @@
 //! Named commands: deduplication without a session, so that a single write costs only one log
 //! entry.
 //!
-//! The most recent names are cached with their responses, up to the limits. A command with an
-//! unknown name was never applied, unless it may have been evicted. To rule that out, the client
-//! sends its start index: everything it submitted has a higher index.
+//! A name is a unique command id chosen by the client. The most recent names are cached with their responses, up to the limits. A name that is not in the cache was either never applied or has been evicted. To distinguish these cases, the client sends a start index: a log index that was applied before the first submission. If no name after that index has been evicted, the command is new.
 //!
 //! Pure and deterministic. Invariant: a name is applied at most once.
 
@@ -15,8 +13,7 @@ use super::SessionLimits;
 use crate::cow::Queue;
 use crate::replica::submission::{CommandId, SessionError};
 
-/// The number of names cached per allowed session, and the byte budget as a multiple of a
-/// session's: by default 65,536 names and 16 MiB.
+/// The cache limits, as multiples of the session count limit and of the per-session byte limit: by default 65,536 names and 16 MiB.
 const NAMES_PER_SESSION: usize = 16;
 const RESULT_BYTES_FACTOR: usize = 64;
 /// The bytes charged for a name in addition to its response.
@@ -25,7 +22,7 @@ const NAME_BYTES: usize = 100;
 /// A bounded FIFO cache of the applied named commands and their responses.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Names {
-    /// In the order in which they were applied. Shared with images that are being written.
+    /// The cached commands in apply order, shared copy-on-write with snapshots that are being written.
     kept: Queue<Named>,
     /// The log index of each name.
     indexes: BTreeMap<CommandId, u64>,
@@ -39,7 +36,7 @@ pub(super) struct Names {
 pub(super) struct Named {
     pub(super) id: CommandId,
     pub(super) index: u64,
-    /// The client's start index, or the content hash of an idempotency key.
+    /// The client's start index or, for a write with an idempotency key, its content hash.
     pub(super) began: u64,
     pub(super) response: Bytes,
 }
@@ -90,8 +87,7 @@ impl Names {
         }
     }
 
-    /// Whether a client that started at `index` may soon be rejected, because later commands fill
-    /// half of the cache.
+    /// Whether the start index `index` may soon be rejected as too old: the cache is more than half full, and its newer half was applied after that index.
     pub(super) fn is_long_ago(&self, index: u64, limits: &SessionLimits) -> bool {
         let is_middle_later =
             || self.kept.get(self.kept.len() / 2).is_some_and(|middle| middle.index > index);

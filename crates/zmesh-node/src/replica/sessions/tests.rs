@@ -222,8 +222,7 @@ fn ended_session_refuses_and_its_id_is_not_used_again() {
     assert_eq!(world.alarms.len(), 1, "an ended session left a timer");
 }
 
-/// A timer may fire late, twice, or after the session was used. Only one that refers to the
-/// session's last command ends it.
+/// A timer may fire late, twice, or after the session was used. The session ends only if the timer refers to its latest command.
 #[test]
 fn session_expires_only_if_idle_since_the_timer_was_set() {
     let mut world = World::new(SessionLimits::default());
@@ -339,7 +338,7 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
     for cut in 0..bytes.len() {
         assert!(world.sessions.restore(&mut &bytes[..cut]).is_err(), "cut at {cut}");
     }
-    // The last sixteen bytes are the counter's, which does not check them.
+    // The last sixteen bytes belong to the counter, which does not validate them.
     for at in 0..bytes.len() - 16 {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x10;

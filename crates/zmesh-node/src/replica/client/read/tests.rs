@@ -61,7 +61,7 @@ async fn answer_counts_if_the_follower_is_in_its_term() {
     assert_eq!(unsynced, ("parallel".into(), AckLevel::QuorumUnsynced));
 }
 
-/// A newer leader may have acknowledged writes.
+/// Without the follower's confirmation, a newer leader may have acknowledged writes that the response lacks.
 #[tokio::test]
 async fn answer_is_discarded_if_the_follower_has_another_term_or_id_or_is_silent() {
     for reply in [Some((2, TERM + 1)), Some((2, 0)), Some((3, TERM)), None] {
@@ -79,7 +79,7 @@ async fn leader_of_an_earlier_release_is_asked_as_usual() {
     assert_eq!(read(None, Some((2, TERM))).await.0, "usual");
 }
 
-/// Otherwise reads would silently take two round trips.
+/// If real replicas never confirmed a parallel read, reads would silently take two round trips.
 #[tokio::test]
 async fn real_replicas_confirm_a_parallel_read() {
     let cluster = zmesh::testing::TestCluster::start(3).await.unwrap();

@@ -42,7 +42,7 @@ pub(in crate::replica) enum Content {
     Ask { offset: u64, bytes: u32 },
     /// Ends the transfer. Either side may send it.
     End { arrived: bool, damaged: bool },
-    /// The hash of the sender's state after the entry.
+    /// The hash of the sender's state after the entry at the frame's `point`.
     Hash { hash: u64, bytes: u64, format: u32 },
     /// A keepalive: all chunks have arrived and are being verified.
     Hold,

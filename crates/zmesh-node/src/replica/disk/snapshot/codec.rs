@@ -107,7 +107,7 @@ impl<'a> FileWriter<'a> {
         }
     }
 
-    /// Writes the end of the file; returns its size, its checksum and those of its blocks.
+    /// Writes the trailer. Returns the file's size, its checksum and the block checksums.
     pub(crate) fn end(mut self) -> io::Result<(u64, u32, Sums)> {
         self.put_chunk()?;
         let mut end = BytesMut::with_capacity(4 + END_BYTES);
@@ -249,7 +249,7 @@ impl FileReader {
         Ok(())
     }
 
-    /// Also computes the checksums of the blocks, from the beginning of the file.
+    /// Enables computing block checksums while reading, starting with the header that was already read.
     pub(crate) fn sum_blocks(&mut self) -> Result<(), SnapshotError> {
         let mut sums = Sums::default();
         let mut header = vec![0; usize::try_from(self.offset).expect("a header is a few KiB")];

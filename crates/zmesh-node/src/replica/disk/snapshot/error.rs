@@ -57,7 +57,7 @@ pub enum SnapshotError {
     NewerFormat {
         /// The file.
         file: PathBuf,
-        /// The version in it.
+        /// The file's format version.
         found: u16,
     },
 }
@@ -80,8 +80,7 @@ impl SnapshotError {
         Self::Corrupt { file: file.to_path_buf(), offset, reason: reason.into() }
     }
 
-    /// Whether the file will stay unusable: it is damaged, missing, or of another cluster or
-    /// version.
+    /// Whether the error is permanent: the file is damaged, is missing, belongs to another cluster or has a newer format.
     pub(in crate::replica) fn is_lasting(&self) -> bool {
         match self {
             Self::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,

@@ -18,19 +18,19 @@ pub enum Job {
     },
     /// Check a snapshot on disk, before it is offered to a follower.
     Inspect {
-        /// Which snapshot.
+        /// The last log entry in the snapshot.
         point: Point,
     },
     /// Hash a state.
     Sum {
-        /// The last entry in it.
+        /// The last log entry applied to the state.
         point: Point,
         /// The state.
         image: Image,
     },
     /// Write a snapshot.
     Write {
-        /// The last entry in it.
+        /// The last log entry in the snapshot.
         point: Point,
         /// The members after that entry.
         membership: Membership,
@@ -44,16 +44,16 @@ pub enum Job {
 pub enum JobDone {
     /// The result of [`Job::Check`].
     Checked {
-        /// Which snapshot.
+        /// The last log entry in the snapshot.
         point: Point,
         /// `Ok` if the file is durable and matches the offer.
         result: Result<(), SnapshotError>,
     },
     /// The result of [`Job::Inspect`].
     Inspected {
-        /// Which snapshot.
+        /// The last log entry in the snapshot.
         point: Point,
-        /// Its size and checksum, if it is intact.
+        /// The snapshot's size and checksum, if it is intact.
         result: Result<Snapshot, SnapshotError>,
     },
     /// The result of [`Job::Sum`].
