@@ -1,6 +1,6 @@
 //! Shell: The replicas that one node runs: the key-value store and the log's Raft groups.
 //!
-//! Each has its own subdirectory in the node's data directory:
+//! Each replica has its own subdirectory in the node's data directory:
 //!
 //! ```text
 //! DATA_DIR/log-groups   the number of Raft groups of the log, as text
@@ -32,12 +32,11 @@ use crate::wal::{self, Disk, OpenMode, RealDisk};
 pub const GROUPS_FILE: &str = "log-groups";
 /// The maximum number of bytes read from that file.
 const GROUPS_FILE_BYTES: usize = 16;
-/// The log's Raft groups get WAL segments and an in-memory window a quarter the size of the
-/// store's: there are several of them, and retention frees whole files.
+/// The store's WAL segment size and in-memory window size are divided by these values for each of the log's Raft groups. The sizes are smaller because there are several Raft groups, and because retention frees only whole segments.
 const GROUP_SHARE: u64 = 4;
 const WINDOW_SHARE: usize = 4;
 
-/// How long a stopping replica waits to transfer leadership. An election would take no longer.
+/// How long a stopping replica waits for its leadership transfer. Waiting longer gains nothing, because an election completes in the same time.
 const RESIGNATION_MAX: Duration = Duration::from_secs(1);
 
 /// The replicas of one node. Clones are cheap and refer to the same replicas.
@@ -259,9 +258,7 @@ impl Host {
         .await
     }
 
-    /// Waits until another node announces a different number of Raft groups while a replica of this
-    /// node is still forming. Once all have formed, the other node is the misconfigured one, and
-    /// this never returns.
+    /// Waits until another node announces a different number of Raft groups while a replica on this node is still forming its Raft group. Once all local replicas have formed, a disagreeing node is the misconfigured one, so this never returns.
     ///
     /// # Cancel safety
     ///

@@ -1,4 +1,4 @@
-//! The state machines of the zmesh store and log, and what hosts, dumps and mirrors them.
+//! The state machines of the zmesh store and log, and the code that hosts, dumps and mirrors them.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 

@@ -107,14 +107,14 @@ struct Config {
 #[derive(Debug)]
 struct Member {
     id: NodeId,
-    /// The directory of all its replicas, and below that of the store.
+    /// The directory of all the node's replicas. `store_dir` is the store's subdirectory.
     data_dir: PathBuf,
     store_dir: PathBuf,
-    /// Whether it joins after the cluster has formed.
+    /// Whether the node joins after the cluster has formed.
     join: bool,
-    /// Its current or last listen address, which it reuses on restart if possible.
+    /// The node's current or last listen address, which it reuses on restart if possible.
     address: Option<Address>,
-    /// Its in-memory disk, or `None` if it uses the real `data_dir`.
+    /// The node's in-memory disk, or `None` if it uses the real `data_dir`.
     disk: Option<wal::MemoryDisk>,
     running: Option<Running>,
 }
@@ -133,7 +133,7 @@ struct Running {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TestError {
-    /// A node may not be dialed.
+    /// The trust rules do not allow dialing a node's address.
     #[error(transparent)]
     Dial(#[from] crate::link::trust::NotDialed),
     /// A name is not a valid node id.

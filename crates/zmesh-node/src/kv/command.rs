@@ -70,7 +70,7 @@ pub enum Command {
     Expire {
         /// The lease.
         lease: u64,
-        /// The revision of the lease's last renewal when the timer started.
+        /// The revision of the lease's last renewal at the time the timer started.
         kept: u64,
     },
     /// Grants a lease, whose id is the revision of this command.
@@ -97,7 +97,7 @@ pub enum Command {
         /// The new value.
         value: Bytes,
     },
-    /// Applies several operations in one entry.
+    /// Applies several operations atomically, in one Raft log entry.
     Transaction(Transaction),
 }
 

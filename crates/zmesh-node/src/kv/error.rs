@@ -19,7 +19,7 @@ pub enum Error {
         revision => format!("is at revision {revision}"),
     })]
     Conflict {
-        /// The key's revision at that time, or 0 if it did not exist.
+        /// The key's revision when the condition was checked, or 0 if the key did not exist.
         current: u64,
     },
     /// The store could not perform the operation in its current state. Nothing was changed.
@@ -75,7 +75,7 @@ impl Response {
     ///
     /// # Errors
     ///
-    /// [`Error::Failed`] or [`Error::Invalid`], if that is the response.
+    /// [`Error::Failed`] if the response is `Failed`, and [`Error::Invalid`] if it is `Refused`.
     pub fn accepted(self) -> Result<Self, Error> {
         if let Self::Failed { failure, .. } = self {
             return Err(failure.into());

@@ -1,8 +1,6 @@
 //! Bookmarks: offsets bound to one incarnation of a topic.
 //!
-//! A bare offset changes meaning when its topic is deleted and recreated, or when the cluster is
-//! replaced. The client therefore tracks which topic an offset came from, and later operations on
-//! that offset are rejected if the topic has changed.
+//! An incarnation lasts from the creation of a topic to its deletion. A bare offset changes meaning when its topic is deleted and recreated, or when the cluster is replaced. The client therefore tracks which incarnation an offset came from, and later operations on that offset are rejected if the incarnation has changed.
 //!
 //! Pure.
 

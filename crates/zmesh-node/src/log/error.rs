@@ -44,7 +44,7 @@ pub enum Error {
     TooSlow {
         /// The number of unread records.
         records: u64,
-        /// The age of the oldest unread record, from the producer's clock to the reader's.
+        /// The age of the oldest unread record: the reader's wall clock minus the producer's timestamp.
         age: Duration,
     },
 }

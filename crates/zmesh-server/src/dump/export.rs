@@ -108,7 +108,7 @@ impl Export {
         let revision = page.as_ref().map_or(0, |page| page.revision);
         let header = Header { version: VERSION, cluster: self.cluster.clone(), revision };
         let mut writer = Writer::new(out, &header)?;
-        // The log's client spans all of its Raft groups, so one stands for all.
+        // One pass exports the topics of all Raft groups, so list the log service only once.
         for service in Service::all(1) {
             match (service, &self.log) {
                 (Service::Store, _) => {
@@ -166,7 +166,7 @@ async fn topics<W: Write>(
     }
 }
 
-/// Writes the records that the topic had at the time of `seen`.
+/// Writes the records that the topic had when the view `seen` was taken.
 async fn records<W: Write>(
     topic: &Topic,
     seen: &TopicView,
@@ -196,7 +196,7 @@ async fn records<W: Write>(
         }
     }
     match topic.view().await {
-        // The dump could mix the records of two different topics.
+        // The topic was recreated, so the dump may contain records of both incarnations.
         Ok(view) if view.id != seen.id => {
             Err(ExportError::TopicRemade { topic: topic.name().to_owned() })
         }

@@ -35,7 +35,7 @@ fn read(bytes: &[u8]) -> Result<Vec<Item>, DumpError> {
     Ok(items)
 }
 
-/// Only records have headers, and a dump without any matches the format of earlier releases.
+/// Only records have headers, and a dump without headers matches the format of earlier releases.
 #[test]
 fn headers_of_records_are_kept() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
@@ -127,8 +127,7 @@ fn packed_dump_is_not_called_damaged() {
     }
 }
 
-/// Control characters take six bytes each in JSON. Such a value is written as base64 if its line
-/// would exceed the limit of the first readers. Both forms can be read.
+/// Control characters take six bytes each in JSON. A value full of them is written as base64 if its line would exceed the limit of the earliest readers. Both forms can be read.
 #[test]
 fn line_has_room_for_any_value() {
     const FIRST_LINE_BYTES_MAX: usize = 16 << 20;

@@ -52,7 +52,7 @@ pub struct KvMachine {
     inner_keys: usize,
 }
 
-/// The difference between revisions and log indexes, and the index from which it applies.
+/// The offset `by` that is added to a log index to get a revision, and the log index `from` at which that offset took effect.
 #[derive(Clone, Copy, Debug, Default)]
 struct RevisionOffset {
     by: u64,
@@ -140,7 +140,7 @@ impl KvMachine {
         effects: &Effects,
     ) -> Result<(), Response> {
         let added = cost(key.len(), value.len());
-        // Look up the old value only if the quota depends on it.
+        // Look up the size of the old value only if the write does not fit the quota without it.
         let removed = || self.store.get(&key).map_or(0, |version| version.cost());
         if !self.store.fits_quota(added, 0) && !self.store.fits_quota(added, removed()) {
             return Err(failed(Failure::Quota { bytes_max: self.store.limits.bytes_max }));

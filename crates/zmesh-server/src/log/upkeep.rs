@@ -93,8 +93,7 @@ pub fn try_start_on(
 }
 
 /// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is
-/// dropped. Retained records that precede many dropped ones are relocated; see [`Command::Carry`].
-/// [`start`] already calls this.
+/// dropped. The task compacts topics, and relocates old retained records that keep the Raft log from being truncated; see [`Command::Carry`]. [`start`] already calls this function.
 ///
 /// # Panics
 ///
@@ -136,8 +135,7 @@ async fn compact(replica: &WeakReplica) -> Result<(), ReplicaError> {
                 let (before, left) = cleaner.bytes;
                 tracing::debug!(topic, before, left, "topic compacted");
             }
-            // The topic was trimmed or deleted, or leadership changed. Otherwise the next pass
-            // continues.
+            // This usually means that the topic was trimmed or deleted, or that leadership changed. If the topic is still due, the next pass retries.
             Err(error) => tracing::info!(topic, %error, "topic compaction aborted"),
         }
     }

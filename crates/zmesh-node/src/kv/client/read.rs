@@ -12,9 +12,7 @@ use crate::replica::Applied;
 ///
 /// # Errors
 ///
-/// [`Error`]; a read has no side effects. [`Failure::Compacted`](super::super::Failure::Compacted)
-/// if the revision was compacted; [`Failure::Behind`](super::super::Failure::Behind) if the store
-/// has not reached it, or the replica does not within the timeout.
+/// [`Error`]; a read has no side effects. [`Failure::Compacted`](super::super::Failure::Compacted) if the revision was compacted; [`Failure::Behind`](super::super::Failure::Behind) if the store has not reached the revision, or the replica does not reach it within the timeout.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read unless it is awaited"]
 pub struct Get {
@@ -60,7 +58,7 @@ pub struct List {
     selection: Selection,
 }
 
-/// The pages of a listing, all read at the revision of the first.
+/// The pages of a listing, all read at the same revision as the first page.
 #[derive(Clone, Debug)]
 pub struct Pages {
     kv: Kv,
@@ -163,7 +161,7 @@ impl List {
         self
     }
 
-    /// Iterates over all pages, each read at the revision of the first.
+    /// Iterates over all pages, each read at the same revision as the first page.
     pub fn pages(self) -> Pages {
         Pages { kv: self.kv, selection: Some(self.selection) }
     }

@@ -23,8 +23,7 @@ use crate::kv::error::Error;
 use crate::pending::Pending;
 use crate::replica::Applied;
 
-/// How long a replica holds a long poll without changes. After this, a watch moves off a
-/// partitioned replica.
+/// How long a replica holds a long poll open if nothing changes. This also bounds how long a watch waits on a partitioned replica before it switches to another.
 const WAIT: Duration = Duration::from_secs(5);
 
 /// Consecutive failed queries before a watch reports an error.
@@ -34,7 +33,7 @@ const LOST_MAX: u32 = 2;
 ///
 /// # Errors
 ///
-/// [`Error`]: the store's current revision could not be read. With [`after`](Self::after), no such read is needed.
+/// [`Error`]: the store's current revision could not be read. This cannot happen with [`after`](Self::after), which skips that read.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is watched unless it is awaited"]
 pub struct WatchFrom {
@@ -227,7 +226,7 @@ impl Watch {
     }
 }
 
-/// The handle, pinned once its cluster is known, and the replica's response.
+/// The result of one long poll: the handle, which is pinned once its cluster is known, and the replica's response.
 type PollResult = (Kv, Result<(NodeId, Applied), Error>);
 
 async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {

@@ -208,7 +208,7 @@ impl Txn {
         Self { kv: kv.clone(), transaction: Transaction::default() }
     }
 
-    /// Adds a condition; all of them must hold for [`then`](Self::then).
+    /// Adds a condition. The [`then`](Self::then) operations run only if all conditions hold.
     pub fn when(mut self, condition: Condition) -> Self {
         self.transaction.conditions.push(condition);
         self

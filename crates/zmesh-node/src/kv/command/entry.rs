@@ -16,7 +16,7 @@ pub struct Entry {
     pub value: Bytes,
     /// The revision of the last modification.
     pub revision: u64,
-    /// The revision at which the key was created. It has existed continuously since.
+    /// The revision at which the key was created. Deleting and recreating the key resets it.
     pub created: u64,
     /// The number of writes since creation, starting at 1.
     pub version: u64,

@@ -44,8 +44,7 @@ const COUNT_ONLY: u8 = 4;
 /// A read-only query.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Query {
-    /// Runs a query on any replica that has reached this revision. As a waiting query, it completes
-    /// once the replica catches up.
+    /// Runs a query on any replica that has reached this revision. Sent as a waiting query (a long poll), it completes once the replica catches up.
     AtLeast {
         /// The minimum revision.
         revision: u64,
@@ -59,7 +58,7 @@ pub enum Query {
         /// The revision, or 0 for the current one.
         revision: u64,
     },
-    /// Gets changes in order. As a waiting query, it completes once there is one.
+    /// Gets changes in order. Sent as a waiting query (a long poll), it completes once a matching change exists.
     Events(EventQuery),
     /// Gets a key's value.
     Get {
@@ -117,7 +116,7 @@ pub struct EventQuery {
     pub from: Position,
     /// The maximum number of events, capped at [`PAGE_LIMIT_MAX`].
     pub limit: u32,
-    /// Limits the bytes as for a [`Selection`].
+    /// The maximum bytes of keys and values, applied like [`Selection::bytes_max`].
     pub bytes_max: u32,
     /// Includes each key's previous entry.
     pub wants_previous: bool,

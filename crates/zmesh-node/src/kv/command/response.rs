@@ -48,8 +48,7 @@ const LEASES: u8 = 8;
 const STATE: u8 = 9;
 const FAILED: u8 = 10;
 
-/// The operation index that distinguishes `Mirrored` from `Fenced`; no transaction has this many
-/// operations. Clients that predate mirrors decode the failure as `Fenced`.
+/// Marks a failure as `Mirrored` rather than `Fenced`, with which it shares a failure number. It is sent as the operation index, which never gets this high in a real transaction. Clients that predate mirrors decode the failure as `Fenced`.
 const MIRRORED: u8 = u8::MAX;
 
 /// A response from the store.
@@ -62,7 +61,7 @@ pub enum Response {
     },
     /// The command was applied. This includes deleting a key that did not exist.
     Done {
-        /// The store's latest revision, which is this command's if it changed anything.
+        /// The store's latest revision. If the command changed anything, this is the revision of the command.
         revision: u64,
     },
     /// A key with its metadata.
@@ -76,8 +75,7 @@ pub enum Response {
     Events(Events),
     /// The operation failed, and nothing was changed.
     Failed {
-        /// The zero-based index of the failed operation in a transaction; for [`Failure::Fenced`],
-        /// that of the condition.
+        /// The zero-based index of the failed operation in a transaction. For [`Failure::Fenced`], it is the index of the failed condition.
         operation: u8,
         /// The reason.
         failure: Failure,
@@ -109,7 +107,7 @@ pub enum Response {
 /// The result of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Settled {
-    /// The store's latest revision, which is this command's if it changed anything.
+    /// The store's latest revision. If the transaction changed anything, this is the revision of the transaction.
     pub revision: u64,
     /// The first condition that failed, if any. In that case the `otherwise` operations were
     /// applied.
@@ -123,7 +121,7 @@ pub struct Settled {
 pub struct Unmet {
     /// The zero-based index of the condition.
     pub condition: u8,
-    /// The revision of its key, or 0 if the key does not exist.
+    /// The current revision of the condition's key, or 0 if the key does not exist.
     pub current: u64,
 }
 
@@ -215,7 +213,7 @@ pub enum Failure {
         /// The lease id.
         lease: u64,
     },
-    /// The key mirrors one in another cluster and can only be changed there.
+    /// The key is mirrored from another cluster and can only be changed in that cluster.
     #[error("the key is a mirror of a key in another cluster, and only `zmesh mirror` changes it")]
     Mirrored,
     /// The value is not an integer, or the sum overflows 64 bits.

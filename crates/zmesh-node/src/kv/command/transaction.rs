@@ -70,7 +70,7 @@ pub enum Condition {
         /// The right-hand side of the comparison.
         number: u64,
     },
-    /// Compares the key's value. A missing key equals no value.
+    /// Compares the key's value. A missing key is unequal to every value.
     Value {
         /// The key.
         key: Bytes,

@@ -48,7 +48,7 @@ impl Topic {
     /// Dropping the future has no effect.
     pub async fn cursors(&self, after: &str, limit: u16) -> Result<Vec<(String, u64)>, Error> {
         let began = self.clock().now();
-        // Identify the topic first, because the response does not.
+        // Look up the topic's incarnation first, because the response does not include it.
         let (origin, _) = self.lookup(began).await?;
         self.known_topic.set(origin);
         let (topic, after) = (self.name_bytes(), Bytes::from(after.to_owned()));
@@ -68,8 +68,7 @@ impl Cursor {
         Self { topic, name: name.into(), known_topic: KnownTopic::default() }
     }
 
-    /// Returns the stored offset, or `None` if it was never stored or was cleared. Sees every store
-    /// acknowledged before the call.
+    /// Returns the stored offset, or `None` if the cursor was never stored or was cleared. Reflects every [`store`](Self::store) that was acknowledged before the call.
     ///
     /// # Errors
     ///
@@ -82,8 +81,7 @@ impl Cursor {
     pub async fn load(&self) -> Result<Option<u64>, Error> {
         let query = Query::Cursor { topic: self.topic.name_bytes(), cursor: self.name.clone() };
         let query = query.encode()?;
-        // Identify the topic first, because the response does not. If the response is from a later
-        // incarnation, subsequent stores are rejected.
+        // Look up the topic's incarnation first, because the response does not include it. If the topic is recreated between the two queries, the handle is bound to the old incarnation, so later stores are rejected.
         let began = self.topic.clock().now();
         let (origin, _) = self.topic.lookup(began).await?;
         match decode_answer(self.topic.client_of(Some(origin), began).await?.query(query).await?)? {
@@ -153,8 +151,7 @@ impl Cursor {
         }
     }
 
-    /// Replicas of the first release store an offset without checking the topic id. If the topic
-    /// was recreated, resets the cursor to 0 so that no record is skipped.
+    /// Resets the cursor to 0 if the topic was recreated, so that no record of the new topic is skipped. This is needed because replicas of the first zmesh release store an offset without checking the topic id.
     async fn undo_if_recreated(&self, origin: Origin, offset: u64) -> Result<(), Error> {
         let checked = self.topic.check(origin, self.topic.clock().now()).await;
         let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
@@ -175,8 +172,7 @@ impl Cursor {
         }
     }
 
-    /// The topic incarnation that the cursor is bound to. Until loaded, this is the last one that
-    /// the topic handle saw.
+    /// The topic incarnation that the cursor is bound to. A cursor that is not yet bound adopts the incarnation that the topic handle last saw, or else the current one.
     async fn origin(&self) -> Result<Origin, Error> {
         let origin = match self.known_topic.get().or_else(|| self.topic.known_topic().get()) {
             Some(origin) => origin,

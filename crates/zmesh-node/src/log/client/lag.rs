@@ -12,8 +12,7 @@ pub enum OnLag {
     /// until retention removes them.
     #[default]
     Block,
-    /// It skips the oldest records until the reader is within the limits, and
-    /// [counts](super::Tail::skipped) them.
+    /// Skips the oldest records until the reader is within the limits, and [counts](super::Tail::skipped) them.
     DropOldest(Lag),
     /// Fails with [`TooSlow`](crate::log::Error::TooSlow).
     Fail(Lag),
@@ -24,8 +23,7 @@ pub enum OnLag {
 pub struct Lag {
     /// The maximum number of unread records.
     pub records: Option<u64>,
-    /// The maximum age of the oldest unread record, from the producer's timestamp to the reader's
-    /// wall clock. Clock skew between the two directly affects the result.
+    /// The maximum age of the oldest unread record: the reader's wall clock minus the producer's timestamp. Clock skew between the two hosts directly affects the result.
     pub age: Option<Duration>,
 }
 

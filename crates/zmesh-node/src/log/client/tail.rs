@@ -1,8 +1,8 @@
 //! Shell: Follows a topic.
 //!
-//! The next page is prefetched while the reader consumes the current one, and no further.
-//! Invariant: records are returned once each, in offset order, and only those counted by
-//! [`Tail::skipped`] are omitted.
+//! While the reader consumes one page, exactly one further page is prefetched.
+//!
+//! Invariant: records are returned once each, in offset order, and only those counted by [`Tail::skipped`] are omitted.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -58,7 +58,7 @@ pub struct Tail {
     limits: ReadLimits,
     /// The next offset to return, once the start is resolved.
     position: Option<u64>,
-    /// The end of the topic when the last page was read.
+    /// The topic's end offset when the last page was read.
     end: u64,
     skipped: u64,
     page: VecDeque<(Stored, Headers)>,
@@ -96,7 +96,7 @@ enum PageStart {
     },
 }
 
-/// Records with their headers, and the end of the topic.
+/// Records with their headers, and the topic's end offset.
 type Found = (Vec<(Stored, Headers)>, u64);
 
 /// The result of fetching a page.
@@ -105,8 +105,7 @@ struct Fetched {
     source: Source,
     /// The start offset, if it was resolved. Valid even if `result` is an error.
     begin: Option<u64>,
-    /// At least one record, and the end of the topic. Leading records may be missing if retention
-    /// removed them.
+    /// On success, at least one record and the topic's end offset. The records may start after `begin` if retention removed the earlier ones.
     result: Result<Found, Error>,
 }
 
@@ -145,8 +144,7 @@ impl Tail {
         }
     }
 
-    /// Sets the slow-reader policy [default: [`OnLag::Block`]]. The end of the topic is updated
-    /// once per page, so lag is detected at most one page late.
+    /// Sets the slow-reader policy [default: [`OnLag::Block`]]. The tail learns the topic's end offset once per page, so lag is detected at most one page late.
     pub fn on_lag(mut self, on_lag: OnLag) -> Self {
         self.on_lag = on_lag;
         self
@@ -338,13 +336,13 @@ impl Source {
             self.origin = Some(origin);
             return Ok(offset);
         }
-        // Look up the topic even if the offset is known, to detect a recreation while waiting.
+        // Look up the topic even if the start offset is known, so that the tail notices if the topic is recreated while it waits for records.
         let begin = match self.topic.lookup(self.clock.now()).await {
             Ok((origin, view)) => {
                 self.found(origin);
                 (view.first, view.next)
             }
-            // The tail starts once the topic is created.
+            // The topic does not exist yet. Start at offset 0 once it is created.
             Err(Error::Refused(Refusal::TopicUnknown)) => (0, 0),
             Err(error) => return Err(error),
         };
@@ -355,7 +353,7 @@ impl Source {
         })
     }
 
-    /// Binds further reads, and the offsets returned to the application, to this incarnation.
+    /// Pins further reads and returned offsets to this incarnation of the topic.
     fn found(&mut self, origin: Origin) {
         if self.origin != Some(origin) {
             self.origin = Some(origin);
@@ -375,7 +373,7 @@ impl Source {
             let error = match self.long_poll(from, limits).await {
                 Ok((origin, page)) if page.batches.is_empty() => {
                     self.found(origin);
-                    // Another replica may be better connected.
+                    // Switch replicas: this one may have no new records because it is partitioned.
                     (last_response, self.turn) = (self.clock.now(), self.turn.wrapping_add(1));
                     continue;
                 }
@@ -416,8 +414,7 @@ impl Source {
             Some(replica) if !client.is_local() || !self.turn.is_multiple_of(2) => {
                 client.wait_on(replica, query).await?
             }
-            // With no replica, let the client determine the cause: the cluster may have been
-            // replaced.
+            // Either the local replica is selected or no replica is linked. In the second case, the client determines the cause: the cluster may have been replaced.
             Some(_) | None => client.wait(query).await?,
         };
         let page = page(answer)?;

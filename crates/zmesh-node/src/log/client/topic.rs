@@ -69,8 +69,7 @@ pub struct Stored {
 pub struct Records {
     /// The records in offset order, without gaps unless `gaps` is set.
     pub records: Vec<Stored>,
-    /// Whether records may be missing because a later one has the same key: the topic was
-    /// [compacted](crate::log::Compaction).
+    /// Whether the topic was [compacted](crate::log::Compaction), so that records superseded by a later record with the same key may be missing.
     pub gaps: bool,
     /// The oldest retained offset.
     pub first: u64,
@@ -178,9 +177,7 @@ impl Topic {
         }
     }
 
-    /// Appends records only if the first one gets the offset `expected`. A caller that has read up
-    /// to that offset thus knows that no other record intervened. Does not wait for the handle's
-    /// other appends.
+    /// Appends records only if the first one gets the offset `expected`. A caller that has read up to that offset thus knows that no other record was appended in the meantime. Does not wait for the handle's other appends.
     ///
     /// # Errors
     ///
@@ -230,8 +227,7 @@ impl Topic {
         self.appended(node, applied, count)
     }
 
-    /// Appends records at consecutive offsets and returns once the acknowledgement level `acks` is
-    /// reached, which may be weaker or stronger than that of [`append_batch`](Self::append_batch).
+    /// Appends records at consecutive offsets and returns once the acknowledgement level `acks` is reached. That level may be weaker or stronger than the quorum that [`append_batch`](Self::append_batch) waits for.
     ///
     /// Below quorum level the records are appended at most once: any failure may lose them, and a
     /// rejection by the topic is not reported. The call is not ordered relative to the handle's
@@ -387,9 +383,7 @@ impl Topic {
         Ok((records, headers))
     }
 
-    /// Returns the offset of the first record whose timestamp, or that of an earlier record, is at
-    /// least `timestamp` (milliseconds since the Unix epoch). Returns the next offset if there is
-    /// no such record. Timestamps come from the producers' clocks.
+    /// Returns the offset of the first record whose timestamp is at least `timestamp` (milliseconds since the Unix epoch), or the topic's end offset if there is no such record. Timestamps come from the producers' clocks and may go backwards, so the search treats each record as having the highest timestamp seen up to it.
     ///
     /// # Errors
     ///
@@ -400,7 +394,7 @@ impl Topic {
     /// Dropping the future has no effect.
     pub async fn offset_at(&self, timestamp: u64) -> Result<u64, Error> {
         let began = self.clock().now();
-        // Identify the topic first, because the response does not.
+        // Look up the topic's incarnation first, because the response does not include it.
         let (origin, _) = self.lookup(began).await?;
         self.known_topic.set(origin);
         self.find(Some(origin), timestamp, began).await

@@ -101,7 +101,7 @@ pub struct Dirty {
     pub id: u64,
     /// The records below this offset are already compacted: they contain no duplicate keys.
     pub from: u64,
-    /// Records below this offset may be compacted.
+    /// The exclusive upper bound of the offsets that may be compacted.
     pub until: u64,
     /// Tombstones below this offset may be dropped.
     pub tombstones: u64,
@@ -116,7 +116,7 @@ pub struct Page {
     pub first: u64,
     /// The offset of the next record, according to the responding replica's applied state.
     pub next: u64,
-    /// Whether records may be missing because a later one has the same key.
+    /// Whether compaction may have removed records that a later record with the same key superseded.
     pub gaps: bool,
     /// The records. The first batch may begin before the requested offset.
     pub batches: Vec<Batch>,
@@ -125,8 +125,7 @@ pub struct Page {
 /// The options and current state of a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct TopicView {
-    /// Distinguishes the topic from a deleted one of the same name: the log index of the entry that
-    /// created it.
+    /// The Raft log index of the entry that created the topic. It distinguishes the topic from a deleted one of the same name.
     pub id: u64,
     /// The topic options.
     pub options: TopicOptions,
@@ -134,7 +133,7 @@ pub struct TopicView {
     pub first: u64,
     /// The offset that the next record will have.
     pub next: u64,
-    /// Bytes of retained records, rounded to whole index intervals.
+    /// Bytes of retained records, rounded to whole index intervals (a few KiB, or one larger batch).
     pub bytes: u64,
     /// The highest producer timestamp so far, in milliseconds since the Unix epoch, or 0 if nothing
     /// was appended.

@@ -10,7 +10,7 @@ use super::InvalidCommand;
 use crate::codec::Reader;
 use crate::log::record::InvalidRecord;
 
-/// The detail value that distinguishes `Mirror` from `TopicExists`, which share a number.
+/// The detail value that distinguishes `Mirror` from `TopicExists`. Both are encoded with the same refusal number.
 const MIRROR: u64 = 1;
 
 /// Why a command or query was rejected. It had no effect.
@@ -164,7 +164,7 @@ impl Refusal {
             Self::TooLarge { limit } => (5, limit),
             Self::TopicUnknown => (6, 0),
             Self::TopicExists => (7, 0),
-            // Clients that predate mirrors ignore the detail.
+            // Clients that predate mirrors ignore the detail and decode this as `TopicExists`.
             Self::Mirror => (7, MIRROR),
             Self::TopicsFull { limit } => (8, limit),
             Self::OffsetMismatch { current } => (9, current),

@@ -110,8 +110,7 @@ pub enum GroupCommand {
         /// The deliveries, at most [`BATCH_MAX`].
         deliveries: Vec<Settlement>,
     },
-    /// Ends a round of a timer wheel. The leader proposes this when a [timer](super::GroupAlarm)
-    /// fires.
+    /// Ends a round of a timer wheel, the replicated counter that measures a consumer group's timeouts. The leader proposes this when the wheel's timer fires.
     Tick {
         /// Name of the consumer group.
         group: String,
@@ -152,8 +151,7 @@ pub enum GroupQuery {
         /// The maximum number of rows, capped at [`BATCH_MAX`].
         max: u32,
     },
-    /// Checks whether records are available for a consumer. As a waiting query, it completes once
-    /// there are any.
+    /// Checks whether records are available for a consumer. Sent as a waiting query (a long poll), it completes once records are available.
     Ready {
         /// Name of the consumer group.
         group: String,

@@ -1,11 +1,8 @@
 //! The store's change history, in order, with the version that each change replaced.
 //!
-//! Each change records the distance to the previous change of the same key. A key's versions thus
-//! form a backward chain from the current one, and the oldest change can simply be dropped. A chain
-//! may be as long as the history. To speed up lookups, a key's first change in each [`BLOCK`] is
-//! marked and links to its previous marked change.
+//! Each change records the distance to the previous change of the same key. A key's versions thus form a chain that leads backwards from the current version, and the oldest change can be dropped without updating any link. A chain may be as long as the history, so lookups use shortcuts, as in a skip list: a key's first change in each [`BLOCK`] is marked, and links to the key's previous marked change.
 //!
-//! Snapshots in progress share the history, as they share the keys.
+//! Like the keys, the history is shared copy-on-write with snapshots in progress.
 //!
 //! Pure. Invariants: changes are sorted by revision, and those of one revision by key; a key has at
 //! most one change in each revision.
@@ -60,7 +57,7 @@ pub(super) struct Latest {
 }
 
 impl Latest {
-    /// A version whose change is not in the history.
+    /// Wraps a version whose change is not in the history.
     pub(super) fn given(version: Version) -> Self {
         Self { version, number: 0, mark: 0 }
     }
@@ -159,14 +156,13 @@ impl History {
         self.back_from(nearest, revision).last()?.1.before.as_ref()
     }
 
-    /// Builds the chains of all keys, for iterating over every version.
+    /// Copies the chain links of all keys, for iterating over every version.
     pub(super) fn chains(&self) -> Chains<'_> {
         let links = self.events.iter().map(|event| (event.previous, event.before.as_ref()));
         Chains { links: links.collect(), forgotten: self.forgotten }
     }
 
-    /// The retained versions after a revision, oldest first. Lazy: it visits only the blocks from
-    /// which versions are consumed.
+    /// Iterates over a key's retained versions after a revision, oldest first. The iterator is lazy: it visits a block only when a version from that block is consumed.
     pub(super) fn versions<'a>(
         &'a self,
         latest: &'a Latest,

@@ -1,8 +1,6 @@
 //! Leases: attached keys are deleted when the lease is not renewed in time.
 //!
-//! As with [sessions](crate::replica::sessions), the leader's timer only proposes the expiry, and a
-//! replicated command decides it. The command names the last renewal known to the timer, and has no
-//! effect if the lease was renewed since.
+//! As with [sessions](crate::replica::sessions), the leader's timer only proposes an expiry command, and the outcome is decided when that command is applied. The command names the last renewal known to the timer, and has no effect if the lease was renewed since.
 //!
 //! Pure. Invariant: a key is attached to a lease here if and only if its current version names that
 //! lease.
@@ -39,7 +37,7 @@ pub(super) struct Leases {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Terms {
     pub(super) ttl: Duration,
-    /// The number of the command that last granted or renewed the lease.
+    /// The revision of the command that last granted or renewed the lease.
     pub(super) kept: u64,
 }
 

@@ -3,10 +3,7 @@
 //! Pure and deterministic. Time enters as ticks of two [timer wheels](Wheel), which are replicated
 //! commands like any other.
 //!
-//! Invariant: every offset from the start position up to `next` is either done or in exactly one of
-//! `in_flight`, `available`, `delayed` and `dead`, so completed records use no memory.
-//! [`GroupOptions::pending_max`] bounds the first three plus any dead letters in excess of
-//! [`GroupOptions::dead_max`].
+//! Invariant: every offset from the start position up to `next` is either done or in exactly one of `in_flight`, `available`, `delayed` and `dead`, so completed records use no memory. [`GroupOptions::pending_max`] limits the sum of the records in `in_flight`, `available` and `delayed` and the dead letters in excess of [`GroupOptions::dead_max`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +22,7 @@ pub(super) type GroupMap = BTreeMap<String, Arc<State>>;
 /// The state of a consumer group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct State {
-    /// The log index of its creation, which is unique.
+    /// The log index of the command that created the consumer group. It serves as a unique id.
     pub(super) id: u64,
     pub(super) options: GroupOptions,
     /// The lowest offset that was never delivered.
@@ -36,7 +33,7 @@ pub(super) struct State {
     pub(super) available: BTreeMap<u64, Tried>,
     pub(super) delayed: BTreeMap<u64, Delayed>,
     pub(super) dead: BTreeMap<u64, Tried>,
-    /// The consumers, keyed by the log index of their join.
+    /// The consumers by id, which is the log index of their join command.
     pub(super) members: BTreeMap<u64, Member>,
     /// Runs while any record is in flight or delayed.
     pub(super) delivery_wheel: Wheel,
@@ -50,7 +47,7 @@ pub(super) struct State {
 pub(super) struct Tried {
     /// The number of attempts, excluding deliveries that were released unprocessed.
     pub(super) tries: u32,
-    /// The last delivery number. Its consumer may still acknowledge the record.
+    /// The number of the last delivery. The consumer that received it may still acknowledge the record.
     pub(super) delivery: u64,
 }
 
@@ -67,7 +64,7 @@ pub(super) struct InFlight {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Delayed {
     pub(super) tried: Tried,
-    /// The first wheel round in which it is available.
+    /// The first wheel round in which the record is available again.
     pub(super) round: u64,
 }
 
@@ -75,9 +72,9 @@ pub(super) struct Delayed {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Member {
     pub(super) name: String,
-    /// The wheel round of its last activity.
+    /// The wheel round of the consumer's last activity.
     pub(super) round: u64,
-    /// The number of records assigned to it.
+    /// The number of records assigned to the consumer.
     pub(super) in_flight: u32,
 }
 

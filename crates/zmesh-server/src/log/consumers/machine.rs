@@ -25,8 +25,7 @@ pub struct Groups {
 /// [`Alarm`](crate::replica::Alarm).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupAlarm {
-    /// Unique within the Raft group: twice the log index that created the consumer group, plus one
-    /// for its second timer.
+    /// The timer id, which is unique within the Raft group. It is twice the consumer group's id, plus 0 for the delivery timer or 1 for the session timer.
     pub id: u64,
     /// The delay until the timer fires.
     pub after: Duration,
@@ -78,10 +77,7 @@ impl Groups {
         response.into()
     }
 
-    /// Returns the rejection if the command comes from a consumer of a deleted consumer group of
-    /// the same name. Delivery numbers restart in each consumer group and could collide. Consumer
-    /// ids cannot: an id is the log index of the join, so it is lower than the id of any consumer
-    /// group created later.
+    /// Returns a rejection if the command comes from a consumer of an earlier, deleted consumer group of the same name. Delivery numbers cannot reveal this, because they restart in each consumer group. Consumer ids can: an id is the log index of the join, so it is lower than the id of any consumer group created later.
     pub(in crate::log) fn refuse_former(&self, command: &GroupCommand) -> Option<GroupResponse> {
         let GroupCommand::Settle { group, member, deliveries, .. } = command else { return None };
         let is_former = self.groups.get(group).is_some_and(|group| *member < group.id);
@@ -93,8 +89,7 @@ impl Groups {
         self.answer(bounds, query).into()
     }
 
-    /// Answers a waiting query, or returns `None` if it must keep waiting. That includes an unknown
-    /// consumer, because this replica may be lagging.
+    /// Answers a waiting query, or returns `None` if it must keep waiting. A query for an unknown consumer also waits, because this replica may not have applied the join yet.
     pub fn poll_query(&self, bounds: Bounds, query: &GroupQuery) -> Option<GroupResponse> {
         let response = self.query(bounds, query);
         let waits = matches!(query, GroupQuery::Ready { .. })
@@ -111,8 +106,7 @@ impl Groups {
         self.groups.contains_key(name)
     }
 
-    /// Drops the state of records below `first`. Commands and queries also receive the topic's
-    /// bounds, so this only frees memory sooner.
+    /// Drops the state of records below `first`. Correctness does not depend on this call, because commands and queries also receive the topic's bounds; it only frees memory sooner.
     pub fn trim(&mut self, first: u64, alarms: &mut Vec<AlarmChange>) {
         for (name, group) in &mut self.groups {
             let before = alarms_of(name, group);

@@ -21,7 +21,7 @@ pub(crate) const KEYS_MAX: usize = 1 << 20;
 
 /// The latest offset of each key.
 pub(crate) struct Latest<S> {
-    /// Two 64-bit hashes combine into 128 bits.
+    /// Two 64-bit hashers, whose results are combined into one 128-bit hash.
     hashes: [S; 2],
     keys: HashMap<u128, u64>,
     keys_max: usize,
@@ -73,7 +73,7 @@ impl<S: BuildHasher> Latest<S> {
     }
 
     fn stays(&self, record: &Record, offset: u64, tombstones: u64) -> bool {
-        // Records without a key predate enabling compaction.
+        // A record without a key was appended before compaction was enabled, and is kept.
         let Some(key) = &record.key else { return true };
         let is_last = self.keys.get(&self.hash(key)).is_none_or(|last| *last <= offset);
         is_last && !(record.value.is_empty() && offset < tombstones)

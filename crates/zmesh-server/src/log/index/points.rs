@@ -25,7 +25,7 @@ pub(crate) struct Point {
     pub(crate) offset: u64,
     /// Log index of the entry that holds the first record.
     pub(crate) index: u64,
-    /// The highest record timestamp up to and including the first batch.
+    /// The highest producer timestamp in the topic, up to and including this point's first batch.
     pub(crate) timestamp: u64,
     /// An upper bound on when the first batch was appended, in seconds of the replicated clock.
     pub(crate) stamp: u32,
@@ -37,12 +37,9 @@ pub(crate) struct Point {
     pub(crate) checksum: u32,
 }
 
-/// Index points in offset order. A prefix of them may have been swept, that is, rewritten in order
-/// at the end of the log, either unchanged or compacted.
+/// A topic's index points in offset order.
 ///
-/// The swept points are in log order, and so are the unswept ones. Once all points are swept, the
-/// sweep ends and they all count as unswept again. A non-empty index therefore always has an
-/// unswept point.
+/// A sweep rewrites the points at the end of the Raft log, oldest first, either unchanged (relocation) or compacted. The points rewritten so far are in `swept` and the others in `rest`; each queue is in log order. Once all points are swept, the sweep ends and they all move back to `rest`. A non-empty index therefore always has an unswept point.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Points {
     swept: Queue,

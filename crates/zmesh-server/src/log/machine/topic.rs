@@ -28,7 +28,7 @@ const SPAN_BYTES: u64 = 64 * 1024;
 /// The state of a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Topic {
-    /// Index of the entry that created it.
+    /// The log index of the entry that created the topic.
     pub(crate) id: u64,
     pub(crate) options: TopicOptions,
     /// The oldest retained offset.
@@ -41,7 +41,7 @@ pub(crate) struct Topic {
     pub(crate) timestamp: u64,
     /// An upper bound on when the newest record was appended, on the replicated clock.
     pub(crate) stamp: u32,
-    /// The byte position in the log where the last point starts, or `None` if that point is closed.
+    /// The byte position in the log where the last point starts, while appends may still extend that point. `None` once the point is closed.
     pub(crate) open: Option<u64>,
     pub(crate) points: Points,
     /// The records below this offset contain no duplicate keys.
@@ -86,7 +86,7 @@ impl Topic {
     pub(crate) fn append(&mut self, place: Location, batch: &Batch) {
         let bytes = u32::try_from(batch.records.len()).expect("batch size is bounded");
         self.timestamp = self.timestamp.max(batch.timestamp);
-        // The clock step may shrink, so a later stamp can be lower.
+        // The stamp includes the clock step, which may shrink. Take the maximum so that stamps never decrease.
         self.stamp = self.stamp.max(place.stamp);
         let open = self.open;
         match self.points.last() {
@@ -115,8 +115,7 @@ impl Topic {
         self.trim_to_size();
     }
 
-    /// Indexes batches from another cluster. They get a separate point, because appends cannot
-    /// express gaps.
+    /// Indexes batches from another cluster. They get a point of their own, because the offsets within a point of ordinary appends must be consecutive.
     pub(crate) fn copy(&mut self, place: Location, batches: &[Batch]) {
         let (Some(first), Some(end)) = (batches.first(), batches.last().and_then(Batch::end))
         else {
@@ -128,8 +127,7 @@ impl Topic {
         }
         let count: u64 = batches.iter().map(|batch| u64::from(batch.count)).sum();
         if end - self.next > count {
-            // A nonzero value makes readers expect gaps. 1 is safe, because a single record has no
-            // duplicate keys.
+            // The batches have gaps. Readers accept gaps only if `cleaned` is nonzero. The value 1 is always true, because the single record below it cannot have a duplicate key.
             self.cleaned = self.cleaned.max(1);
         }
         let bytes = batches.iter().map(|batch| batch.records.len()).sum::<usize>();
@@ -199,8 +197,7 @@ impl Topic {
             id: self.id,
             from,
             until,
-            // A round starts at the oldest record, so older values are dropped before their
-            // tombstones.
+            // A round starts at the oldest record, so a key's older values are always dropped no later than its tombstone.
             tombstones: self.older_than(tombstones_for, clock),
         })
     }
@@ -210,7 +207,7 @@ impl Topic {
         let last = self.points.len().saturating_sub(1);
         let old = match seconds(age) {
             0 => last,
-            // A point's newest record is no newer than the next point's first.
+            // A point is old enough once the next point's first record is.
             age => {
                 let begun = |point: &Point| point.stamp.saturating_add(age) <= clock;
                 self.points.partition(begun).saturating_sub(1)
@@ -219,8 +216,7 @@ impl Topic {
         self.points.at(old.min(last)).map_or(self.first, |point| point.offset)
     }
 
-    /// Starts a round with id `index` that ends at the last point starting at or before `until`.
-    /// Returns the end offset, or `None` if no round can start.
+    /// Starts a compaction round with id `index`. The round ends at `until`, rounded down to the start of a point. Returns that end offset, or `None` if no round can start.
     pub(crate) fn begin_round(&mut self, index: u64, until: u64) -> Option<u64> {
         let begun = self.points.partition(|point| point.offset <= until);
         let until = self.points.at(begun.checked_sub(1)?)?.offset;
@@ -246,7 +242,7 @@ impl Topic {
             self.bytes += u64::from(point.bytes);
             self.points.push_swept(point);
         }
-        // All survivors of a point may be below the oldest retained offset.
+        // Drop any new point whose records are all below the oldest retained offset.
         self.trim(self.first);
         self.settle_round();
         true

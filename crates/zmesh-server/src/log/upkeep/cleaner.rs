@@ -5,7 +5,7 @@
 //! sweep. A round is not resumed after a leader change: completed steps persist, the rest of the
 //! sweep is relocated unchanged, and a new round starts from the beginning.
 //!
-//! Pure: it returns the next query or proposal, and the caller passes back the result.
+//! Pure: the cleaner returns the next query or proposal, and the caller passes back the result.
 
 use std::hash::BuildHasher;
 
@@ -47,17 +47,17 @@ pub(crate) struct Cleaner<S> {
     dirty: Dirty,
     latest: Latest<S>,
     state: State,
-    /// Bytes of the batches before and after the replacement.
+    /// The total size of the batches processed so far, before and after compaction.
     pub(crate) bytes: (u64, u64),
 }
 
 /// The phase of the round.
 enum State {
-    /// Query the remainder of a sweep. Before the round, this may be a previous leader's sweep.
+    /// Query the remaining points of an unfinished sweep. `is_before` is set before the round starts, when the sweep may be left over from a previous leader.
     Rest {
         is_before: bool,
     },
-    /// Relocate that remainder.
+    /// Relocate those remaining points unchanged.
     Carry {
         is_before: bool,
         parts: Bytes,

@@ -18,8 +18,7 @@ use crate::time::{Clock, Time};
 
 /// Renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
-/// An unanswered renewal is also sent to the next replica after the TTL divided by this, capped at
-/// [`HEDGE_DELAY_MAX`].
+/// The hedge delay is the TTL divided by this value, capped at [`HEDGE_DELAY_MAX`]. A renewal that is still unanswered after that delay is also sent to the next replica.
 const HEDGE_DELAY_DIVISOR: u32 = 12;
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The maximum timeout of one renewal request.
@@ -51,7 +50,7 @@ impl Keeper {
         Self { kv: kv.clone(), lease, clock, held, tasks, is_stopped: false }
     }
 
-    /// Starts watching the fence's key, whose deletion also loses the lock.
+    /// Starts watching the fence's key, and marks the lock as lost when the key is deleted.
     pub(super) fn watch(&mut self, fence: &Fence) {
         let (kv, fence, held) = (self.kv.clone(), fence.clone(), Arc::clone(&self.held));
         self.tasks.spawn(async move {
@@ -134,7 +133,7 @@ impl Held {
     }
 }
 
-/// Renews a lease until it has expired or may have.
+/// Renews a lease until it is known to be gone, or until its TTL elapses without an acknowledged renewal.
 ///
 /// Renewals are idempotent, so a slow request is hedged with another to the next replica. Otherwise
 /// a hung leader could use up all the time in which a new leader could renew the lease.

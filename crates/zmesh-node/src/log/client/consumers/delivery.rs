@@ -1,4 +1,4 @@
-//! Shell: Records delivered to a consumer, and their settlement.
+//! Shell: Records delivered to a consumer, and their settlement. A consumer settles a delivery by reporting a verdict, such as an acknowledgement or a failure.
 //!
 //! One task sends all of a consumer's acknowledgements, and batches them when they arrive faster
 //! than they can be replicated.
@@ -50,8 +50,7 @@ pub(crate) struct Ticket {
     expires: Time,
 }
 
-/// The settlement queue. It can be unbounded because deliveries are bounded and each has one
-/// settlement at a time.
+/// The sending end of the settlement queue. The queue needs no limit, because the number of deliveries is bounded and each has at most one settlement queued.
 pub(crate) type Settler = mpsc::UnboundedSender<SettleRequest>;
 
 /// A queued verdict for one delivery.

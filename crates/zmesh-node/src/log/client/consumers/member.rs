@@ -1,4 +1,4 @@
-//! Shell: A consumer: fetches records, sends heartbeats and leaves its consumer group gracefully.
+//! Shell: A consumer, which fetches records, sends heartbeats and leaves its consumer group gracefully.
 //!
 //! Fetching runs in a background task, so that cancelling a call loses no record. A second task
 //! sends the heartbeats. Both stop with the consumer.
@@ -67,7 +67,7 @@ pub struct MemberBuilder {
 pub struct Member {
     records: mpsc::Receiver<Result<Delivery, GroupError>>,
     demand: Arc<Demand>,
-    /// Dropping this makes the task leave the consumer group.
+    /// Dropping this sender makes the fetch task leave the consumer group.
     stop: oneshot::Sender<()>,
     left: JoinHandle<Result<(), GroupError>>,
     /// Set while the stream waits for a record.
@@ -166,7 +166,7 @@ impl MemberBuilder {
 }
 
 impl Member {
-    /// DemandGuard for the next record.
+    /// Waits for the next record.
     ///
     /// # Errors
     ///
@@ -186,8 +186,7 @@ impl Member {
         poll_fn(|cx| poll_receive(records, demand, cx)).await
     }
 
-    /// DemandGuard for one record, then returns as many as are available, up to `max` (at most
-    /// 1,024).
+    /// Waits for at least one record, then returns as many as are available, up to `max` (at most 1,024).
     ///
     /// # Errors
     ///
@@ -333,7 +332,7 @@ impl Task {
     async fn run(self, mut stop: oneshot::Receiver<()>) -> Result<(), GroupError> {
         let (mut pause, mut is_likely) = (PAUSE_MIN, false);
         let ended = loop {
-            // Only the wait can be interrupted, so fetched records are never lost.
+            // A stop request interrupts only the wait, never a fetch, so fetched records are not lost.
             let waited = tokio::select! {
                 biased;
                 _ = &mut stop => break Ok(()),
@@ -341,7 +340,7 @@ impl Task {
             };
             let fetched = match (waited, self.unmet_demand()) {
                 (Ok(true), 1..) => self.fetch().await,
-                // The long poll timed out, or the demand is gone.
+                // The long poll timed out, or the application no longer wants records.
                 (Ok(_), _) => continue,
                 (Err(error), _) => Err(error),
             };
@@ -363,8 +362,7 @@ impl Task {
         self.leave(ended).await
     }
 
-    /// DemandGuard until there is demand and records are available, which is assumed right after a
-    /// non-empty fetch. Returns false if the long poll times out.
+    /// Waits until the application wants records and the consumer group has some available. `is_likely` is set after a non-empty fetch and skips the availability check. Returns false if the long poll times out.
     async fn wait(&self, is_likely: bool) -> Result<bool, GroupError> {
         loop {
             let changed = self.demand.changed.notified();
@@ -393,7 +391,7 @@ impl Task {
     /// Fetches and buffers records. Returns whether there were any.
     async fn fetch(&self) -> Result<bool, GroupError> {
         let (group, member) = (self.group.name().to_owned(), self.demand.member());
-        // Conservative: the consumer group starts the timeout later, when it assigns the records.
+        // This expiry errs on the early side: the consumer group starts the ack timeout later, when it assigns the records.
         let expires = self.demand.clock.now() + self.options.ack_timeout;
         let max = self.unmet_demand();
         let fetched = self.group.command(&GroupCommand::Fetch { group, member, max }).await?;
@@ -504,7 +502,7 @@ impl Task {
     async fn why_gone(&self, member: u64) -> GroupError {
         let topic = self.group.topic();
         match topic.lookup(topic.clock().now()).await {
-            // Topic and consumer ids are the log indexes of the commands that created them.
+            // Topic and consumer ids are the log indexes of the commands that created them, so a higher topic id means that the topic was created after this consumer joined.
             Ok((origin, _)) if origin.id > member => {
                 GroupError::TopicRemade { topic: topic.name().to_owned() }
             }
@@ -513,12 +511,12 @@ impl Task {
         }
     }
 
-    /// DemandGuard for outstanding deliveries to be settled, then leaves the consumer group.
+    /// Waits for outstanding deliveries to be settled, then leaves the consumer group.
     async fn leave(self, ended: Result<(), GroupError>) -> Result<(), GroupError> {
         let Self { group, demand, settler, settled, alive, out, options, .. } = self;
         if let Err(error) = &ended {
             tracing::debug!(group = group.name(), %error, "leaving consumer group");
-            // The next call returns the error.
+            // The application's next call to `next` or `fetch` returns this error.
             let _ignored = out.try_send(Err(error.clone()));
         }
         drop((settler, out));

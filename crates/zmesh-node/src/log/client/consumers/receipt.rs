@@ -72,7 +72,7 @@ impl Group {
                 return Ok(fetched);
             }
             tokio::time::sleep(PAUSE).await;
-            // The result is irrelevant: the next fetch reveals the state.
+            // Ignore the long poll's result: the next fetch shows whether records are available.
             if timeout(left, group.ready(member)).await.is_err() {
                 return Ok(fetched);
             }
@@ -103,8 +103,7 @@ impl Group {
         self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
     }
 
-    /// Looks up the consumer's id and joins only if it is absent, because rejoining releases its
-    /// records.
+    /// Returns the id of the consumer called `name`. Joins only if there is no such consumer, because rejoining would release the records assigned to it.
     async fn member_named(&self, name: &str) -> Result<u64, GroupError> {
         let members = match self.members().await {
             Err(GroupError::Refused(Refusal::NoGroup)) => Vec::new(),
@@ -130,7 +129,7 @@ impl Group {
                 Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => continue,
                 read => read?,
             };
-            // Topic and consumer ids are the log indexes of the commands that created them.
+            // Topic and consumer ids are the log indexes of the commands that created them, so a higher topic id means that the topic was created after this consumer joined.
             if origin.id > member {
                 return Err(GroupError::TopicRemade { topic: self.topic().name().to_owned() });
             }

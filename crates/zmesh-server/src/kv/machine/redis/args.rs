@@ -10,7 +10,7 @@ use super::reply::{Answer, Error, require, shown};
 
 const NOT_INTEGER: Error = Error::new("ERR value is not an integer or out of range");
 
-/// All words of a command, and those not yet consumed.
+/// The words of a command: its name and arguments. Tracks which arguments have been consumed.
 #[derive(Clone, Debug)]
 pub struct Args<'a> {
     pub(crate) all: &'a [Bytes],

@@ -34,9 +34,9 @@ pub struct Batch {
 /// The result of running a batch.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Outcome {
-    /// The RESP replies to the leading commands. The remaining commands have not run.
+    /// The RESP replies, one for each command that ran. Any later commands of the batch have not run.
     pub replies: Vec<Bytes>,
-    /// State for the Redis port to keep: `WATCH` versions or `SCAN` cursors, each with its key.
+    /// State for the Redis port (the RESP listener) to keep: `WATCH` versions or `SCAN` cursors, each with its key.
     pub numbered: Vec<(u64, Bytes)>,
     pub end: End,
 }
@@ -55,7 +55,7 @@ pub enum End {
     Conflict,
     /// The transaction reached a limit and had no effect.
     Failed(Error),
-    /// The last command is blocked. Its reply is the one to send on timeout.
+    /// The last command that ran is blocked. Its entry in `replies` is sent only if it times out.
     Blocked(Blocked),
 }
 

@@ -1,7 +1,6 @@
 //! A view of the store overlaid with a batch's uncommitted changes, and the batch's limits.
 //!
-//! Every access counts as work. Once a limit is reached, reads find nothing and writes are ignored,
-//! so the command ends quickly. [`Draft::check`] then reports why it must be rolled back.
+//! Every access is charged to the batch's work budget. Once a limit is reached, reads find nothing and writes are ignored, so the command ends quickly. [`Draft::check`] then returns the limit error, and the caller rolls the command back.
 //!
 //! Pure.
 
@@ -17,7 +16,7 @@ use super::super::version::cost;
 use super::reply::{Answer, Error};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, VALUE_BYTES_MAX};
 
-/// The work budget of a batch, which blocks the replica while it runs. One byte counts as one unit.
+/// The work budget of a batch. It is limited because a running batch blocks the replica. One byte counts as one unit.
 const WORK_MAX: usize = 64 << 20;
 /// The amount of work after which a batch starts no further commands.
 const WORK_ENOUGH: usize = WORK_MAX / 8;
@@ -43,7 +42,7 @@ pub(in crate::kv::machine) struct Draft<'a> {
     /// The number of [inner](super::keyspace::is_inner) keys in the store.
     pub(super) inner_keys: usize,
     pub(super) changes: Changes,
-    /// The previous state of `changes` for each change.
+    /// The undo log: each changed key with the entry that it had in `changes` before.
     undo: Vec<(Bytes, Option<Option<Bytes>>)>,
     /// The total size written, not counting what was replaced.
     written: u64,

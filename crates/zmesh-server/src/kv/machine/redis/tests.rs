@@ -1,4 +1,4 @@
-//! Tests for what the comparison with Valkey (tests/redis) cannot cover: time, limits, feature
+//! Tests for what the comparison with Valkey (tests/python/redis) cannot cover: time, limits, feature
 //! levels and corrupt input.
 
 use proptest::prelude::*;

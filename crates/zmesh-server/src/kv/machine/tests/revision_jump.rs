@@ -5,7 +5,7 @@ use super::*;
 use crate::replica::Sessions;
 use crate::replica::session::{Outcome, Submission};
 
-/// The state machine wrapped in sessions, as replicas run it, at feature level 2.
+/// The state machine at feature level 2, wrapped in the session layer as it is on a replica.
 struct World {
     sessions: Sessions<KvMachine>,
     index: u64,

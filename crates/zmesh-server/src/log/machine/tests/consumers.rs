@@ -122,7 +122,7 @@ fn fetch_one(world: &mut World) -> (u64, Delivered) {
 /// acknowledge another consumer's delivery, or that record would never be processed.
 #[test]
 fn consumer_of_deleted_group_cannot_settle() {
-    // The first release mistook it for the new consumer's delivery.
+    // At feature level 1, the stale acknowledgement is mistaken for one from the new consumer.
     for (level, outcome) in [(1, Outcome::Done), (2, Outcome::Stale)] {
         let mut world = World::new();
         let (member, delivered) = fetch_one(&mut world);

@@ -14,7 +14,7 @@ fn churn(world: &mut World, bytes: usize) {
     }
 }
 
-/// Relocates until nothing is left to relocate, and returns the number of commands.
+/// Runs relocation to completion, and returns the number of commands.
 fn relocate_all(world: &mut World) -> usize {
     for times in 0..1_000 {
         let Some(carry) = world.spare(SLACK) else { return times };

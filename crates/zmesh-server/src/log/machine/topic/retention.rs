@@ -30,7 +30,7 @@ impl Topic {
     /// Whether the oldest point exceeds the age limit.
     pub(crate) fn is_due(&self, clock: u32) -> bool {
         let Some(age) = self.options.age_seconds() else { return false };
-        // A point's newest record is no newer than the next point's first.
+        // A point has expired once the next point's first record has.
         let newest = self.points.at(1).map_or(self.stamp, |next| next.stamp);
         self.points.len() > 0 && clock >= newest.saturating_add(age)
     }

@@ -10,7 +10,7 @@ use crate::kv::command::KeyRange;
 
 const INVALID: Error = Error::new("ERR Invalid stream ID specified as stream command argument");
 
-/// `TIME-SEQUENCE`.
+/// The id of a stream entry, written as `TIME-SEQUENCE`.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Id {
     pub time: u64,
@@ -99,8 +99,7 @@ pub(super) fn packed(numbers: &[u64], rest: &[u8]) -> Bytes {
     numbers.iter().flat_map(|number| number.to_be_bytes()).chain(rest.iter().copied()).collect()
 }
 
-/// Reads `from to [COUNT count]` of `XRANGE` or `XREVRANGE`: the lowest id, the highest, and the
-/// count.
+/// Reads the arguments `from to [COUNT count]` of `XRANGE` or `XREVRANGE`. Returns the lowest id, the highest id and the count.
 pub fn interval(args: &mut Args<'_>, is_reverse: bool) -> Answer<(Id, Id, usize)> {
     let (from, to) = (Id::bound(args.word()?, is_reverse)?, Id::bound(args.word()?, !is_reverse)?);
     let count =
@@ -114,7 +113,7 @@ pub struct Reading<'a> {
     /// The consumer group and the consumer.
     pub group: Option<(&'a Bytes, &'a Bytes)>,
     pub count: usize,
-    /// In milliseconds; 0 waits forever.
+    /// The `BLOCK` timeout in milliseconds; 0 waits forever.
     pub timeout: Option<u64>,
     pub needs_ack: bool,
     pub keys: &'a [Bytes],
