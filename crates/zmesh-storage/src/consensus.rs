@@ -79,7 +79,7 @@ pub struct Consensus<L: Log> {
     ticks: usize,
     /// The tick at which each replica last sent a message, by raft id.
     last_heard: BTreeMap<u64, usize>,
-    /// Term, role and leader for which the current election timeout was chosen.
+    /// The term, role and leader at the time the current election timeout was chosen.
     timeout_key: (u64, StateRole, u64),
     election_ticks: usize,
     read_rounds: u64,
@@ -101,7 +101,7 @@ pub struct Consensus<L: Log> {
     offered: Vec<(u64, Snapshot)>,
     refusals: Refusals,
     has_room: bool,
-    /// The last report of each other member, by raft id.
+    /// The last status report from each other member, by raft id.
     reports: BTreeMap<u64, Report>,
     /// Whether this replica syncs writes before confirming them, and the raft ids of replicas that
     /// announced they do not.
@@ -110,7 +110,7 @@ pub struct Consensus<L: Log> {
 }
 
 impl<L: Log> Consensus<L> {
-    /// Starts from the state on disk. [`Self::poll`] returns the committed entries again.
+    /// Starts from the state on disk. [`Self::poll`] returns the committed entries after the snapshot again, so that they can be reapplied.
     ///
     /// # Errors
     ///
@@ -191,9 +191,7 @@ impl<L: Log> Consensus<L> {
     /// One call advances Raft by at most half an election timeout, so that a local pause is not
     /// mistaken for silence from the other replicas.
     ///
-    /// Ticks occur at whole intervals after this replica's creation time, and a leader sends
-    /// heartbeats at whole heartbeat intervals. Replicas in one process that share a clock and were
-    /// created on an interval boundary therefore send their heartbeats simultaneously.
+    /// Ticks occur at multiples of the tick interval after this replica's creation time, and a leader sends heartbeats at multiples of the heartbeat interval on the clock. So replicas in one process send their heartbeats simultaneously if they share a clock and were created on an interval boundary.
     pub fn tick(&mut self, now: Time) -> bool {
         let interval = self.options.tick_interval;
         let elapsed = now.saturating_since(self.ticked);
@@ -249,7 +247,7 @@ impl<L: Log> Consensus<L> {
         self.refusals.count(refusal);
     }
 
-    /// Proposes entries as one batch; returns the index of the first and their term.
+    /// Proposes entries as one batch. Returns the index of the first entry and the term of the batch.
     ///
     /// # Errors
     ///
@@ -275,9 +273,7 @@ impl<L: Log> Consensus<L> {
         self.propose_entries(vec![membership_entry(data, context)])
     }
 
-    /// Proposes a feature level, which every member must support. The entry counts as a membership
-    /// change, so no other change can be in progress: the members are the same when it is proposed
-    /// and when it is applied. It is not a command, so only a leader can propose it.
+    /// Proposes a feature level, which every member must support. The entry counts as a membership change, so no other change can be in progress. This guarantees that the members are the same when the entry is proposed and when it is applied. The entry is not a command, so only a leader can propose it.
     ///
     /// # Errors
     ///
@@ -372,8 +368,7 @@ impl<L: Log> Consensus<L> {
         self.synced
     }
 
-    /// Whether every replica that may count towards a quorum syncs its writes: this one, and every
-    /// voter it has heard from. A voter that never sent a message has acknowledged nothing.
+    /// Whether every replica that may count towards a quorum syncs its writes. That means this replica and every voter it has heard from; a voter that never sent a message has acknowledged nothing.
     pub fn is_durable(&self) -> bool {
         self.synced && !self.unsynced.iter().any(|raft_id| self.membership.is_voter(*raft_id))
     }
@@ -384,9 +379,7 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// Accepts messages from a replica that is not yet a member according to the applied log. A
-    /// lagging replica must accept leaders that joined later; the owner has verified their
-    /// handshake.
+    /// Accepts messages from a replica that is not yet a member according to the applied log. A lagging replica needs this to accept a leader that joined later. The caller must have verified that replica's handshake.
     pub fn admit(&mut self, raft_id: u64) {
         self.admitted.insert(raft_id);
     }
@@ -460,8 +453,7 @@ impl<L: Log> Consensus<L> {
         }));
         // A re-added node counts as inactive, regardless of what its old raft id sent.
         self.last_heard.retain(|raft_id, _| !self.removed.contains(raft_id));
-        // The `raft` crate keeps a removed leader in office, where it would panic on its missing
-        // progress entry or prevent an election.
+        // Step down explicitly. The `raft` crate would keep a removed leader in office, where it would panic on its missing progress entry or prevent an election.
         if !self.membership.is_voter(self.raft_id) && self.role() != Role::Follower {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -475,12 +467,10 @@ impl<L: Log> Consensus<L> {
         let would_campaign = self.node.raft.election_elapsed + 1 >= self.election_ticks;
         let is_bound = would_campaign && self.promise.holds(self.now);
         if self.role() != Role::Leader && (self.is_behind() || is_bound) {
-            // The `raft` crate assumes that a replica with unpersisted entries cannot win an
-            // election. A replica that has promised a leader not to vote must not start one.
+            // Skip the tick so that no election starts. The `raft` crate assumes that a replica with unpersisted entries cannot win an election, and a replica that has promised a leader not to vote must not start one.
             return;
         }
-        // The `raft` crate counts heartbeats from the election. Catch up to the shared phase
-        // immediately, so that only the first heartbeat is early.
+        // The `raft` crate times heartbeats from the election. Run extra ticks to align them with the clock's heartbeat intervals. Doing this in one step makes only the first heartbeat early.
         let heartbeat_ticks = self.options.heartbeat_ticks();
         let beat = (number - 1) % heartbeat_ticks.max(1) as u128;
         while self.role() == Role::Leader && (self.node.raft.heartbeat_elapsed() as u128) < beat {
@@ -494,8 +484,7 @@ impl<L: Log> Consensus<L> {
         self.leave_joint();
     }
 
-    /// Resends `MsgTimeoutNow`, which the `raft` crate sends only once. It may be lost, and the
-    /// transferee ignores it until it has applied all membership and feature level changes.
+    /// Resends `MsgTimeoutNow`, which the `raft` crate sends only once. The message may be lost, and the transferee ignores it until all membership and feature level changes are applied there.
     fn resend_transfer(&mut self) {
         let Some(to) = self.transferee() else { return };
         let matched = self.node.raft.prs().get(to).map(|progress| progress.matched);
@@ -504,8 +493,7 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Renews the catch-up budget and resumes sending to lagging followers. Their responses trigger
-    /// further appends.
+    /// Renews the catch-up budget (the bytes of entries that may be read for lagging followers) and resumes sending to them. Their responses trigger further appends.
     fn resume_catch_up(&mut self) {
         if !self.node.store().renew_budget() || self.role() != Role::Leader {
             return;
@@ -519,7 +507,7 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// Proposes leaving joint consensus, because Raft may lose that entry when the leader changes.
+    /// Proposes leaving joint consensus. The `raft` crate does this automatically, but may lose that entry when the leader changes.
     fn leave_joint(&mut self) {
         let pending = self.node.raft.has_pending_conf();
         if self.role() == Role::Leader && self.membership.is_joint() && !pending {
@@ -553,7 +541,7 @@ impl<L: Log> Consensus<L> {
             if self.promise.holds(self.now) && wire::is_ordinary_vote(&message) {
                 continue;
             }
-            // An empty entry, such as a new leader's first, needs almost no space.
+            // Accept empty entries, such as a new leader's first entry, even on a full disk: they need almost no space.
             let content =
                 |entry: &Entry| !entry.get_data().is_empty() || !entry.get_context().is_empty();
             let drops_entries = !self.has_room || self.is_disk_behind();
@@ -566,8 +554,7 @@ impl<L: Log> Consensus<L> {
                     continue;
                 }
             }
-            // The `raft` crate rejects only messages from replicas whose progress it does not
-            // track.
+            // Ignore the error: the `raft` crate rejects only messages from replicas whose progress it does not track.
             let _ = self.node.step(message);
             self.note_quorum();
             self.after_call();

@@ -1,10 +1,6 @@
 //! The write-ahead log (WAL): a replica's durable Raft state.
 //!
-//! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records,
-//! a lock file and a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back
-//! and drops them after a snapshot. It never repairs data that may have been acknowledged. It
-//! truncates only a torn tail, which the sync order proves was not acknowledged; with any other
-//! damage the WAL does not open.
+//! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records, a lock file and a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back and drops them after a snapshot. It never repairs data that may have been acknowledged. It truncates only a torn tail: an incomplete last write that was never synced, and so never acknowledged. With any other damage, the WAL does not open.
 //!
 //! All disk access goes through [`Disk`], so simulations run the production code.
 //!
@@ -157,7 +153,7 @@ pub struct Point {
 pub struct Recovered {
     /// First index that [`Wal::entries`] can read; `last_index + 1` if there are no entries.
     pub first_index: u64,
-    /// Last index; that of the compaction point if there are no entries.
+    /// The last index, or the index of the last compacted entry if there are no entries.
     pub last_index: u64,
     /// The term at `last_index`; 0 for an empty new log.
     pub last_term: u64,
@@ -307,7 +303,7 @@ impl Wal {
         self.table.base().index + 1
     }
 
-    /// Last index, synced or not; that of the compaction point if there are no entries.
+    /// The last index, synced or not. If there are no entries, the index of the last compacted entry.
     pub fn last_index(&self) -> u64 {
         self.table.last().index
     }
@@ -341,8 +337,7 @@ impl Wal {
     pub fn store_hard_state(&mut self, hard_state: HardState) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         let stored = self.hard_state();
-        // After reopening, the WAL may contain a prefix of a rejected batch in place of other
-        // entries. Until that prefix is erased, none of them may be recorded as committed.
+        // A write that failed on a full disk may have left part of its batch behind. After a reopen, that part would replace existing entries. So do not advance the commit index until it is erased.
         self.finish_segment().or_else(|_| self.check_not_poisoned())?;
         let known = if self.is_finished() { hard_state.commit.min(self.synced_index) } else { 0 };
         let commit = known.max(stored.commit);
@@ -438,8 +433,7 @@ impl Wal {
         self.delete_segments_before(first_sequence)
     }
 
-    /// Drops all entries; the log continues after `point`, the last entry of a snapshot. The stored
-    /// commit index is raised to it.
+    /// Drops all entries; the log continues after `point`, the last entry of a snapshot. The stored commit index is raised to `point`.
     ///
     /// # Errors
     ///

@@ -49,7 +49,7 @@ impl PublicKey {
         if is_weak(&bytes) { Err(InvalidKey::Weak) } else { Ok(Self(bytes)) }
     }
 
-    /// Its bytes.
+    /// The key as bytes.
     pub const fn as_bytes(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }

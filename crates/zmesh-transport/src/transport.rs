@@ -1,8 +1,7 @@
 //! Moves whole messages between nodes: one listener that accepts many peers, and one link for each
 //! dialed address.
 //!
-//! A transport deals only in routes and bytes. Message semantics, peer identity and liveness belong
-//! to the layers above. Those do not depend on libzmq, so the implementation is configurable.
+//! A transport deals only in routes and bytes. Message semantics, peer identity and liveness belong to the layers above. Those layers do not depend on libzmq, so the transport implementation is configurable.
 //!
 //! # Contract
 //!
@@ -18,10 +17,8 @@
 //! 5. No event signals that a peer of the listener has disconnected, but a [`Report`] may. `send`
 //!    to a closed route fails with [`SendError::NotConnected`].
 //! 6. A message larger than [`Options::message_bytes_max`] never reaches the receiver.
-//! 7. Each connection of a link has a distinct routing id: the one passed to [`Transport::dial`]
-//!    for the first, and [`RoutingId::for_connection`] for later ones. A listener that has not yet
-//!    noticed a lost connection would ignore a second one with the same id.
-//! 8. After any other call, the caller must call [`Transport::poll_event`] before its task sleeps.
+//! 7. Each connection of a link has a distinct routing id. The first connection uses the id passed to [`Transport::dial`], and later ones use [`RoutingId::for_connection`]. Otherwise a listener that has not yet noticed a lost connection would ignore the new one as a duplicate.
+//! 8. After calling any other method, the caller must call [`Transport::poll_event`] before its task sleeps.
 //! 9. An implementation may move bytes, accept and connect only while it is polled.
 //! 10. Dropping the transport closes everything immediately, without waiting for peers.
 //! 11. A link to an address with a key is encrypted, and is ready only once the listener has proved
@@ -199,7 +196,7 @@ pub enum Event {
         /// The sender's authenticated key. `None` if the listener has no keys, or on a dialed link,
         /// whose key is in the address.
         sender: Option<PublicKey>,
-        /// Its bytes.
+        /// The message body.
         message: Bytes,
     },
     /// A link lost its connection and is reconnecting.

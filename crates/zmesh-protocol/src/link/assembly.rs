@@ -31,7 +31,7 @@ pub enum Added {
     Whole(Bytes),
     /// More parts are expected, or the part belongs to a refused envelope.
     More,
-    /// There is no capacity for the envelope. Contains its leading bytes.
+    /// There is no capacity for the envelope. Contains the envelope's leading bytes.
     Refused(Bytes),
     /// The part does not follow the previous one.
     Misplaced,
@@ -66,8 +66,7 @@ impl Assembly {
         }
     }
 
-    /// Whether the sender is due a heartbeat, at most one per `after`. If so, restarts the
-    /// interval.
+    /// Whether at least `after` has passed since the last heartbeat to the sender. If so, restarts the interval.
     pub(crate) fn is_due(&mut self, now: Time, after: Duration) -> bool {
         let is_due = now.saturating_since(self.heartbeat_at) >= after;
         if is_due {

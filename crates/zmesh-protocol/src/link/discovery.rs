@@ -1,12 +1,8 @@
 //! Peer discovery: which addresses a node dials, and which peers it gossips about.
 //!
-//! One address is enough to find the whole mesh: peers gossip the nodes they are linked to, and
-//! every node dials every address that it learns. Addresses from the application (seeds) are dialed
-//! forever. Others are dropped when they have been unreachable for [`FORGET_AFTER`] and no peer has
-//! mentioned them for as long.
+//! One address is enough to find the whole mesh: peers gossip the nodes they are linked to, and every node dials every address that it learns. Addresses from the application (seeds) are dialed forever. Any other address is dropped once it has been both unreachable and absent from gossip for [`FORGET_AFTER`].
 //!
-//! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip
-//! after the ghost timeout, and stale entries cannot circulate forever.
+//! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip after the ghost timeout (the timeout for a silent peer), and stale entries cannot circulate forever.
 //!
 //! Pure: time enters as `now`, effects leave through [`Discovery::poll_output`]. Invariants: an
 //! address is dialed at most once between its `Dial` and its `HangUp`; we dial neither our own
@@ -24,20 +20,19 @@ use crate::transport::Address;
 
 /// Maximum number of addresses kept; only seeds may exceed it.
 pub const TARGETS_MAX: usize = 1_024;
-/// How long a gossiped address is kept while it is unreachable and unmentioned.
+/// How long a gossiped address is kept while it is unreachable and absent from gossip.
 pub const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// The time between two gossip messages when nothing has changed.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
-/// With many peers, a periodic gossip round reaches only one in this many, since the traffic grows
-/// with the square of their number. Each peer still gets gossip within [`FORGET_AFTER`].
+/// With many peers, the peers are split into at most this many parts, and each periodic gossip round goes to one part. This limits the traffic, which grows with the square of the number of peers. Each peer still gets gossip within [`FORGET_AFTER`].
 const PARTS_MAX: usize = 4;
 /// Minimum number of peers in one gossip round.
 const PART_PEERS: usize = 16;
 /// How long changes are batched into one gossip message.
 const GOSSIP_DEBOUNCE: Duration = Duration::from_millis(100);
-/// Maximum delay before a gossiped address is dialed: many nodes learn it at the same time.
+/// Maximum random delay before a gossiped address is dialed, so that the nodes that learn it do not all dial simultaneously.
 const DIAL_JITTER: Duration = Duration::from_millis(200);
-/// How long a lost node has to return at the same address before another address is tried.
+/// How long to wait for a lost node to return at the same address before trying another address.
 const RETURN_WAIT: Duration = Duration::from_secs(5);
 /// Delay before redialing an address that refused us, or whose node is linked by another address.
 const REDIAL_WAIT: Duration = Duration::from_secs(30);
@@ -59,11 +54,10 @@ pub struct Discovery {
     /// Peers we are linked to, in either direction or both.
     linked: BTreeMap<NodeId, Linked>,
     gossip_at: Option<Time>,
-    /// Whether anything changed since the last gossip to all peers. If not, `turn` selects the
-    /// recipients.
+    /// Whether anything changed since gossip was last sent to all peers. If not, `turn` selects which part of the peers gets the next round.
     has_changes: bool,
     turn: usize,
-    /// Nothing is due before this time. Cached per input, since the driver polls it every turn.
+    /// The earliest time at which work is due. It is computed once per input, because the driver polls it in every loop iteration.
     wake_at: Option<Time>,
     outputs: VecDeque<Output>,
 }
@@ -151,7 +145,7 @@ impl Discovery {
         dialed.map(|(address, _)| address)
     }
 
-    /// Whether the application wants a link to this address, and it does not lead to this node.
+    /// Whether this address is a seed that does not lead back to this node.
     pub fn is_seed(&self, address: &Address) -> bool {
         self.targets.get(address).is_some_and(Target::is_wanted)
     }
@@ -187,7 +181,7 @@ impl Discovery {
         }
     }
 
-    /// Whether an address is recognizably our own. Aliases are detected only by dialing them.
+    /// Whether an address is known to be our own. An alias of our address is detected only by dialing it.
     pub fn is_ours(&self, address: &Address) -> bool {
         leads_to(self.address.as_ref(), address)
     }
@@ -244,7 +238,7 @@ impl Discovery {
         }
         if let Some(target) = self.targets.get_mut(&address) {
             target.mentioned = now;
-            // Gossip does not override the name learned from the address itself.
+            // Gossip does not change the node name of a seed or of a linked address.
             let may_differ = !target.state.is_linked() && !target.seed;
             let is_other = may_differ && target.node.as_ref() != Some(&node);
             if is_other {
@@ -274,7 +268,7 @@ impl Discovery {
             None => self.linked.entry(peer.node.clone()).or_default().down = true,
         }
         self.changed(now, peer);
-        // Also for a peer that cannot be dialed, since it needs to learn about the others.
+        // Gossip even if the new peer cannot be dialed, because it needs to learn about the other nodes.
         self.gossip_soon(now);
     }
 
@@ -283,11 +277,11 @@ impl Discovery {
         self.gossip_at = earliest(self.gossip_at, Some(now + GOSSIP_DEBOUNCE));
     }
 
-    /// Keeps one link per node: the newest, because the listener has already moved the peer to it.
+    /// Closes all links to `node` except the newest, at `address`. The node's listener has already switched to the newest link.
     fn hang_up_duplicates(&mut self, now: Time, address: &Address, node: &NodeId) {
         for (duplicate, target) in &mut self.targets {
             let same = target.node.as_ref() == Some(node) && duplicate != address;
-            // While a seed does not answer, the node behind it is unknown.
+            // Keep dialing a seed that is not linked, because it may now lead to a different node.
             let dialed = match target.seed {
                 true => target.state.is_linked(),
                 false => target.state.is_dialed(),
@@ -340,7 +334,7 @@ impl Discovery {
         }
     }
 
-    /// Delays dialing other addresses of a node that just left: it usually returns at the same one.
+    /// Delays dialing the other addresses of a node that just left, because it usually returns at the same address.
     fn hold_back(&mut self, now: Time, node: &NodeId) {
         for target in self.targets.values_mut() {
             if let (State::Waiting { dial_at }, Some(there)) = (&mut target.state, &target.node)
@@ -356,8 +350,7 @@ impl Discovery {
         if reason == Some(RefuseReason::Itself) {
             target.state = State::Ourselves;
         } else if target.state.is_dialed() {
-            // A listener that closes before the handshake may be about to learn our key, or we its
-            // key.
+            // If the transport closed the link, retry sooner: one side may be about to add the other's key to its allow-list.
             let wait = if reason.is_some() { REDIAL_WAIT } else { RETURN_WAIT };
             target.state = State::Waiting { dial_at: now + wait };
         }
@@ -419,7 +412,7 @@ impl Discovery {
             return;
         }
         self.gossip_at = Some(now + GOSSIP_INTERVAL.mul_f64(0.75 + self.rng.f64() / 2.0));
-        // Not all peers fit. A new random sample each round eventually covers them all.
+        // Not all peers fit in one message. A new random sample each round eventually covers them all.
         if peers.len() > KNOWN_PEERS_MAX {
             self.rng.shuffle(&mut peers);
             peers.truncate(KNOWN_PEERS_MAX);
@@ -489,7 +482,7 @@ pub enum Input {
         /// The peer.
         peer: PeerInfo,
     },
-    /// A link will never be up: [`super::dialer::Output::GiveUp`], or the transport closed it.
+    /// A link failed permanently: the dialer returned [`super::dialer::Output::GiveUp`], or the transport closed the link.
     GaveUp {
         /// The address that was dialed.
         address: Address,
@@ -568,9 +561,9 @@ enum State {
     Dialed { since: Time },
     /// A link is up.
     Linked,
-    /// Leads back to us; kept so that it is not dialed again.
+    /// The address leads back to this node. It is remembered so that it is not dialed again.
     Ourselves,
-    /// No link. Dialed at `dial_at`, unless its node is linked by another address.
+    /// There is no link. The address is dialed at `dial_at`, unless its node is linked by another address.
     Waiting { dial_at: Time },
 }
 
@@ -593,7 +586,7 @@ impl Target {
         self.seed && !matches!(self.state, State::Ourselves)
     }
 
-    /// Whether its node is linked by another address.
+    /// Whether the node at this address is linked by another address.
     fn is_reached(&self, linked: &BTreeMap<NodeId, Linked>) -> bool {
         self.node.as_ref().and_then(|node| linked.get(node)).is_some_and(|linked| linked.up)
     }

@@ -44,15 +44,14 @@ impl Identity {
         self.revision += 1;
     }
 
-    /// Our half of the handshake.
+    /// The handshake message that announces this identity.
     pub fn greeting(&self) -> Greeting {
         Greeting {
             version: PROTOCOL_VERSION,
             cluster: self.cluster.clone(),
             node: self.node.clone(),
             incarnation: self.incarnation,
-            // On another host the zone would name a different network, and the released build
-            // cannot parse it.
+            // Omit an address with an IPv6 zone: on another host the zone would name a different network, and the released build cannot parse it.
             address: self.address.clone().filter(|address| !address.has_zone()),
             labels: self.labels.clone(),
             revision: self.revision,
@@ -128,7 +127,7 @@ pub enum LeaveReason {
     Closed,
     /// The connection broke, or the peer replaced it with a new one.
     ConnectionLost,
-    /// No activity within the ghost timeout.
+    /// The peer was silent for longer than the ghost timeout.
     Ghost,
     /// The peer left gracefully.
     Goodbye,

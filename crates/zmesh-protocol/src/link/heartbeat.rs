@@ -6,25 +6,20 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// Pings a peer may miss before it can time out: one lost message must never be enough.
+/// The minimum ghost timeout, in ping intervals. One lost ping must never cause a timeout.
 const PINGS_MISSED_MIN: u32 = 2;
 
 /// How often nodes send heartbeats, and how long a peer may be silent before it is considered dead.
 ///
-/// All nodes of a mesh should use the same settings: a listener judges a dialer's silence by its
-/// own intervals.
+/// All nodes of a mesh should use the same settings, because a listener applies its own timeouts to the pings of its dialers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Heartbeat {
     /// Time between two pings of a dialer [default: 2 s]. Larger: less traffic. Smaller: a
     /// restarted node takes over its id sooner.
     pub ping_interval: Duration,
-    /// Maximum time between two checks of a listener for silent dialers [default: 2 s]. A check
-    /// also runs at the earliest time a dialer can expire, so this does not delay failure
-    /// detection.
+    /// Maximum time between a listener's checks for silent dialers [default: 2 s]. A check also runs at the earliest time a dialer can expire, so this does not delay failure detection.
     pub health_check_interval: Duration,
-    /// How long a peer may be silent [default: 10 s]: it leaves exactly this long after its last
-    /// activity. Larger: dead peers are detected later. Smaller: busy or paused peers are declared
-    /// dead.
+    /// How long a peer may be silent [default: 10 s]. The peer is removed exactly this long after its last activity. Larger: dead peers are detected later. Smaller: busy or paused peers are declared dead.
     pub ghost_timeout: Duration,
     /// Time a listener has to answer a handshake before the dialer reports a timeout
     /// [default: 10 s].
@@ -70,13 +65,12 @@ impl Heartbeat {
         }
     }
 
-    /// Silence after which another incarnation may take over an id: 1.5 ping intervals, since a
-    /// ping that is merely late must not cost a live node its name.
+    /// How long a peer must be silent before another incarnation may take over its id. This is 1.5 ping intervals, so that a live node does not lose its id because one ping is late.
     pub(crate) fn takeover_after(&self) -> Duration {
         self.ping_interval.saturating_add(self.ping_interval / 2)
     }
 
-    /// When a peer times out whose last activity was at `last_seen`.
+    /// The time at which a peer times out, given that its last activity was at `last_seen`.
     pub(crate) fn ghost_at(&self, last_seen: Time) -> Time {
         last_seen + self.ghost_timeout
     }

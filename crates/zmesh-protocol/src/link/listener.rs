@@ -66,12 +66,10 @@ pub struct Listener {
     identity: Arc<Identity>,
     heartbeat: Heartbeat,
     options: Options,
-    /// Looked up on every message. Unauthenticated peers choose the routing ids, and a tree is
-    /// faster than a DoS-resistant hash.
+    /// The joined peers, looked up on every message. A hash map would need a DoS-resistant hash, because unauthenticated peers choose the routing ids; a tree is faster than that.
     peers: BTreeMap<RoutingId, Peer>,
     routes: BTreeMap<NodeId, RoutingId>,
-    /// One entry per peer, at or before its true expiry. An entry is moved when it is reached, not
-    /// on every message.
+    /// The expiry queue, with one entry per peer. An entry's time may be earlier than the peer's actual expiry, because it is updated only when it comes due, not on every message.
     expiries: BTreeSet<(Time, RoutingId)>,
     checked: Time,
     /// Whether the last check was deferred because this process had been paused.
@@ -107,8 +105,7 @@ impl Listener {
 
     /// Handles one input; its effects are read with [`Self::poll_output`].
     ///
-    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received
-    /// messages first, or a local pause is mistaken for silence of the peers.
+    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received messages first; otherwise a pause of this process is mistaken for silent peers.
     pub fn handle(&mut self, now: Time, input: Input) {
         match input {
             Input::Alive { route } => self.record_activity(now, route),
@@ -157,20 +154,19 @@ impl Listener {
         self.peers.get(&route).map(|peer| (route, &peer.info))
     }
 
-    /// The peer behind a route, if it is joined. Envelopes of another incarnation are not from it.
+    /// The peer on a route, if it is joined. An envelope with a different incarnation is not from this peer.
     pub fn peer_at(&self, route: RoutingId) -> Option<&PeerInfo> {
         self.peers.get(&route).map(|peer| &peer.info)
     }
 
-    /// Whether this route has been silent long enough for another process to take over the name.
+    /// Whether the peer on this route has been silent long enough for another process to take over its name.
     pub fn is_silent(&self, now: Time, route: RoutingId) -> bool {
         self.peers.get(&route).is_none_or(|peer| {
             now.saturating_since(peer.last_seen) >= self.heartbeat.takeover_after()
         })
     }
 
-    /// Records the incarnation that holds a name, including one that we dialed. The previous holder
-    /// cannot reclaim it.
+    /// Records `incarnation` as the current holder of the name `node`, even if we only dialed that node. The previous holder cannot reclaim the name.
     pub fn began(&mut self, node: &NodeId, incarnation: Incarnation) {
         self.incarnations.record(node, incarnation);
     }
@@ -180,7 +176,7 @@ impl Listener {
         self.incarnations.forgive(node, incarnation);
     }
 
-    /// Whether another incarnation has taken over the name from this one.
+    /// Whether `incarnation` has been replaced by another incarnation of `node`.
     pub fn has_replaced(&self, node: &NodeId, incarnation: Incarnation) -> bool {
         self.incarnations.is_past(node, incarnation)
     }
@@ -240,7 +236,7 @@ impl Listener {
     }
 
     fn refuse(&mut self, route: RoutingId, node: NodeId, reason: RefuseReason) {
-        // A peer that is refused on the route it joined by must not stay routable there.
+        // If the refused peer had already joined on this route, remove it.
         if self.peers.get(&route).is_some_and(|peer| peer.info.node == node) {
             self.leave(route, LeaveReason::Refused);
         }
@@ -284,7 +280,7 @@ impl Listener {
             };
             self.leave(old_route, reason);
         }
-        // Routes are never reused, so a peer that had joined by this one is gone.
+        // Routes are never reused, so any other peer that had joined on this route is gone.
         self.leave(route, LeaveReason::Superseded);
         self.incarnations.record(&info.node, info.incarnation);
         self.unknown_routes.remove(&route);
@@ -301,7 +297,7 @@ impl Listener {
         self.event(ListenerEvent::ClientJoined { node });
     }
 
-    /// Handles a repeated handshake of the peer joined on this route; false if it is not that peer.
+    /// Handles a repeated handshake from the peer that is joined on this route. Returns `false` if `info` does not describe that peer.
     fn refresh(&mut self, now: Time, route: RoutingId, info: &PeerInfo, revision: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&route) else { return false };
         if (&peer.info.node, peer.info.incarnation) != (&info.node, info.incarnation) {
@@ -392,14 +388,14 @@ impl Listener {
         }
     }
 
-    /// The health check: removes peers whose expiry has passed, unless they were active since.
+    /// Runs the health check. For each expiry entry that is due, removes the peer if it has timed out, or else reschedules the entry.
     fn check(&mut self, now: Time) {
         let Some(due) = self.poll_timeout().filter(|due| now >= *due) else { return };
         self.checked = now;
         let was_paused = now.saturating_since(due) > self.heartbeat.ping_interval;
         self.deferred = was_paused && !self.deferred;
         if self.deferred {
-            // This node was paused, so the silence proves nothing: give the peers time to send.
+            // This process was paused, so the peers may only seem silent. Give them time to send.
             self.no_ghosts_before = now + self.heartbeat.ping_interval;
         }
         if now < self.no_ghosts_before {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// A bucket holds at most the tokens for this duration.
+/// The bucket's capacity, expressed as the time it takes to refill.
 const BURST: Duration = Duration::from_secs(1);
 
 /// The token bucket of one link.

@@ -25,7 +25,7 @@ use crate::transport::Route;
 /// Maximum number of system messages in one queue.
 const SYSTEM_MESSAGES_MAX: usize = 64;
 
-/// Limits of one queue, and of all together.
+/// The limits for each send queue, and for all queues together.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueLimits {
     pub messages_max: usize,
@@ -71,7 +71,7 @@ impl Outbound {
 #[derive(Clone, Debug)]
 pub struct Queued {
     pub message: Bytes,
-    /// The request in the message, whose caller is notified immediately if it cannot be sent.
+    /// The id of the request that the message carries, so that its caller can be notified immediately if the message cannot be sent.
     pub request: RequestId,
     pub kind: Kind,
 }
@@ -82,7 +82,7 @@ impl Queued {
         Self { message, request: RequestId::NONE, kind }
     }
 
-    /// A system message still matters after the peer has left.
+    /// Whether this is a system message, which is still sent after the peer has left.
     pub fn is_system(&self) -> bool {
         self.kind.is_system()
     }
@@ -151,16 +151,13 @@ impl SendQueue {
 
     /// Whether another message of `bytes` fits into the queue.
     pub(crate) fn has_capacity(&self, bytes: usize, limits: QueueLimits) -> bool {
-        // An empty queue accepts any message, or one larger than the byte limit could never be
-        // sent.
+        // An empty queue accepts any message; otherwise a message larger than the byte limit could never be sent.
         self.queue.is_empty()
             || (self.queue.len() < limits.messages_max
                 && self.queued_bytes + bytes <= limits.bytes_max)
     }
 
-    /// Whether another system message fits. System messages have a separate budget, so that a full
-    /// queue does not block them. The budget is bounded, or a peer that pings and never reads would
-    /// exhaust our memory.
+    /// Whether another system message fits. System messages have a separate budget, so that a full queue does not block them. The budget is bounded; otherwise a peer that pings and never reads would exhaust our memory with pongs.
     pub fn has_system_capacity(&self) -> bool {
         self.queued_system < SYSTEM_MESSAGES_MAX
     }
@@ -238,8 +235,7 @@ impl SendQueue {
 /// The send queues of a node, served round-robin.
 #[derive(Debug, Default)]
 pub struct SendQueues {
-    // Looked up several times per message. Unauthenticated peers choose the routing ids, and a tree
-    // is faster than a DoS-resistant hash.
+    // Looked up several times per message. A hash map would need a DoS-resistant hash, because unauthenticated peers choose the routing ids; a tree is faster than that.
     queues: BTreeMap<Route, SendQueue>,
     ready: VecDeque<Route>,
     /// Total bytes in all queues.
@@ -255,7 +251,7 @@ impl SendQueues {
 
     /// Removes a link and returns its queued messages.
     pub fn close(&mut self, route: Route) -> VecDeque<Queued> {
-        // Its entry in `ready`, if there is one, is skipped when its turn comes.
+        // Any entry for the route stays in `ready`; `next_frame` skips it.
         let Some(link) = self.queues.remove(&route) else { return VecDeque::new() };
         self.queued_bytes -= link.queued_bytes;
         self.arriving_bytes -= link.assembly.bytes();
@@ -281,7 +277,7 @@ impl SendQueues {
         added
     }
 
-    /// Whether the sender of a large message is due a heartbeat, at most one per `after`.
+    /// Whether a heartbeat should be sent to a peer that is sending a large message. Returns `true` at most once per `after`.
     pub fn is_answer_due(&mut self, now: Time, route: Route, after: Duration) -> bool {
         self.queues.get_mut(&route).is_some_and(|link| link.assembly.is_due(now, after))
     }
@@ -419,7 +415,7 @@ impl SendQueues {
         !self.ready.is_empty()
     }
 
-    /// The number of queues, joined or not.
+    /// The number of queues, including those whose peer has not joined.
     pub fn count(&self) -> usize {
         self.queues.len()
     }
@@ -432,10 +428,7 @@ impl SendQueues {
 
 /// Estimates how long envelopes of one link were in transit, without a common clock.
 ///
-/// The smallest difference between the two clocks counts as an instant delivery. Anything above it
-/// is time spent in queues, in the network, or while one side was paused. Two windows track slow
-/// clock drift between the machines: up to two minutes of drift count as lateness, which is 24 ms
-/// at 200 ppm.
+/// Each envelope gives a sample: our receive time minus the peer's send time. The smallest sample is treated as zero delay. Any excess is time spent in queues, in the network, or while one side was paused. To follow clock drift between the machines, the minimum is taken over only the last two one-minute windows. So up to two minutes of drift count as lateness, which is 24 ms at 200 ppm.
 #[derive(Debug, Default)]
 struct Lateness {
     window_end: Option<Time>,
@@ -450,7 +443,7 @@ impl Lateness {
     fn note(&mut self, now: Time, sent_ms: u32) -> Duration {
         let now_ms = i64::try_from(now.since_start().as_millis()).unwrap_or(i64::MAX);
         let mut difference = now_ms - i64::from(sent_ms);
-        // The peer's clock wraps every 49 days; so must the comparison.
+        // The peer's 32-bit millisecond clock wraps every 49 days, so compare modulo 2^32.
         if let Some(base) = self.base() {
             let wrap = i64::from(u32::MAX) + 1;
             difference -= wrap * ((difference - base + wrap / 2).div_euclid(wrap));

@@ -8,18 +8,17 @@ use crate::id::NodeId;
 use crate::keys::{AllowList, PublicKey, Role};
 use crate::transport::Address;
 
-/// What a node's trust in others is based on.
+/// How a node decides which other nodes to trust.
 #[derive(Clone, Debug)]
 pub enum Trust {
     /// No authentication: the node has no keys and accepts the name that a peer claims.
     Open {
-        /// Whether the node may nevertheless dial other machines.
+        /// Whether the node may dial other machines without encryption.
         insecure: bool,
     },
     /// The node trusts the keys on its allow-list.
     Listed(Arc<AllowList>),
-    /// The node trusts the addresses that it was given and those learned from them. It has keys but
-    /// no allow-list, and accepts no connections.
+    /// The node trusts its configured addresses, and the addresses that those nodes gossip. It has keys but no allow-list, and accepts no connections.
     Told,
 }
 
@@ -97,7 +96,7 @@ pub struct NotDialed {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotDialedReason {
-    /// It is on another machine, has no key, and clear text was not allowed.
+    /// The address is on another machine and has no key, and clear text is not allowed.
     #[error(
         "it is on another machine and has no key (HOST:PORT#KEY), so traffic would be clear text"
     )]

@@ -157,7 +157,7 @@ pub struct Envelope {
     /// The sequence number per link and direction, starting at 0 and wrapping. A gap means a lost
     /// envelope.
     pub sequence: u32,
-    /// The id of the request that this is or replies to; otherwise [`RequestId::NONE`].
+    /// For a request, its id. For a reply, the id of the request. Otherwise [`RequestId::NONE`].
     pub request: RequestId,
     /// The sender's incarnation.
     pub from: Incarnation,
@@ -185,7 +185,7 @@ impl Envelope {
         self.as_outgoing().encode()
     }
 
-    /// The parts of this envelope, borrowed.
+    /// Borrows this envelope as an [`Outgoing`].
     pub fn as_outgoing(&self) -> Outgoing<'_> {
         Outgoing {
             kind: self.kind,
@@ -224,9 +224,7 @@ impl Envelope {
         Self::decode_owned(frame.clone(), limits)
     }
 
-    /// Decodes a received frame without copying: subject and payload are slices that keep the frame
-    /// alive. Without a subject, the payload takes over the frame, which avoids the allocation
-    /// needed to share it.
+    /// Decodes a received frame without copying: subject and payload are slices that keep the frame alive. If there is no subject, the payload takes ownership of the frame, which avoids allocating a reference count.
     ///
     /// # Errors
     ///
@@ -311,7 +309,7 @@ pub struct Outgoing<'a> {
     pub code: u16,
     /// The sequence number on the link.
     pub sequence: u32,
-    /// The id of the request that this is or replies to.
+    /// For a request, its id. For a reply, the id of the request.
     pub request: RequestId,
     /// The sender's incarnation.
     pub from: Incarnation,
@@ -553,7 +551,7 @@ impl Header {
         debug_assert_eq!(frame.len(), HEADER_BYTES);
     }
 
-    /// Checks the limit before the length, so that an oversized payload is reported as such.
+    /// Checks the payload limit, then the frame length. In this order, an oversized payload is reported as too large, not as a length mismatch.
     fn check_lengths(&self, got: usize, limits: &Limits) -> Result<(), EnvelopeError> {
         let max = limits.payload_bytes_max;
         if usize::try_from(self.payload_bytes).map_or(true, |bytes| bytes > max) {

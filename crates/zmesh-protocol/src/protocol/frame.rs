@@ -1,8 +1,6 @@
 //! Frames: one ZeroMQ message each, containing one envelope or a batch of small ones.
 //!
-//! In libzmq, a separate message costs more than all of zmesh's work on a small envelope, so small
-//! envelopes that are queued for the same peer share a frame. No envelope is delayed to form a
-//! batch. Envelopes contain their length, so a shared frame is simply their concatenation.
+//! Sending one libzmq message costs more than all of zmesh's work on a small envelope, so small envelopes that are queued for the same peer share a frame. No envelope is delayed to form a batch. Envelopes contain their length, so a shared frame is simply their concatenation.
 //!
 //! Pure.
 //! Invariant: the envelopes of a frame are read in the order in which they were written.
@@ -11,11 +9,10 @@ use bytes::Bytes;
 
 use super::envelope::Envelope;
 
-/// Maximum size of a frame with several envelopes. It is small because a payload is a slice of its
-/// frame and keeps all of it in memory.
+/// Maximum size of a frame with several envelopes. The limit is small because each payload is a slice of its frame and keeps the whole frame in memory.
 pub const SHARED_BYTES_MAX: usize = 8 * 1024;
 
-/// Whether an envelope of `bytes` may follow `present` bytes in one frame.
+/// Whether an envelope of size `bytes` may be appended to a frame that already holds `present` bytes.
 pub const fn may_share(present: usize, bytes: usize) -> bool {
     present + bytes <= SHARED_BYTES_MAX
 }
@@ -34,7 +31,7 @@ impl Envelopes {
         Self { shared: frame.len() <= SHARED_BYTES_MAX, rest: Some(frame) }
     }
 
-    /// Drops the rest: after an invalid envelope, no length can be trusted.
+    /// Discards the rest of the frame. After an invalid envelope, no length can be trusted.
     pub fn stop(&mut self) {
         self.rest = None;
     }

@@ -136,7 +136,7 @@ pub enum InvalidPattern {
     /// The expression is too long.
     #[error("a regular expression of {bytes} bytes is over the limit of {REGEX_BYTES_MAX}")]
     RegexLength {
-        /// Its length.
+        /// The length of the expression.
         bytes: usize,
     },
     /// A literal part of the pattern is not valid in a subject.
@@ -266,7 +266,7 @@ impl<H> Table<H> {
         Self { exact: BTreeMap::new(), patterns: Vec::new() }
     }
 
-    /// Adds an entry; if it is not exact, at this position among the patterns.
+    /// Adds an entry. A wildcard or regex entry is inserted at `position` in `patterns`; an exact entry ignores `position`.
     fn insert(&mut self, position: usize, entry: Entry<H>) {
         match entry.pattern.is_exact() {
             true => self.exact.entry(entry.pattern.text.clone()).or_default().push(entry),

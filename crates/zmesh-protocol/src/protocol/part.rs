@@ -1,9 +1,6 @@
 //! Parts: one large envelope fragmented across several frames.
 //!
-//! On a slow connection, a large envelope can take longer than a peer's idle timeout. Some
-//! transports expose, and count as activity, only whole frames. A node with such a transport
-//! advertises a label and then receives large envelopes in parts, each of which counts as activity.
-//! `docs/internals/wire.md` documents the layout.
+//! On a slow connection, a large envelope can take longer to arrive than a peer's idle timeout. Some transports report activity only when a whole frame has arrived. A node with such a transport advertises a label and then receives large envelopes in parts, each of which counts as activity. `docs/internals/wire.md` documents the layout.
 //!
 //! ```text
 //!  0 magic "ZP"   2 version   3 zero
@@ -37,7 +34,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// The part of `envelope` at offset `at`. It is empty only at the end.
+    /// The part of `envelope` at offset `at`. It is empty only if `at` is the end of the envelope.
     pub(crate) fn of(envelope: &Bytes, at: usize) -> Self {
         let end = envelope.len().min(at + PART_BYTES_MAX);
         Self { total: envelope.len(), at, bytes: envelope.slice(at..end) }

@@ -63,8 +63,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, PayloadError>
 ///
 /// # Errors
 ///
-/// Those of [`check`], and [`PayloadError::Decode`] when the bytes are well-formed but are not a
-/// value of this type.
+/// The errors of [`check`], and [`PayloadError::Decode`] when the bytes are well-formed but are not a value of this type.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, PayloadError> {
     check(bytes)?;
     rmp_serde::from_slice(bytes).map_err(|error| PayloadError::Decode(error.to_string()))
@@ -200,14 +199,13 @@ impl Scan<'_> {
         if self.depth == DEPTH_MAX {
             return Err(PayloadError::Depth);
         }
-        // Add one for the header just read, which `close` also subtracts.
+        // Add one, because the next call to `close` counts this header as an element.
         self.open[self.depth] = elements + 1;
         self.depth += 1;
         Ok(())
     }
 
-    /// Subtracts the value just read, and every container that it completes. Returns whether a
-    /// container is still open.
+    /// Counts the value just read against its container, and closes every container that is now complete. Returns whether a container is still open.
     fn close(&mut self) -> bool {
         while self.depth > 0 {
             let wanted = &mut self.open[self.depth - 1];

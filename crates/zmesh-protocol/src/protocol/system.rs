@@ -41,7 +41,7 @@ pub type Labels = BTreeMap<String, String>;
 /// Feature bits for what this build supports beyond the first release; sent as the last element of
 /// a handshake message.
 const FEATURES: u64 = HEADERS_FEATURE;
-/// Envelopes with [headers](super::headers).
+/// The feature bit for envelopes with [headers](super::headers).
 #[doc(hidden)]
 pub const HEADERS_FEATURE: u64 = 1;
 
@@ -240,10 +240,10 @@ impl Greeting {
     }
 }
 
-/// Labels that changed at run time. An update with a lower revision than the last is stale.
+/// Labels that changed at run time. An update is stale if its revision is lower than the last one received.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LabelsUpdate {
-    /// Counts the changes in one incarnation, from 1.
+    /// The number of label changes in this incarnation, starting at 1.
     pub revision: u64,
     /// All labels, not only the changed ones.
     pub labels: Labels,
@@ -252,25 +252,25 @@ pub struct LabelsUpdate {
 /// Nodes known to the sender, so that one seed address is enough to discover the mesh.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct KnownPeers {
-    /// At most [`KNOWN_PEERS_MAX`].
+    /// The nodes, at most [`KNOWN_PEERS_MAX`].
     pub peers: Vec<KnownPeer>,
 }
 
 /// One node that the sender is linked to.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct KnownPeer {
-    /// Its name.
+    /// The node's name.
     pub node: NodeId,
-    /// Its incarnation.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// Where it can be dialed.
+    /// Where the node can be dialed.
     pub address: Address,
 }
 
 /// A heartbeat. The reply carries the same number.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Ping {
-    /// Counts the pings of one link, from 1.
+    /// The sequence number of the ping on its link, starting at 1.
     pub number: u64,
     /// How many times the sender's labels have changed [default: 0]. A receiver with a lower
     /// revision has missed an update, and repeats the handshake.
@@ -344,8 +344,7 @@ fn check_labels(labels: &Labels) -> Result<(), SystemError> {
     }
 }
 
-/// Decodes the leading array elements that this build knows and skips the rest. Later builds append
-/// elements, and both share a mesh during a rolling upgrade.
+/// Decodes the leading array elements that this build knows and skips the rest. Newer builds may append elements, and old and new builds share a mesh during a rolling upgrade.
 fn decode_known<T: DeserializeOwned>(payload: &[u8]) -> Result<T, PayloadError> {
     payload::decode(payload).map(|Known(message)| message)
 }

@@ -126,8 +126,7 @@ impl Bootstrap {
         self
     }
 
-    /// The clusters that this one replaced, most recent first. Their replicas have an older
-    /// history.
+    /// The ids of the clusters that this cluster replaced, most recent first. A replica of one of those clusters has outdated state.
     pub fn former(&self) -> &[Uuid] {
         &self.former
     }
@@ -371,6 +370,8 @@ pub(super) fn encode_conf_change(changes: &[Change]) -> Bytes {
     bytes.expect("writing protobuf to memory cannot fail").into()
 }
 
+/// Encodes a list of membership changes:
+///
 /// ```text
 /// changes  count u8 | change...
 /// change   kind u8 (0 remove, 1 add learner, 2 add voter) | raft id u64 | name bytes u8 | name

@@ -13,17 +13,17 @@ use crate::member::FollowerState;
 /// A follower as the leader sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Follower {
-    /// Its raft id.
+    /// The follower's raft id.
     pub raft_id: u64,
-    /// The last index it is known to have on disk.
+    /// The last index that the follower is known to have on disk.
     pub matched: u64,
     /// The next index to send.
     pub next: u64,
-    /// How many entries it is behind.
+    /// How many entries the follower is behind.
     pub lag: u64,
-    /// Its replication state.
+    /// The follower's replication state.
     pub state: FollowerState,
-    /// Whether it was heard from within the last election timeout.
+    /// Whether the leader heard from the follower within the last election timeout.
     pub active: bool,
 }
 

@@ -23,7 +23,7 @@ pub struct Setup<L> {
     /// The snapshot that the state machine starts from; `None` for the state at
     /// [`Bootstrap::INDEX`].
     pub snapshot: Option<Snapshot>,
-    /// The entries on disk. They must continue from that state without a gap.
+    /// The entries on disk. They must follow the snapshot, or the bootstrap entry, without a gap.
     pub log: L,
     /// Timeouts and limits.
     pub options: Options,

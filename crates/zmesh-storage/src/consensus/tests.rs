@@ -409,8 +409,7 @@ fn proposals_are_committed_in_order_with_one_append() {
     }
 }
 
-/// Idle followers learn of a commit without waiting for the next tick. The commit index is
-/// broadcast only once; if that message is lost, the next tick resends it.
+/// Idle followers learn of a commit without waiting for the next tick. The commit index is broadcast only once; if that message is lost, the next tick resends it.
 #[test]
 fn commit_is_broadcast_to_idle_followers_once_and_promptly() {
     let mut group = Group::new(3, 3);
@@ -434,7 +433,7 @@ fn commit_is_broadcast_to_idle_followers_once_and_promptly() {
     assert_eq!(commits(&group), 3, "not resent on the next tick");
 }
 
-/// A follower would forward a proposal, which could then be applied twice or lost silently.
+/// If a follower forwarded a proposal, the proposal could be applied twice or lost silently.
 #[test]
 fn only_the_leader_proposes_and_reads() {
     let mut group = Group::new(3, 3);
@@ -488,8 +487,7 @@ fn vote_is_sent_only_after_it_is_persisted() {
     assert_eq!(voter.consensus.take_frames().len(), 1);
 }
 
-/// A voter may learn of a term without voting in it. A later vote in that term must be persisted
-/// just like one that arrives with the term.
+/// A voter may learn of a term without voting in it. If it votes later in that term, the vote must still be persisted.
 #[test]
 fn vote_in_a_known_term_is_persisted_too() {
     let mut voter = free_voter();

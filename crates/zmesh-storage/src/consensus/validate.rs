@@ -37,7 +37,7 @@ pub enum Refusal {
     /// The sender is not a member according to the applied log.
     #[error("replica {from} is not a member")]
     NotMember {
-        /// Its raft id.
+        /// The sender's raft id.
         from: u64,
     },
 }
@@ -133,7 +133,7 @@ pub(super) fn check<T: Storage>(raft: &Raft<T>, message: &Message) -> Result<(),
 /// Checks that entries are contiguous, and that their terms neither decrease nor exceed the
 /// sender's.
 fn check_append(message: &Message) -> Result<(), Refusal> {
-    // Every log begins with the bootstrap, so there always is an entry before.
+    // Every log begins with the bootstrap entry, so an append always has a previous entry.
     refuse(message.index == 0 || message.log_term == 0, "append without a previous entry")?;
     let (mut index, mut term) = (message.index, message.log_term);
     for entry in message.get_entries() {

@@ -36,23 +36,21 @@ const FRAME_HEADER_BYTES: usize = 1 + 1 + 2 + 16 + 8 + 8;
 const MESSAGE_HEADER_BYTES: usize = 1 + 1 + 2 + 4 + 6 * 8;
 /// Bytes of an entry without its data.
 const ENTRY_HEADER_BYTES: usize = 8 + 4 + 1 + 3;
-/// The wire kind of a feature level entry. In the log it is a membership entry. On the wire it has
-/// a separate kind, so that a build without feature levels rejects it instead of continuing past
-/// it.
+/// The wire kind of a feature level entry. In the log it is a membership entry. On the wire it has a separate kind, so that a build without feature levels rejects the entry instead of skipping it.
 const ENTRY_LEVEL: u8 = 2;
 /// The version of this format.
 const VERSION: u8 = 1;
-/// A context identifies a read round, and has a small, fixed size.
+/// Maximum size of a message's context. A context only identifies a read round, so it is small.
 pub(super) const CONTEXT_BYTES_MAX: usize = 64;
 /// The soft size limit of a frame; a single message may exceed it.
 const FRAME_BYTES_SOFT_MAX: usize = 2 * 1024 * 1024;
 
 /// The position of the sender's raft id in a frame.
 const SENDER_AT: usize = 20;
-/// The sender does not sync every write, so it may lose entries that it has acknowledged.
+/// Frame flag: the sender does not sync every write, so it may lose entries that it has acknowledged.
 const FRAME_UNSYNCED: u8 = 1;
 const FLAG_REJECT: u8 = 1;
-/// The vote request is part of a leadership transfer, which may depose a live leader.
+/// Message flag: the vote request is part of a leadership transfer, which may depose a live leader.
 const FLAG_TRANSFER: u8 = 2;
 /// The context that the `raft` crate sets on a vote request for a leadership transfer.
 const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
@@ -286,7 +284,7 @@ fn encode_message(frame: &mut BytesMut, message: &Message) {
     }
 }
 
-/// The fields `index` and `log term`; for a snapshot, those of the snapshot.
+/// The values for the wire fields `index` and `log term`. A snapshot message uses the snapshot's index and term.
 fn point_of(message: &Message) -> wal::Point {
     if message.get_msg_type() == MessageType::MsgSnapshot {
         let metadata = message.get_snapshot().get_metadata();
@@ -352,7 +350,7 @@ fn decode_entries(input: &mut Bytes, index: u64, count: usize) -> Result<Vec<Ent
     let mut entries = Vec::with_capacity(count);
     let mut index = index;
     for _ in 0..count {
-        // Validation rejects an index near the end of the range, via the message's own index.
+        // Saturating is safe: validation later rejects a message whose index is near `u64::MAX`.
         index = index.saturating_add(1);
         let term = input.try_get_u64_le()?;
         let bytes = usize::try_from(input.try_get_u32_le()?).map_err(|_| WireError::Truncated)?;

@@ -1,4 +1,4 @@
-//! A queue whose clones share their items, in chunks.
+//! A queue that stores its items in chunks, which clones share.
 //!
 //! Pure. Invariant: all chunks but the last have [`CHUNK`] slots, and only the first `taken` slots
 //! are empty.

@@ -85,7 +85,7 @@ struct State {
     directories: BTreeSet<PathBuf>,
     files: BTreeMap<u64, FileState>,
     next_file: u64,
-    /// Directory entries as programs see them, and as they are on disk.
+    /// The directory entries as programs see them. `durable_names` has them as they are on disk.
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
     /// The unsynced changes from `durable_names` to `names`.

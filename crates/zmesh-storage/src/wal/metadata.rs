@@ -1,10 +1,6 @@
 //! WAL metadata: the owner's identity, Raft's persistent state, and where the log starts and ends.
 //!
-//! The file `meta` has two slots that are written alternately. Each has a generation and a
-//! checksum; the valid slot with the higher generation wins. A torn write leaves one bad slot and
-//! the valid slot of the previous generation. That write was never acknowledged, so the older slot
-//! is correct. Corruption of the newer slot looks the same: it is detected, and rejected, only if
-//! the log continues in a place that the older slot does not record.
+//! The file `meta` has two slots that are written alternately. Each has a generation and a checksum; the valid slot with the higher generation wins. A torn write leaves one bad slot and the valid slot of the previous generation. That write was never acknowledged, so the older slot is correct. Corruption of the newer slot looks like a torn write. It is detected, and the WAL rejected, only if the log continues in a segment that the older slot does not record.
 //!
 //! ```text
 //!   0 magic      "zmeshmta"               72 commit      u64
@@ -45,7 +41,7 @@ pub(super) const BLOB_BYTES_MAX: usize = 65_536;
 
 const MAGIC: [u8; 8] = *b"zmeshmta";
 const FIXED_BYTES: usize = 112 + NODE_ID_BYTES_MAX;
-/// A multiple of 4 KiB, so that the slots never share a sector.
+/// The size of a slot. It is a multiple of 4 KiB, so that the slots never share a sector.
 const SLOT_BYTES: usize = 69_632;
 const _: () =
     assert!(FIXED_BYTES + BLOB_BYTES_MAX <= SLOT_BYTES && SLOT_BYTES.is_multiple_of(4_096));
@@ -70,8 +66,7 @@ pub(super) struct Contents {
     pub(super) compaction: Point,
     /// The first segment in use; older ones are leftovers.
     pub(super) first_sequence: u32,
-    /// The synced end of the WAL when this was stored. Creation of any later segment never
-    /// completed.
+    /// The synced end of the WAL when this slot was stored. A segment with a higher sequence number was never fully created.
     pub(super) tail: Tail,
     pub(super) bootstrap: Bytes,
 }
@@ -217,9 +212,7 @@ impl Metadata {
         &self.path
     }
 
-    /// Makes the loaded metadata durable: after a killed process or a failed sync, it may exist
-    /// only in the page cache. It is rewritten because the OS marks pages clean after a failed
-    /// sync.
+    /// Makes the loaded metadata durable: after a killed process or a failed sync, it may exist only in the page cache. A sync alone is not enough, because the OS marks pages clean after a failed sync, so the slot is rewritten first.
     pub(super) fn make_durable(&self) -> Result<(), WalError> {
         self.write(self.generation, &self.contents)
     }

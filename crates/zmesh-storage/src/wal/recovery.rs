@@ -108,8 +108,7 @@ fn load_or_create(
     files: &[PathBuf],
 ) -> Result<(Metadata, bool), WalError> {
     match Metadata::load(disk, dir)? {
-        // No caller ever saw this WAL. Its files are recreated, because after a failed directory
-        // sync the OS may wrongly consider their directory entries durable.
+        // Creation of this WAL never completed, so no caller has used it. Recreate its files, because after a failed directory sync the OS may wrongly consider their directory entries durable.
         Some(unfinished) if !unfinished.contents().is_finished() => {
             let leftovers = survey(disk, dir, files, unfinished.contents())?.leftovers;
             delete(disk, dir, &leftovers)?;
@@ -183,9 +182,7 @@ fn has_duplicate(files: &[PathBuf], path: &Path) -> bool {
     others.any(|other| Name::is_same_sequence(other, path))
 }
 
-/// Moves resurrected leftovers out of the segment list. After a failed directory sync, a deleted
-/// leftover may reappear in a crash, when another segment already has its sequence number. The
-/// leftover is recognizable because it was never used.
+/// Removes deleted segments that have reappeared from the segment list. If a directory sync failed, a crash can undo the deletion of a leftover segment whose sequence number has since been reused. The leftover is recognizable because it has no records.
 fn remove_resurrected(survey: &mut Survey) -> Result<(), WalError> {
     let mut place: Vec<Segment> = Vec::new();
     for segment in std::mem::take(&mut survey.segments) {
@@ -370,8 +367,7 @@ impl Replay {
         }
         let Point { index: base, .. } = self.table.base();
         if record.index <= base {
-            // The entry replaces entries in compacted segments. The preceding term is unknown here;
-            // the compaction point is at or above that index.
+            // This entry replaced entries in segments that have since been deleted, so restart the table here. The term of the preceding entry is unknown, but not needed: that entry is compacted.
             self.table = Table::new(Point { index: record.index - 1, term: 0 });
         }
         let last = self.table.last();
@@ -419,7 +415,7 @@ impl Replay {
             return Err(active.corrupt(offset, reason));
         }
         let Point { index, term } = contents.compaction;
-        // A base that replaced a deleted segment has no term.
+        // The base has term 0 (unknown) if `record` restarted the table.
         let unknown = self.table.base() == Point { index, term: 0 };
         if self.table.term(index) == Some(term) || unknown {
             return Ok(());

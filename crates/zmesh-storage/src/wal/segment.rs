@@ -1,8 +1,6 @@
 //! One WAL file: a header record, entry records, then zeros.
 //!
-//! Files are named `<sequence>-<first index>.wal`. The sequence number orders the segments. The
-//! index cannot, because entries are replaced by appending: a later segment may start at an index
-//! that an earlier one already reached. A gap in the sequence means a lost file.
+//! Files are named `<sequence>-<first index>.wal`. Segments are ordered by sequence number, not by index. Entries are replaced by appending, so a later segment may start at an index that an earlier one already reached. A gap in the sequence means a lost file.
 //!
 //! The header identifies the segment and its directory and records the last entry before it, so
 //! truncation of a sealed segment is detected. Its position and layout are the same in every format
@@ -24,8 +22,7 @@ use super::{Identity, Point};
 const SEGMENT_VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"zmeshwal";
 const PAYLOAD_BYTES: usize = 48;
-/// glibc always returns blocks of at least the first size to the OS. It may retain blocks between
-/// the second size and the first.
+/// glibc always returns freed blocks of at least `RETURNED_TO_OS_BYTES` to the OS. It may retain smaller blocks of at least `RETAINED_BYTES_MIN`.
 const RETURNED_TO_OS_BYTES: usize = 33 << 20;
 const RETAINED_BYTES_MIN: usize = 128 << 10;
 
@@ -33,7 +30,7 @@ const RETAINED_BYTES_MIN: usize = 128 << 10;
 /// requires a file system journal commit, which takes as long as the sync itself and is serialized
 /// across files. Syncing an already written block avoids both costs.
 static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
-/// Larger writes amortize their own journal commit and skip the zero fill.
+/// The largest write that is followed by a zero fill. For a larger write, the cost of the journal commit is amortized.
 const ZERO_FILL_WRITE_BYTES_MAX: usize = ZEROS.len() / 4;
 
 /// Offset of the first entry in a segment.
@@ -86,7 +83,7 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
     pub(super) name: Name,
-    /// The last entry before the segment, when it was created.
+    /// The last entry of the log at the time the segment was created.
     pub(super) before: Point,
     /// The initial value of its records' checksums.
     pub(super) seed: u32,
@@ -164,7 +161,7 @@ impl Segment {
         Ok(Self { file, path: path.to_path_buf(), name, before, seed, allocated, written: 0 })
     }
 
-    /// Writes records, in the order of the calls.
+    /// Writes encoded records at `offset`. Each call must continue where the previous one ended.
     ///
     /// # Errors
     ///
@@ -197,8 +194,7 @@ impl Segment {
         self.file.read_at(&mut torn, start).map_err(WalError::io("read", &self.path))?;
         let cut = self.zero(header_end, end).and_then(|()| self.zero(start, header_end));
         if cut.is_err() {
-            // Zeros that exist only in the page cache would hide the data still on disk: the next
-            // start would not erase it, and it would reappear after a machine crash.
+            // Restore the torn bytes. Zeros that exist only in the page cache would hide the data still on disk: the next start would not erase it, and it would reappear after a machine crash.
             match self.file.write_at(&torn, start) {
                 Err(error) if !is_full(&error) => {
                     tracing::error!(file = %self.path.display(), %error, "cannot undo a failed truncation");
@@ -225,8 +221,7 @@ impl Segment {
     /// All bytes of the segment.
     pub(super) fn read(&self) -> Result<Vec<u8>, WalError> {
         let length = usize::try_from(self.allocated).unwrap_or(usize::MAX);
-        // The allocator retains smaller freed blocks, which would cost one segment's worth of
-        // memory for each Raft group of the log service.
+        // Round the allocation up to a size that glibc returns to the OS. A retained block would cost one segment's worth of memory for each Raft group of the log service.
         let capacity =
             if length < RETAINED_BYTES_MIN { length } else { length.max(RETURNED_TO_OS_BYTES) };
         let mut bytes = Vec::with_capacity(capacity);

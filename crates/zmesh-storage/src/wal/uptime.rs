@@ -1,8 +1,6 @@
 //! Shell: Detects whether unsynced writes are still in the page cache.
 //!
-//! Written bytes stay in the page cache until they reach the disk, so they outlive any process as
-//! long as the kernel runs and the file system stays mounted. Neither has an identity visible to
-//! every process, so several sources are combined:
+//! Written bytes stay in the page cache until they reach the disk, so they outlive any process as long as the kernel runs and the file system stays mounted. Neither the kernel nor the mount has one id that every process can see, so several sources are combined:
 //!
 //! - The kernel: its boot id and, because a container may get a new id on each start, the boot
 //!   time. The boot time is the difference between two kernel clocks, and changes only on a reboot
@@ -31,7 +29,7 @@ pub struct Uptime {
     pub boot: Option<String>,
     /// The boot time according to the system clocks, in µs since the Unix epoch.
     pub booted_micros: Option<i64>,
-    /// Identifies the mount of the file system, and the scope in which that number is unique.
+    /// The scope in which the mount number is unique, and the number that identifies this mount of the file system.
     pub mount: Option<(String, u64)>,
 }
 

@@ -25,7 +25,7 @@ use super::{HardState, Identity, Point};
 pub enum FileKind {
     /// A file that is not, or no longer, part of the replica.
     Other,
-    /// Term, vote, identity.
+    /// The metadata file, which holds the term, vote and identity.
     Metadata,
     /// A WAL segment.
     Segment,
@@ -64,15 +64,15 @@ pub enum Verdict {
 /// The verification report for one file.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct FileReport {
-    /// Its path; `*` stands for an unknown part of the name of a missing file.
+    /// The file's path; `*` stands for an unknown part of the name of a missing file.
     pub file: PathBuf,
-    /// Its type.
+    /// The file's type.
     pub kind: FileKind,
-    /// Its size; 0 if it is missing.
+    /// The file's size; 0 if it is missing.
     pub bytes: u64,
-    /// A human-readable summary of its contents.
+    /// A human-readable summary of the file's contents.
     pub content: String,
-    /// Whether it is intact.
+    /// Whether the file is intact.
     #[serde(flatten)]
     pub verdict: Verdict,
 }

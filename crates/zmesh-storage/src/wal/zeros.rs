@@ -1,7 +1,6 @@
-//! Long runs of zeros: the preallocated part of a segment.
+//! Scans and fills long runs of zeros, such as the preallocated part of a segment.
 //!
-//! These work a block at a time, with `memcmp` and `memcpy`. Loops over single bytes would dominate
-//! every start of an unoptimized build.
+//! The functions work a block at a time, with `memcmp` and `memcpy`. Loops over single bytes would dominate the startup time of an unoptimized build.
 
 static BLOCK: [u8; 4_096] = [0; 4_096];
 

@@ -57,7 +57,7 @@ pub struct Allowed {
     /// The key's owner. A peer may join only under this name. For other roles, several processes
     /// may share the key, under this name or any name that is not on the list.
     pub node: NodeId,
-    /// What its owner may do.
+    /// What the key's owner may do.
     pub role: Role,
     /// When the key expires; `None` if it never does.
     #[serde(serialize_with = "as_text")]
@@ -83,9 +83,7 @@ impl Allowed {
 /// `b peer 8f…  2027-01-31T00:00:00Z`. Empty lines and comments starting with `#` are ignored. A
 /// key may appear on several lines if they agree.
 ///
-/// A line `NAME speaks-for NAMES` allows a node, typically a [site](crate::site) node or a hub, to
-/// relay messages from nodes that it has seen and this node has not. The names are separated by
-/// spaces, and a trailing `*` is a wildcard.
+/// A line `NAME speaks-for NAMES` allows the node `NAME`, typically a [site](crate::site) node or a hub, to relay messages from the nodes in `NAMES`, which this node does not see directly. The names are separated by spaces, and a trailing `*` is a wildcard.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct AllowList {
     keys: BTreeMap<PublicKey, Allowed>,
@@ -121,8 +119,7 @@ impl AllowList {
         }
     }
 
-    /// Allows `node` to relay messages from the node called `names`, or from all nodes with that
-    /// prefix if it ends in `*`.
+    /// Allows `node` to relay messages from the nodes that match `names`: either one exact name, or a prefix followed by `*`.
     ///
     /// # Errors
     ///
@@ -158,11 +155,9 @@ impl AllowList {
         Self { keys, speakers: self.speakers.clone() }
     }
 
-    /// Parses a list that may contain invalid lines, and returns those lines' errors too.
+    /// Parses a list that may contain invalid lines. Returns the list and an error for each invalid line.
     ///
-    /// Valid lines take effect. A key that appears on an invalid line is revoked regardless of
-    /// other lines, because that line may have been meant to revoke it. So is a key with two
-    /// conflicting lines.
+    /// Valid lines take effect. A key that appears on an invalid line is revoked regardless of other lines, because that line may have been meant to revoke it. A key with two conflicting lines is also revoked.
     #[expect(clippy::missing_panics_doc, reason = "the literal is a valid name")]
     pub fn read_sound(text: &str) -> (Self, Vec<InvalidAllowList>) {
         let (mut list, mut wrong, mut revoked) = (Self::default(), Vec::new(), Vec::new());

@@ -127,7 +127,7 @@ pub enum KeyFileError {
     Open {
         /// The file.
         path: PathBuf,
-        /// Its permissions.
+        /// The file's permission bits.
         mode: u32,
     },
     /// The file exceeds the size limit.

@@ -1,5 +1,4 @@
-//! Shell: Creates OS listening sockets, both for transports that own them and for those that only
-//! check whether an address is free.
+//! Shell: Creates OS listening sockets. The native transport listens on them; the libzmq transport uses them only to check that an address is free.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};

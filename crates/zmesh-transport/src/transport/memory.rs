@@ -1,9 +1,6 @@
 //! Shell: An in-process network for simulations and for users' tests.
 //!
-//! Each [`Network`] is independent, and an [`Address`] is only a name within it. It can delay and
-//! drop messages and partition stations; all random choices derive from its seed. Delays use
-//! tokio's clock, so a test with paused time does not wait. A simulation with several runtimes can
-//! set the time manually instead.
+//! Each [`Network`] is independent, and an [`Address`] is only a name within it. A network can delay and drop messages and partition its transports, called stations. All random choices derive from the network's seed. Delays use tokio's clock, so a test with paused time does not wait. A simulation with several runtimes can set the time manually instead.
 //!
 //! This file is the I/O shell; the logic is in `core`, which is pure.
 
@@ -95,8 +92,7 @@ impl Network {
         Self { hub: Arc::new(Mutex::new(hub)) }
     }
 
-    /// Sets a [manual clock](Self::by_hand) to this time, and wakes the transports that have
-    /// received something. Has no effect on other networks.
+    /// Sets the [manual clock](Self::by_hand) to `to`, and wakes the transports that have received something. Has no effect on a network that uses the runtime's clock.
     pub fn advance(&self, to: Time) {
         if let TimeSource::Manual(now) = &mut self.hub.lock().time_source {
             *now = to;
@@ -257,7 +253,7 @@ impl Transport for MemoryTransport {
 impl Drop for MemoryTransport {
     fn drop(&mut self) {
         self.network.hub.lock().wakers.remove(&self.station);
-        // Without a runtime there is no clock, and no task that waits for it.
+        // Outside a runtime, tokio's clock is unavailable and no task is waiting on it.
         let by_hand = matches!(self.network.hub.lock().time_source, TimeSource::Manual(_));
         if by_hand || tokio::runtime::Handle::try_current().is_ok() {
             self.network.with(|core, now| core.leave(now, self.station));

@@ -1,6 +1,6 @@
 //! The poll loop of the socket transports: a round-robin queue of the sockets that may have work.
 //!
-//! Invariant: a key that may have work is queued or has its waker registered.
+//! A *key* identifies a socket or a timer. Invariant: a key that may have work is queued or has its waker registered.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ const BURST: u32 = 32;
 /// Steps without an event after which the loop yields to the runtime.
 const STEPS_MAX: u32 = 1_024;
 
-/// The keys that may have work. Its owner makes sure that no key is queued twice.
+/// The keys that may have work. The transport ensures that no key is queued twice.
 pub(super) struct RunQueue<K> {
     pub(super) keys: VecDeque<K>,
     woken: Arc<Woken<K>>,
@@ -33,7 +33,7 @@ impl<K: Copy> RunQueue<K> {
         }
     }
 
-    /// A waker that leads to [`Polled::wake`] with `key`.
+    /// A waker that causes [`Polled::wake`] to be called with `key`.
     pub(super) fn waker(&self, key: K) -> Arc<KeyWaker<K>> {
         self.woken.waker(key)
     }

@@ -170,8 +170,7 @@ fn unanswered_handshake_is_reported_and_repeated() {
     assert!(matches!(feed(&mut dialer, 301.0, welcome(2))[0], Output::Joined(_)));
 }
 
-/// Refusals that waiting cannot resolve are final. Others are retried, an id conflict within one
-/// ping interval.
+/// Refusals that waiting cannot resolve are final. The others are retried; an id conflict is retried within one ping interval.
 #[test]
 fn refusals_are_final_or_retried_by_their_reason() {
     use RefuseReason as R;
@@ -266,7 +265,7 @@ fn labels_of_the_server_follow_the_highest_revision() {
     assert_eq!(feed(&mut dialer, 1.0, update(3, &too_long)), []);
 }
 
-/// Labels that change during the handshake would otherwise never reach the listener.
+/// Labels that change during the handshake must still reach the listener.
 #[test]
 fn own_labels_reach_the_server_whenever_they_change() {
     let mut dialer = dialer();

@@ -57,7 +57,7 @@ fn ping(listener: &mut Listener, now: f64, route: RoutingId) -> Vec<Output> {
     receive(listener, now, route, System::Ping(Ping { number: 1, revision: 0, ticks: 0 }))
 }
 
-/// `+node` and `-node reason` for what became routable and what ceased to be.
+/// Formats the joins and leaves in `outputs` as `+node` and `-node reason`.
 fn changes(outputs: &[Output]) -> Vec<String> {
     let change = |output: &Output| match output {
         Output::Joined { peer, .. } => Some(format!("+{}", peer.node)),
@@ -182,7 +182,7 @@ fn handshake_for_a_held_id_follows_the_table() {
     }
 }
 
-/// Otherwise two processes with the same id would take it from each other forever.
+/// If a replaced incarnation could rejoin, two processes with the same id would take it from each other forever.
 #[test]
 fn replaced_incarnation_is_not_readmitted() {
     let mut listener = listener();
@@ -204,9 +204,7 @@ fn replaced_incarnation_is_not_readmitted() {
     assert_eq!(changes(&outputs), ["+beta"]);
 }
 
-/// Dialer and listener together: a node that is killed just after a ping and restarts immediately
-/// gets its name on the first retry after its previous incarnation has been silent for 1.5 ping
-/// intervals.
+/// Runs a dialer against the listener. A node is killed just after a ping and restarts immediately. It regains its name on the first retry after its previous incarnation has been silent for 1.5 ping intervals.
 #[test]
 fn restarted_node_has_its_name_back_within_five_seconds() {
     use crate::link::dialer;
@@ -265,7 +263,7 @@ fn past_incarnations_are_remembered_within_limits() {
     assert!(!incarnations.is_past(&id("a"), Incarnation(39)));
 }
 
-/// Each reason for a refusal, and that a refused node leaves no trace.
+/// Covers each reason for a refusal, and checks that a refused node leaves no state behind.
 #[test]
 fn handshakes_are_refused_for_stated_reasons() {
     let denied = BTreeSet::from([id("evil")]);

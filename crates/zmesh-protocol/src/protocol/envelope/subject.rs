@@ -112,7 +112,7 @@ pub enum InvalidSubject {
     /// The subject is empty or too long.
     #[error("a subject must have 1 to {SUBJECT_BYTES_MAX} bytes, not {bytes}")]
     Length {
-        /// Its length.
+        /// The length of the subject.
         bytes: usize,
     },
 }

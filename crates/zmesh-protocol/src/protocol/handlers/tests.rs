@@ -82,7 +82,7 @@ fn most_specific_request_handler_wins() {
     }
 }
 
-/// Expressions cannot be compared, so they come last, in the order of registration.
+/// Regular expressions cannot be ranked by specificity, so they come last, in registration order.
 #[test]
 fn expressions_come_after_wildcards() {
     let mut handlers = registry(Verb::Request, &["regex:^a", "regex:b$", ">"]);
@@ -148,7 +148,7 @@ proptest! {
         prop_assert_eq!(pattern(&text).matches(&subject), expression.is_match(&subject));
     }
 
-    /// Patterns come from configuration and subjects from peers.
+    /// Patterns come from configuration and subjects from peers, so neither may cause a panic.
     #[test]
     fn any_text_is_a_pattern_or_an_error(text in "[ab.*>_ ]{0,12}", subject in "[ab._]{0,12}") {
         if let Ok(pattern) = Pattern::new(&text) {

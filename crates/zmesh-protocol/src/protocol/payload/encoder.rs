@@ -16,7 +16,7 @@ use serde::ser::{self, Serialize, Serializer};
 
 use super::{DEPTH_MAX, ELEMENTS_MAX, PayloadError};
 
-/// Byte sequences shorter than this are not worth packing.
+/// The minimum length at which a sequence of `u8` is packed into a byte string.
 const PACKED_MIN: usize = 4 * 1024;
 /// Initial capacity of the buffer: enough for most values.
 const USUAL_BYTES: usize = 128;
@@ -30,16 +30,14 @@ pub(super) struct Encoder {
     elements: u64,
     /// The number of open containers.
     depth: usize,
-    /// The value belongs to a flattened field.
+    /// Whether the current value belongs to a flattened field.
     is_flattened: bool,
-    /// The value that was just written is a bare `u8`.
+    /// Whether the value that was just written is a bare `u8`.
     is_byte: bool,
 }
 
 impl Encoder {
-    /// Serde treats a `Vec<u8>` as a sequence, so each byte counts as an element. With
-    /// `packs_bytes`, a long one is written as a byte string instead. Any type that expects a
-    /// sequence can read that, unless serde buffers it first, as it does for tagged enums.
+    /// Creates an encoder. Serde treats a `Vec<u8>` as a sequence, so each byte counts as an element. With `packs_bytes`, a long `Vec<u8>` is written as a byte string instead. Any type that expects a sequence can decode a byte string, unless serde buffers the value first, as it does for tagged enums.
     pub(super) fn new(packs_bytes: bool) -> Self {
         Self { out: ByteBuf::with_capacity(USUAL_BYTES), packs_bytes, ..Self::default() }
     }
@@ -93,7 +91,7 @@ impl Encoder {
         Ok(Open { to: self, header, start, body, declared, levels: 1, elements: 0, bytes: 0 })
     }
 
-    /// Opens a variant with fields: the only entry of a map, under the variant's name.
+    /// Opens a variant with fields. It is encoded as a map with one entry, keyed by the variant's name.
     fn variant(
         &mut self,
         name: &str,
@@ -120,7 +118,7 @@ pub(super) struct Open<'a> {
     start: usize,
     body: usize,
     declared: usize,
-    /// How many containers end with this one.
+    /// How many nesting levels close with this container: 2 for an enum variant, otherwise 1.
     levels: usize,
     elements: usize,
     bytes: usize,
@@ -144,7 +142,7 @@ impl Open<'_> {
         let Self { to, header, start, body, declared, levels, elements, bytes } = self;
         to.depth -= levels;
         if to.packs_bytes && header == Header::Array && bytes == elements && bytes >= PACKED_MIN {
-            // Values of 0x80 and above are preceded by a marker.
+            // Strip the marker that precedes each value of 0x80 and above.
             let mut numbers = to.out.as_mut_vec().split_off(body);
             numbers.retain({
                 let mut is_marked = false;
@@ -392,8 +390,7 @@ impl ser::SerializeMap for Open<'_> {
         self.element(value)
     }
 
-    /// serde writes flattened fields into the map of the struct around them, as it does with that
-    /// struct's own fields. Only who calls tells them apart: serde itself, or the derived code.
+    /// Writes a map entry, and detects whether it is a flattened field. Serde writes flattened fields into the enclosing struct's map, just like that struct's own fields. Only the caller's location distinguishes them: serde's own code writes flattened fields, and derived code writes the others.
     #[track_caller]
     fn serialize_entry<K: Serialize + ?Sized, V: Serialize + ?Sized>(
         &mut self,
@@ -413,10 +410,10 @@ impl ser::SerializeMap for Open<'_> {
     }
 }
 
-/// Where serde has what writes flattened fields.
+/// The serde source file that writes flattened fields.
 const FLATTENING: &str = "private/ser.rs";
 
-/// Containers whose elements have no names, and those whose elements do.
+/// Implements serde's container traits: first those with unnamed elements, then those with named fields.
 macro_rules! containers {
     ($($name:ident: $element:ident,)* ; $($named:ident,)*) => {
         $(impl ser::$name for Open<'_> {

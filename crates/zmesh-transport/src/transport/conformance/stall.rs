@@ -132,7 +132,7 @@ async fn bursts_between<T: Transport + 'static>(
     assert!(one.answered >= rounds && other.answered >= rounds);
 }
 
-/// Every request is a sleep and a wake-up, on both sides.
+/// With a window of one, every request makes both sides sleep and wake up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn window_of_one_does_not_stall() {
     bursts(1, 80).await;
@@ -150,7 +150,7 @@ async fn window_of_128_does_not_stall() {
     bursts(128, 1_000).await;
 }
 
-/// Both sides in one thread.
+/// Runs both sides on one thread.
 #[tokio::test]
 async fn current_thread_does_not_stall() {
     bursts(16, 400).await;
@@ -167,7 +167,7 @@ async fn inproc_does_not_stall() {
     }
 }
 
-/// Sleeps, wake-ups and bursts on two threads.
+/// Runs the native transport through sleeps, wake-ups and bursts on two threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn native_does_not_stall() {
     for (window, rounds) in [(1, 80), (16, 400), (128, 1_000)] {
@@ -175,7 +175,7 @@ async fn native_does_not_stall() {
     }
 }
 
-/// Both sides in one thread.
+/// Runs both sides on one thread.
 #[tokio::test]
 async fn native_on_a_current_thread_does_not_stall() {
     native_bursts(16, 400).await;

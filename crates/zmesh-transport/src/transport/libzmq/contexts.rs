@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use super::readiness::Watched;
 
-/// Connections per context. This leaves headroom, because closed sockets count until libzmq reaps
-/// them.
+/// Maximum connections per context. This leaves headroom below the socket limit, because closed sockets still count until libzmq reaps them.
 const CONNECTIONS_MAX: usize = 250;
 
 /// The monitor events that this transport subscribes to.
@@ -49,8 +48,7 @@ impl Contexts {
         }
     }
 
-    /// A dedicated context for a listener that authenticates peers. The ZAP socket has a fixed
-    /// name, so there is only one per context, and closing it is not immediate.
+    /// A dedicated context for a listener that authenticates peers. The listener's ZAP (authentication) socket has a fixed name, so a context can hold only one, and closing the socket does not free the name immediately.
     pub(super) fn own(&mut self) -> (::zmq::Context, Lease) {
         self.add(false)
     }

@@ -16,8 +16,7 @@ use parking_lot::Mutex;
 use super::readiness::Key;
 use crate::transport::wakers::KeyWaker;
 
-/// Shared by all transports in the process, because inproc addresses are per context. Never
-/// terminated.
+/// The context for all inproc sockets in the process. It is shared because an inproc address is visible only within one context. It is never terminated.
 static CONTEXT: LazyLock<::zmq::Context> = LazyLock::new(::zmq::Context::new);
 
 static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(Mutex::default);
@@ -72,7 +71,7 @@ pub(super) fn unbind(name: &str, socket: &::zmq::Socket) {
     }
 }
 
-/// A link's view of a name.
+/// Tracks, for one link, whether an inproc name is bound.
 #[derive(Debug)]
 pub(super) struct Watch {
     name: String,

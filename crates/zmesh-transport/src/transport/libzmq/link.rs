@@ -40,9 +40,7 @@ use crate::transport::{
     Address, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Route, RoutingId, SendError, resolving,
 };
 
-/// How long a monitor check stays valid. libzmq waits at least [`RECONNECT_MS`] before
-/// reconnecting, so within half that time no message can be sent on a newer connection than the
-/// caller expects.
+/// How long the result of a monitor check stays valid. libzmq waits at least [`RECONNECT_MS`] before reconnecting. So within half that time of a check, a message cannot be sent on a new connection that the caller does not know about.
 const MONITOR_FRESH: Duration = Duration::from_millis(RECONNECT_MS as u64 / 2);
 /// A connection that lasted this long resets the backoff.
 const STABLE: Duration = Duration::from_secs(5);
@@ -69,7 +67,7 @@ pub(super) struct Link {
     pub(super) failure: Option<String>,
     /// The endpoint of the last connection.
     endpoint: String,
-    /// Checks whether a server at the endpoint sends any data.
+    /// The running probe, which checks whether the server at the endpoint sends any data.
     probe: Option<JoinHandle<bool>>,
     jitter: fastrand::Rng,
     /// Whether the caller has received `SendError::Full`.
@@ -379,7 +377,7 @@ impl Link {
             Some(MonitorEvent::AuthenticationFailed) => {
                 self.closed("the peer does not allow our key")
             }
-            // The right node may be at another address of this name.
+            // The host name may have another address that leads to the right node.
             Some(MonitorEvent::ProtocolFailed) if self.has_untried_address() => self.fail(),
             Some(MonitorEvent::ProtocolFailed) => self.wrong_peer(),
             Some(MonitorEvent::ConnectRetried) => {
@@ -424,7 +422,7 @@ impl Link {
         match receiver.dealer_message(&mut connection.dealer) {
             Received::Dropped => Step::Again,
             Received::Message(message) => self.message(message),
-            // Check writability last: receiving processed that notification and consumed its edge.
+            // Check writability last: the receive call may have consumed the edge that signals it.
             Received::Nothing if self.full && connection.dealer.is_writable() => self.writable(),
             Received::Nothing if connection.dealer.dirty => Step::Again,
             Received::Nothing => Step::Idle,
@@ -450,9 +448,7 @@ impl Link {
         }
     }
 
-    /// Handles a connection that the listener closed during the handshake. A listener does this if
-    /// it does not own the key in the address and cannot decrypt the first message, or if it
-    /// requires a key. One occurrence proves neither: the listener may have crashed.
+    /// Handles a connection that the listener closed during the handshake. A listener does this if it cannot decrypt our first message because it does not own the key in the address, or if it requires a key and we sent none. A single close is not conclusive, because the listener may have crashed.
     fn handshake_closed(&mut self) -> Step {
         self.failure = Some("the peer closed the connection during the handshake".to_owned());
         if !self.has_untried_address() {
@@ -500,7 +496,7 @@ impl Link {
         Step::Again
     }
 
-    /// Whether the name has an untried address.
+    /// Whether the host name resolved to an address that has not been tried yet.
     fn has_untried_address(&self) -> bool {
         matches!(&self.target, Target::Named { candidates, .. } if !candidates.is_empty())
     }

@@ -22,7 +22,7 @@ pub(super) struct Listener {
     /// Decides which peers may connect; closed after the ROUTER.
     zap: Option<Zap>,
     waker: Waker,
-    /// Whether it is in the transport's queue.
+    /// Whether the listener is in the transport's queue.
     pub(super) scheduled: bool,
     /// Whether the waker must be registered again.
     pub(super) woken: bool,

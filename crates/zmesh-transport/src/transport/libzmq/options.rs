@@ -4,8 +4,7 @@
 //! not limit message size, waits thirty seconds for a handshake, sends no heartbeats and does not
 //! back off.
 //!
-//! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no
-//! setter for it. Heartbeats close such a connection after [`HEARTBEAT_TIMEOUT_MS`].
+//! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no setter for it. Instead, heartbeats close an unresponsive connection after [`HEARTBEAT_TIMEOUT_MS`].
 
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::{Options, RoutingId};
@@ -67,7 +66,7 @@ pub(super) fn configure(
     socket.set_linger(0)?;
     socket.set_sndhwm(queue)?;
     socket.set_rcvhwm(queue)?;
-    // libzmq limits the size on the wire; the content is checked when it is received.
+    // libzmq's limit applies to the encrypted size. The decrypted size is checked on receipt.
     let extra = if matches!(mechanism, Mechanism::Null) { 0 } else { CURVE_BYTES };
     let bytes_max = options.message_bytes_max.saturating_add(extra);
     socket.set_maxmsgsize(i64::try_from(bytes_max).unwrap_or(i64::MAX))?;

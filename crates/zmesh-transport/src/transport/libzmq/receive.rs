@@ -1,9 +1,6 @@
 //! Shell: Receives frames from sockets and assembles them into messages, dropping malformed ones.
 //!
-//! A DEALER receives one frame per message, and a ROUTER two: the routing id and the body. Anything
-//! else is not from a node: libzmq forwards whatever parses as frames, whether by chance or from an
-//! old protocol version. The rest of such a message is dropped frame by frame, which bounds the
-//! time per step and needs no memory.
+//! A DEALER receives one frame per message, and a ROUTER two: the routing id and the body. Any other message is not from a zmesh node. It can still arrive, because libzmq forwards any bytes that parse as frames, including random data and old protocol versions. Such a message is dropped frame by frame, which bounds the time per step and needs no memory.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +30,7 @@ pub(super) enum Received<T> {
 
 /// Receives and counts messages, and logs malformed ones.
 pub(super) struct Receiver {
-    /// Reused for frames that are only checked.
+    /// A reusable buffer for frames that are inspected but not passed on.
     pub(super) frame: ::zmq::Message,
     pub(super) counters: Counters,
     body_bytes_max: usize,

@@ -108,7 +108,7 @@ async fn stale_ipc_sockets_are_replaced() {
     bound(&format!("ipc://{}", path.display()));
 }
 
-/// More links than one context has sockets for.
+/// Opens more links than fit into one context.
 #[tokio::test]
 async fn links_spread_over_contexts() {
     let links = 300;
@@ -163,7 +163,7 @@ async fn full_routes_do_not_spin() {
         dialer.poll_event(cx)
     });
     assert!(tokio::time::timeout(Duration::from_millis(300), event).await.is_err());
-    // The first, and a few for heartbeats that libzmq's I/O thread may signal.
+    // Allow the first poll, plus a few for heartbeats that libzmq's I/O thread may signal.
     assert!(polls < 20, "{polls} polls in 300 ms");
 }
 

@@ -55,7 +55,7 @@ struct Link {
     address: Address,
     routing_id: RoutingId,
     connections: u16,
-    /// The connection, if it is ready.
+    /// The id of the connection, if the link is ready.
     connection: Option<u64>,
     /// Whether a connection attempt is in progress.
     connecting: bool,
@@ -63,7 +63,7 @@ struct Link {
 
 /// An inbox item waiting to be polled.
 struct Item {
-    /// The connection it arrived on, and whether it travelled towards the listener.
+    /// The connection that the item arrived on, and whether the item travelled towards the listener.
     over: Option<(u64, bool)>,
     payload: Payload,
 }
@@ -98,7 +98,7 @@ struct Direction {
     held: usize,
     /// Whether the sender has received `SendError::Full`.
     full: bool,
-    /// Whether a timer reports that messages are arriving.
+    /// Whether a `Timer::Arriving` is scheduled for this direction.
     reports: bool,
 }
 
@@ -481,7 +481,7 @@ impl Core {
         }
     }
 
-    /// Periodically reports to the receiver that messages are in transit, for as long as they are.
+    /// Sends the receiver a `Report::Arriving` and schedules the next one, while messages are in transit.
     fn report_arriving(&mut self, now: Time, id: u64, up: bool) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let (from, to) = connection.ends(up);

@@ -1,7 +1,6 @@
 //! One connection: its socket, its input buffer and its output queue.
 //!
-//! The messages of one turn are written with one system call, and one call reads whatever has
-//! arrived. Small bodies are copied into a shared buffer; large ones are not copied.
+//! All messages queued in one event loop iteration are written with one system call, and one call reads all available input. Small bodies are copied into a shared buffer; large ones are not copied.
 //!
 //! Shell: reads and writes a socket; time is passed in as `now`. Invariants: buffers grow with the
 //! bytes received, not with the lengths a peer declares; a peer that does not read costs at most
@@ -27,8 +26,7 @@ const HANDSHAKE: Duration = Duration::from_secs(3);
 /// connection, not a stuck peer. Nodes exchange messages every second, so they normally need no
 /// pings.
 const PING: Duration = Duration::from_secs(2);
-/// Idle timeout for a peer that was pinged. It must be at least the default ghost timeout;
-/// otherwise a runtime blocked by a handler would lose its connections before its peers timed out.
+/// Idle timeout for a peer that was pinged. It must be at least the default ghost timeout, after which a silent peer is considered gone. Otherwise a node whose runtime is blocked by a handler would lose its connections before that timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Buffer size for one read. It grows with the size of past reads, so that thousands of idle peers
 /// use little memory.
@@ -98,8 +96,7 @@ pub(super) struct Connection {
     last_received: Instant,
     /// The value of `last_received` at the last call to `is_arriving`.
     reported: Instant,
-    /// Whether the idle or handshake timeout had passed at the last check. The peer's data may
-    /// simply not have been read yet.
+    /// Whether the idle or handshake timeout had passed at the last check. The connection is closed only at the next check, because the peer's data may be waiting to be read.
     suspect: bool,
     /// The idle timeout, as requested by the peer's ping TTL.
     idle_timeout: Duration,
@@ -208,7 +205,7 @@ impl Connection {
         });
     }
 
-    /// Queues the READY reply to a peer that sent its own unencrypted READY.
+    /// Queues the READY reply to a dialer's unencrypted READY.
     pub(super) fn answer(&mut self) {
         self.control(|codec, output| {
             codec.put_ready(output);
@@ -253,7 +250,7 @@ impl Connection {
         (self.since, self.last_received) = (now, now);
     }
 
-    /// Whether more of a still incomplete message has arrived since the last call.
+    /// Whether a message is partly received, and more bytes have arrived since the last call.
     pub(super) fn is_arriving(&mut self) -> bool {
         let has_more =
             std::mem::replace(&mut self.reported, self.last_received) != self.last_received;
@@ -350,8 +347,7 @@ impl Connection {
         }
     }
 
-    /// Reserves buffer space for one read: the missing bytes, but no more than have already
-    /// arrived.
+    /// Reserves buffer space for one read. For a large frame, it reserves the missing bytes but at most doubles the buffer, so that a declared length alone cannot force a large allocation.
     fn reserve_input(&mut self) {
         let least = if self.established { self.read_bytes } else { READ_BYTES_EARLY };
         let missing = self.codec.wanted().saturating_sub(self.input.len());
@@ -383,7 +379,7 @@ impl Connection {
     pub(super) fn tick(&mut self, now: Instant) -> Result<bool, Loss> {
         let limit = if self.established { self.idle_timeout } else { HANDSHAKE };
         let from = if self.established { self.last_received } else { self.since };
-        // After a pause of this process all peers seem idle, so read once before timing out.
+        // If this process was paused, every peer looks idle. Try one more read before timing out.
         if now.duration_since(from) >= limit && std::mem::replace(&mut self.suspect, true) {
             return Err(Loss::Silence);
         }

@@ -49,8 +49,7 @@ impl Failures {
     }
 }
 
-/// The bucket key of an address. An IPv6 host usually controls a whole /64, so that shares one
-/// bucket.
+/// The bucket key of an address. All addresses in an IPv6 /64 share one bucket, because a host usually controls the whole prefix.
 fn bucket_key(from: IpAddr) -> IpAddr {
     match from {
         IpAddr::V4(_) => from,

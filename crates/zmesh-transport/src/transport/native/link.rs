@@ -1,4 +1,4 @@
-//! Shell: A dialed link across its connections: reconnect backoff and routing ids.
+//! Shell: The state of a dialed link that outlives each connection: reconnect backoff and routing ids.
 //!
 //! Opens sockets and uses timers. Invariant: each attempt has a distinct routing id.
 
@@ -17,8 +17,7 @@ use crate::transport::{Address, RoutingId, resolving};
 
 /// The initial reconnect delay.
 const RECONNECT_MS: u64 = 100;
-/// After this many failures, wait for the listener to send first. If libzmq can read a HELLO with
-/// the wrong key immediately, it disconnects without sending anything.
+/// After this many failures, the dialer waits for the listener to send first. A libzmq listener that immediately receives a HELLO for the wrong key disconnects without sending anything, which looks like a proxy with no backend.
 const SEND_FIRST_FAILURES_MAX: u32 = 2;
 /// The maximum reconnect delay.
 const RECONNECT_MAX_MS: u64 = 5_000;
@@ -36,7 +35,7 @@ struct Dialed {
 
 /// The dialing and reconnect state of one link.
 pub(super) struct Link {
-    /// Its connection, if it has one.
+    /// The id of the current connection, if any.
     pub(super) connection: Option<u64>,
     address: Address,
     /// The local key pair and the listener's expected public key.
@@ -136,7 +135,7 @@ impl Link {
         }
     }
 
-    /// Whether the name has an untried address, where the right node may be.
+    /// Whether the host name has an untried address, which may lead to the right node.
     pub(super) fn has_untried_address(&self) -> bool {
         !self.candidates.is_empty()
     }
@@ -151,7 +150,7 @@ impl Link {
         self.handshake_closes
     }
 
-    /// Dials the next untried address of the name.
+    /// Dials the next untried address of the host name.
     pub(super) fn try_another(&mut self) {
         self.connection = None;
         self.dial(Duration::ZERO);

@@ -18,8 +18,7 @@ use crate::transport::RoutingId;
 
 /// The size of a ZMTP greeting.
 pub(super) const GREETING_BYTES: usize = 64;
-/// Maximum size of a command. Those of zmesh and libzmq are under 100 bytes, but applications may
-/// add handshake properties.
+/// Maximum size of a command. zmesh and libzmq send commands of under 100 bytes, but applications may add handshake properties.
 pub(super) const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a ping's context, per the specification.
 const CONTEXT_BYTES_MAX: usize = 16;
@@ -158,7 +157,7 @@ impl Codec {
         self.curve.is_some()
     }
 
-    /// Bytes that the buffer must have before there can be another item.
+    /// The number of bytes that the input buffer must hold before the next item can be decoded.
     pub(super) fn wanted(&self) -> usize {
         self.wanted
     }
@@ -353,8 +352,7 @@ impl Codec {
                 curve.hello(&mut hello)?;
                 output.put_slice(&command(&hello));
             }
-            // Wait for the dialer's metadata first; otherwise a libzmq client could not be rejected
-            // permanently.
+            // Send READY only after checking the dialer's metadata. A libzmq client treats a rejection as permanent only if it arrives before READY.
             (_, Role::Listener) => {}
         }
         Ok(())

@@ -7,15 +7,14 @@ use crate::id::Incarnation;
 use crate::keys::KeyPair;
 
 const MAX: usize = 10_000;
-/// The largest buffer that a peer can require: a command with its header, which exceeds a message
-/// here.
+/// The largest buffer that a peer can require: a command with its header. In these tests, that exceeds the message size limit.
 const WANTED_MAX: usize = COMMAND_BYTES_MAX + 9;
 
 fn name() -> RoutingId {
     RoutingId::new(Incarnation(5), 6)
 }
 
-/// What a dialer sends: hello, then these messages.
+/// The bytes that a dialer sends: its greeting and READY, then these messages.
 fn stream(messages: &[Vec<u8>]) -> BytesMut {
     let mut bytes = BytesMut::new();
     Codec::new(Role::Dialer(name()), None, MAX).put_hello(&mut bytes).unwrap();
@@ -34,7 +33,7 @@ fn refused(bytes: &[u8]) -> WireError {
     all(&mut Codec::new(Role::Listener, None, MAX), &mut bytes.into()).unwrap_err()
 }
 
-/// The hello of a dialer, and after it these bytes.
+/// A dialer's greeting and READY, followed by `bytes`.
 fn after_hello(bytes: &[u8]) -> Vec<u8> {
     [&stream(&[])[..], bytes].concat()
 }
@@ -159,7 +158,7 @@ proptest! {
     }
 }
 
-/// Waiting for the rest would keep a connection that can never become a peer.
+/// A wrong greeting is rejected immediately. Waiting for the rest would keep open a connection that can never become a peer.
 #[test]
 fn wrong_greetings_are_refused_at_their_first_wrong_byte() {
     let mut greeting = stream(&[]).to_vec();
