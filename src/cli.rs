@@ -243,7 +243,8 @@ impl Context {
 
     /// Starts log output for a command that has no node configuration.
     fn start_log(&self) -> Result<(), Failure> {
-        // The command itself reports the nodes that it could not reach.
+        // Suppress warnings about missing links, because the command reports unreachable nodes
+        // itself.
         let level = self.log.level.as_deref();
         let level = level.unwrap_or("warn,zmesh::node::core::unlinked=error");
         let format = self.log.format.unwrap_or(LogFormat::Text);
@@ -300,8 +301,9 @@ fn command() -> clap::Command {
     fn adapt(command: clap::Command) -> clap::Command {
         let command = command.mut_args(|arg| {
             let duration = arg.get_value_names().is_some_and(|names| names == ["DURATION"]);
-            // Help must not depend on the environment, `-1s` is an invalid duration rather than an
-            // unknown flag, and values are case-insensitive (`--sync Always`).
+            // Hide environment values, so that help is the same everywhere. Parse `-1s` as an
+            // invalid duration rather than an unknown flag. Ignore case in values
+            // (`--sync Always`).
             let takes_value = arg.get_action().takes_values();
             let hyphen = duration || arg.is_allow_hyphen_values_set();
             arg.hide_env_values(true).allow_hyphen_values(hyphen).ignore_case(takes_value)
@@ -386,8 +388,8 @@ fn wait(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failur
 
 /// Waits for SIGINT or SIGTERM; never returns if the handlers cannot be installed.
 ///
-/// Before the first call, a signal terminates the process. After it, no signal is lost, whenever it
-/// arrives: the next call returns immediately.
+/// Until this function is first called, a signal terminates the process. From then on, signals are
+/// remembered: if one has already arrived, the call returns immediately.
 async fn interrupted() {
     static RECEIVED: OnceLock<watch::Receiver<bool>> = OnceLock::new();
     let mut received = RECEIVED.get_or_init(listen).clone();

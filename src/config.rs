@@ -170,7 +170,7 @@ pub struct ReplicaConfig {
     /// Minimum election timeout. Each timeout is randomized between this value and twice this
     /// value.
     pub election_timeout: Duration,
-    /// Maximum time since a voter was last fully caught up for it to count as in sync.
+    /// A voter counts as in sync if it was fully caught up within this time.
     pub in_sync_lag_max: Duration,
     /// Whether the leader may serve reads locally while it holds a read lease.
     pub read_leases: bool,
@@ -196,7 +196,7 @@ pub struct ReplicaConfig {
     pub hash_interval: Duration,
 }
 
-/// The HTTP gateway. It works without a token only where every client that can reach it could also
+/// The HTTP gateway. A token is required unless every client that can reach the gateway could also
 /// join the mesh.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GatewayConfig {
@@ -227,7 +227,8 @@ pub struct Written {
 }
 
 impl Written {
-    /// Wraps settings from the command line. `args` are the matches of the command they belong to.
+    /// Wraps settings from the command line. `args` are the parsed arguments that `settings` was
+    /// built from; they supply the origin of each value.
     pub fn from_args(settings: Settings, args: &clap::ArgMatches) -> Self {
         let mut origins = Origins::default();
         let command = clap::Command::new("zmesh");
@@ -457,7 +458,7 @@ pub enum ConfigError {
     /// A value is invalid or conflicts with another value.
     #[error("{key} ({origin}): {reason}")]
     Value {
-        /// `group.key`.
+        /// The name of the setting, as `group.key`.
         key: &'static str,
         /// Where the value was set.
         origin: Origin,

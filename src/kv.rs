@@ -1,11 +1,11 @@
 //! The key-value store: a replicated map with history, conditions, watches, leases and locks.
 //!
 //! Keys and values are byte strings. Every response includes a revision, which increases with every
-//! change. The revision is the log index of the change, or higher in a store that continues another
-//! store's history. [`Kv`] is the client handle; the other items are its arguments and results, or
-//! the replicated state machine.
+//! change. The revision is normally the Raft log index of the change; it is higher in a store that
+//! continues the history of another store. [`Kv`] is the client handle. The other items are its
+//! argument and result types, and the replicated state machine.
 //!
-//! The guarantees of each operation, when it returns, and its prior art:
+//! Each item below gives an operation's guarantees, when it returns, and its prior art:
 //!
 //! - [`Kv::set`], [`Kv::clear`]: applied exactly once, regardless of retries. Returns once durable
 //!   on a quorum and applied, or at the level set with [`Kv::with_acks`]. Based on Raft client
@@ -24,14 +24,15 @@
 //!   once those are compacted. Return like `get`.
 //! - [`Kv::watch`]: yields every change after a revision, in order and exactly once, or fails with
 //!   [`Failure::Compacted`]. Returns when a change is available. Based on etcd.
-//! - [`Kv::grant`]: attached keys expire together, never early by the leader's clock, and late
-//!   after a leader change. Returns like `set`. Based on the leases of Gray and Cheriton.
+//! - [`Kv::grant`]: the keys attached to a lease expire together. They never expire early by the
+//!   leader's clock, but may expire late after a leader change. Returns like `set`. Based on the
+//!   leases of Gray and Cheriton.
 //! - [`Kv::lock`], [`Kv::elect`]: the store recognizes one holder at a time, and [`Set::fenced_by`]
 //!   rejects writes from earlier holders. Returns once the lock is held. Based on etcd's recipe,
 //!   with Chubby's sequencers.
 //!
 //! Replicated durations are rounded down to milliseconds. Sizes are in bytes. Dropping a future
-//! never cancels a write; dropping a lock future leaves the lock's queue.
+//! never cancels a write. Dropping a lock future removes the caller from the lock's wait queue.
 
 pub use zmesh_node::kv::Error;
 pub use zmesh_node::kv::{

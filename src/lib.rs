@@ -8,7 +8,7 @@
 //!
 //! - **Messages**: build a [`Node`], register handlers, and send.
 //! - **State**: [`kv::Kv`] accesses the store from any node; [`replica::Replica`] runs a replica of
-//!   it, or of a custom state machine ([`replica::Machine`]).
+//!   the store or of a custom state machine ([`replica::Machine`]).
 //! - **Tests**: [`testing::TestCluster`] runs real nodes with real disks inside a test, which can
 //!   kill and restart them.
 //!
@@ -74,11 +74,11 @@
 //!
 //! # General guarantees
 //!
-//! - Everything needs a tokio runtime, of any flavor. A node is one task on it, and its handlers
-//!   run there too: move blocking work to `tokio::task::spawn_blocking`.
+//! - Everything needs a tokio runtime, of any flavor. A node runs as one task, and its handlers run
+//!   on the same runtime: move blocking work to `tokio::task::spawn_blocking`.
 //! - Every wait is bounded: requests and operations time out after 5 s by default.
-//! - A message is sent at most once. Dropping a future discards the response; it does not recall
-//!   what was sent.
+//! - A message is sent at most once. Dropping a future discards the response, but does not cancel a
+//!   message that was already sent.
 //! - An error reports whether the operation may have taken effect: see [`Effect`].
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
@@ -118,7 +118,7 @@ pub use zmesh_server::{dump, host, mirror};
 pub use zmesh_transport::transport::{Address, InvalidAddress};
 pub use zmesh_transport::{keys, transport};
 
-// Internal layers. They are released, so they keep compiling, but users do not need them.
+// Internal layers. Earlier releases exported them, so they stay public, but users do not need them.
 #[doc(hidden)]
 #[allow(deprecated, reason = "programs written for earlier releases must keep compiling")]
 pub use crate::former_names::{client, discovery, presence, server, trust};

@@ -16,8 +16,8 @@
 //!   return after a quorum has confirmed the leader, so they see every previously acknowledged
 //!   write.
 //! - [`Topic::tail`] yields only committed records, in order, without duplicates or gaps. A
-//!   [compacted](Compaction) topic has gaps where a later record has the same key; the latest
-//!   record of each key is retained.
+//!   [compacted](Compaction) topic is the exception: it may omit records that were superseded by a
+//!   later record with the same key. The latest record of each key is retained.
 //! - [`Cursor::store`], [`Topic::trim`], [`delete`](Topic::delete) and other writes return once
 //!   they are durable on a quorum and applied, and take effect exactly once.
 //!
@@ -27,17 +27,17 @@
 //!
 //! # Prior art
 //!
-//! Offsets, batches stored as sent, sparse indexes and retention come from Kafka; durable cursors
-//! and appends at an expected offset from Liftbridge; consumer groups with redelivery resemble
+//! Offsets, batches stored as sent, sparse indexes and retention come from Kafka. Durable cursors
+//! and appends at an expected offset come from Liftbridge. Consumer groups with redelivery resemble
 //! those of NATS JetStream. Liftbridge's author also proposed using the Raft log as the message
 //! log, with offsets as an index into it.
 //!
 //! # Limits
 //!
 //! There are up to 16 Raft groups, each with up to 100,000 topics and 100,000 cursors. A record is
-//! at most 8 MiB minus 1 KiB, and a batch holds at most 65,536 records. The index uses 40 bytes of
-//! memory for every few KiB of a topic, or for every batch if the topic's batches are interleaved
-//! with those of other topics.
+//! at most 8 MiB minus 1 KiB, and a batch holds at most 65,536 records. The offset index uses 40
+//! bytes of memory for every few KiB of a topic. If a topic's batches are interleaved with those of
+//! other topics, it uses 40 bytes per batch.
 
 pub use zmesh_node::log::Batch;
 pub use zmesh_node::log::{Answer, Dirty, InvalidAnswer, Page, TopicView};

@@ -1,4 +1,4 @@
-//! The `zmesh` binary: reads the command line, runs one command, ends with its exit code.
+//! The `zmesh` binary: parses the command line, runs one command, and returns its exit code.
 
 use std::process::ExitCode;
 

@@ -323,7 +323,8 @@ fn plan(
         },
     };
     if scenario == Scenario::Failover {
-        // Enough that operations waiting for the new leader do not delay the start of others.
+        // Use enough workers that operations waiting for the new leader do not delay the start of
+        // others.
         plan.outstanding = plan.outstanding.max(64);
     }
     let Some((name, value)) = value else { return Ok((nodes, plan)) };

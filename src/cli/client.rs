@@ -22,10 +22,10 @@ use super::{Access, Connect};
 const COMMAND_PREFIX: &str = "cli-";
 /// Label of a short-lived node that is not announced to other sites.
 pub(super) const VISITOR_LABEL: &str = "_site.visitor";
-/// Maximum time to wait for known nodes, which may be unreachable.
+/// Maximum time to wait for the nodes that the first node knows, some of which may be unreachable.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Discovery stops when no node has joined for this minimum time, or for this multiple of the first
-/// node's response time if that is longer.
+/// Discovery stops when no node has joined for `SETTLE_PAUSE_MIN`, or for `SETTLE_PAUSE_FACTOR`
+/// times the first node's response time if that is longer.
 const SETTLE_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SETTLE_PAUSE_FACTOR: u32 = 8;
 
@@ -106,8 +106,8 @@ impl Client {
         wait.await.map_err(|_| self.absent(&format!("no node matches {filter}")))
     }
 
-    /// Waits until every node known to the first node has joined, or until none has joined for a
-    /// while: a node that has just died stays known until its ghost timeout expires.
+    /// Waits until every peer of the first node has joined. Stops early if no node joins for a
+    /// while, because a dead node stays listed as a peer until its ghost timeout expires.
     pub(super) async fn settle(&self) {
         let half = (self.time_left() / 2).min(SETTLE_TIMEOUT);
         let pause = (self.response_time * SETTLE_PAUSE_FACTOR).max(SETTLE_PAUSE_MIN);
@@ -206,7 +206,8 @@ async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
     Err(no_response(node, connect))
 }
 
-/// Returns the next event. Missed events are ignored, because the caller waits for any of many.
+/// Returns the next event. Missed events are ignored, because the caller needs only one of many
+/// possible events.
 async fn next(events: &mut Events) -> Option<Event> {
     loop {
         match events.next().await {

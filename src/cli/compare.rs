@@ -47,7 +47,7 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
 
 async fn compare_service(client: &Client, service: &str) -> Result<Vec<Row>, Failure> {
     let admin = Admin::new(&client.node, service);
-    // Reserve a third of the time for the mark and the rest for the members.
+    // Each step gets only part of the remaining time, to leave some for collecting the hashes.
     let failed = |error: zmesh::replica::ClientError| {
         Failure::from_code(error.code(), Effect::None, &error)
             .next("see `zmesh status --all`: more than half of the members must be up")
@@ -62,8 +62,8 @@ async fn compare_service(client: &Client, service: &str) -> Result<Vec<Row>, Fai
                 if found.contains_key(node) {
                     continue;
                 }
-                // A lagging member has not reached the mark yet, and an unresponsive one may
-                // recover in time.
+                // Keep polling: a lagging member may still reach the mark, and an unresponsive one
+                // may recover.
                 let Ok(report) = admin.hashes(node, REPLY_TIMEOUT).await else { continue };
                 let at = report.hashes.into_iter().find(|at| at.index == index);
                 found.extend(at.map(|at| (node.clone(), at)));
@@ -113,7 +113,8 @@ fn outcome(rows: &[Row]) -> Result<(), Failure> {
                 "stop that node, rebuild it from the other members (zmesh repair DIR --rejoin \
                  --even-if-sound --apply), and restart it"
             }
-            // The correct state is unknown, but clients have been reading the leader's.
+            // No majority shows which state is correct. Suggest the leader's, because clients have
+            // been reading it.
             true => {
                 "no majority agrees: start the members that are down, and back up the leader's \
                  state: zmesh dump FILE"

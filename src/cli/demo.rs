@@ -105,8 +105,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         peers_max: None,
     };
     let cluster = LocalCluster::create(&dir, &plan, true)?;
-    // However this function exits, it drops the cluster, which kills its processes, and then the
-    // directory.
+    // On every exit path, the cluster is dropped first, which kills its processes. The temporary
+    // directory is removed afterwards.
     tokio::select! {
         result = demonstrate(args, cluster, context) => result,
         () = interrupted() => Err(killed()),

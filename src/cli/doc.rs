@@ -114,7 +114,7 @@ async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     context.out.table_or_json(&listed?.map_err(failed)?)
 }
 
-/// The timeout applies to connecting; the watch itself has none.
+/// Runs `zmesh doc watch`. The timeout applies to connecting; the watch itself has none.
 async fn watch(args: &WatchArgs, context: &Context) -> Result<(), Failure> {
     let store = Store::connect(&args.connect).await?;
     let watched = tokio::select! {

@@ -43,8 +43,8 @@ pub(crate) enum Exit {
 impl Exit {
     /// Maps an error code to an exit code.
     ///
-    /// `effect` is [`ErrorCode::effect`], except for read-only operations: a read that timed out
-    /// has no uncertain outcome.
+    /// `effect` is normally [`ErrorCode::effect`]. Read-only operations pass [`Effect::None`],
+    /// because a read that timed out changed nothing.
     pub(crate) fn of(code: ErrorCode, effect: Effect) -> Self {
         // An invalid subject is a usage error, whichever node rejects it.
         const CONFIGURATION: [ErrorCode; 4] = [
@@ -135,7 +135,7 @@ impl Failure {
         self.status.map_or_else(|| self.exit.into(), ExitCode::from)
     }
 
-    /// A silent exit for when the reader has closed standard output.
+    /// Creates the silent, successful exit that is used when the reader has closed standard output.
     fn broken_pipe() -> Self {
         Self::new(Exit::Done, String::new())
     }

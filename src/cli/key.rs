@@ -108,7 +108,8 @@ fn allow(args: &Allow) -> Result<(), Failure> {
     Ok(put_in_allow_list(&list.allow_list, &[(*key, allowed)])?)
 }
 
-/// A key that is not in the list is added as revoked, because a peer address may have allowed it.
+/// Revokes a key, or all keys of a name. An unlisted key is added as revoked, because a peer
+/// address may have allowed it.
 fn revoke(args: &Revoke) -> Result<(), Failure> {
     let path = &args.list.allow_list;
     let revoked = |node: &NodeId| Allowed { node: node.clone(), role: Role::Revoked, until: None };

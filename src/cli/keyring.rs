@@ -1,9 +1,9 @@
 //! The keys of a running node. They are loaded at start, and the allow-list is reloaded whenever it
 //! changes.
 //!
-//! An invalid line in the allow-list never grants access, and only locks out the keys that it may
-//! refer to. It is reported repeatedly, in the log output and in the node's status, until it is
-//! fixed.
+//! An invalid line in the allow-list never grants access. Only the keys on that line are rejected;
+//! the other lines stay in effect. The problem is reported repeatedly, in the log output and in the
+//! node's status, until it is fixed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,8 +33,9 @@ pub(super) const PROBLEM_LABEL: &str = "_keys.trouble";
 /// Disables core dumps, so that a crash cannot write the keys to disk or pass them to a crash
 /// handler.
 ///
-/// Linux pipes a full dump to a crash handler for any limit except one byte, which it treats as "no
-/// dump". That limit is also too small for a core file to be created.
+/// The limit is set to one byte rather than zero. Linux ignores every other limit when it pipes a
+/// dump to a crash handler, but treats one byte as "no dump". One byte is also too small for a core
+/// file.
 pub(super) fn forbid_core_dumps() {
     let maximum = getrlimit(Resource::Core).maximum.map_or(1, |maximum| maximum.min(1));
     let limit = Rlimit { current: Some(maximum), maximum: Some(maximum) };

@@ -3,9 +3,10 @@
 //! Any node accepts requests and finds the leader. Values are printed verbatim, with a trailing
 //! newline only on a terminal; `--json` adds the revision and other metadata.
 //!
-//! A write is one Raft entry, and survives a leader change without being applied twice. Commands
-//! that write more open a session and close it before they exit: otherwise thousands of invocations
-//! would leave thousands of sessions behind and evict those of other clients.
+//! A write is one Raft entry, and survives a leader change without being applied twice. A command
+//! that makes several writes opens a client session, and closes it before exiting. Otherwise
+//! thousands of invocations would leave thousands of sessions behind and evict the sessions of
+//! other clients.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -205,8 +206,8 @@ impl Store {
         cluster.map_or_else(|| self.kv(), |cluster| self.kv().of_cluster(cluster))
     }
 
-    /// Awaits a write started with `kv`, then closes its session, unless the outcome is unknown and
-    /// the session is still needed.
+    /// Awaits a write started with `kv`, then closes the client session. If the outcome is unknown,
+    /// the session is still needed and stays open.
     pub(super) async fn write<T>(
         &self,
         kv: &Kv,

@@ -6,10 +6,10 @@
 //! commands from modifying one cluster concurrently.
 //!
 //! Processes are attached or detached. Attached processes (`zmesh demo`, tests) exit when the
-//! [`LocalCluster`] is dropped, and when this process dies for any reason, because they watch a
-//! pipe from it. Detached processes (`zmesh cluster start`) keep running. Processes started by a
-//! value that is dropped without being [detached](LocalCluster::detach) are killed, so a failed
-//! start leaves nothing behind.
+//! [`LocalCluster`] is dropped. They also exit if this process dies, because their standard input
+//! is a pipe from it. Detached processes (`zmesh cluster start`) keep running, but only once
+//! [`LocalCluster::detach`] has been called. Until then, dropping the cluster kills them, so a
+//! failed start leaves nothing behind.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -35,7 +35,8 @@ mod flush;
 #[cfg(test)]
 mod tests;
 
-/// Below the ephemeral port range, so that a node's port is still free when it restarts.
+/// The range of random ports. It is below the ephemeral range, so that a node's port is still free
+/// when it restarts.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 const PORT_TRIES_MAX: usize = 1_000;
 const STATE_FILE: &str = "cluster.json";
@@ -84,7 +85,7 @@ pub(super) struct LocalCluster {
     state: State,
     children: BTreeMap<NodeId, Child>,
     attached: bool,
-    /// `None` if the cluster was opened read-only.
+    /// The lock file; `None` if the cluster was opened read-only.
     _lock: Option<File>,
 }
 

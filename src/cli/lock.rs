@@ -2,11 +2,11 @@
 //!
 //! The command receives the fencing token in `ZMESH_FENCE` and the issuing cluster in
 //! `ZMESH_FENCE_CLUSTER`. `zmesh kv` sends both with every write, so the store rejects writes from
-//! a command that outlives its lock. Other variables point the command to the cluster, and one
-//! marks its [`members`].
+//! a command that outlives its lock. Other variables hold the connection settings, and one
+//! identifies the command's processes (see [`members`]).
 //!
 //! The command runs as a separate [`job`], so that all processes it starts can be terminated with
-//! it. A [`watchdog`] does so if this process is killed.
+//! it. If `zmesh lock` itself is killed, a [`watchdog`] terminates them.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -96,7 +96,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         store = Store::connect(&args.connect) => store?,
         _ = signals.next() => return Err(interrupted()),
     };
-    // `ZMESH_TIMEOUT` applies to all commands, so it must not limit the wait for the lock.
+    // Only an explicit `--timeout` limits the wait for the lock. `ZMESH_TIMEOUT` does not, because
+    // it is set for all commands.
     let is_given =
         context.command_matches().value_source("timeout") == Some(ValueSource::CommandLine);
     let left = args.connect.timeout.0.saturating_sub(clock.now().since_start());
@@ -117,7 +118,7 @@ async fn hold(
     let mut guard = acquire(&kv, args, wait, signals).await?;
     let ended = supervise(args, &mut guard, signals).await;
     let released = guard.release().await;
-    // Close the session before the node stops, so that it is not left behind.
+    // Close the client session before the node stops, so that it does not linger on the replicas.
     let _ended = kv.client().end().await;
     let (status, is_lost) = ended?;
     match released {
@@ -191,7 +192,7 @@ async fn supervise(
             if kill_at.is_none() || !job.has_members() {
                 break status;
             }
-            // A shell's background jobs ignore Ctrl-C.
+            // A shell's background jobs ignore SIGINT, so send SIGTERM to the remaining processes.
             if !sent_term {
                 job.signal(Signal::TERM);
                 sent_term = true;
@@ -272,7 +273,7 @@ async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job,
     }
     let watchdog = Watchdog::start(watchdog, guard.lease(), graces).await;
     let watchdog = watchdog.map_err(|error| cannot("start a process", &error))?;
-    // Do this before the command starts, because this process can be killed at any time.
+    // Report the expiry before the command starts, because this process can be killed at any time.
     watchdog.notify_held(guard.time_left());
     Job::start(&mut command, watchdog).map_err(|error| {
         let program = program.to_string_lossy();
@@ -305,8 +306,9 @@ fn set_connection_env(command: &mut Command, connect: &Connect) {
     }
 }
 
-/// Forwards a signal, unless the command has already received it from the same sender:
-/// `systemctl stop` signals every process of a service, and `timeout` its whole process group.
+/// Forwards a signal, unless the command has already received it from the same sender. For example,
+/// `systemctl stop` signals every process of a service, and `timeout` signals its whole process
+/// group.
 async fn forward(signal: Signal, signals: &mut Signals, job: &mut Job) {
     if signal != Signal::TSTP {
         tokio::time::sleep(SAME_SIGNAL).await;

@@ -177,8 +177,8 @@ impl LogError {
     }
 }
 
-/// Waiting does not clear a limit, so limit errors count as refusals even though a later attempt
-/// may succeed.
+/// Maps an error to an exit code. Limit errors are retryable, but waiting does not clear them, so
+/// they count as refusals.
 fn exit(code: ErrorCode, effect: Effect) -> Exit {
     let limits = [ErrorCode::GroupFull, ErrorCode::GroupLimit, ErrorCode::LogLimit];
     if limits.contains(&code) { Exit::Refused } else { Exit::of(code, effect) }

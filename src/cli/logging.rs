@@ -1,8 +1,8 @@
 //! Log output of the process, on standard error.
 //!
-//! A full disk, a closed reader or a stalled reader only causes lines to be dropped; a dedicated
-//! thread does the blocking writes. The number of dropped lines is logged once writes succeed
-//! again.
+//! Logging never blocks or fails the caller, because a dedicated thread does the writes. If the
+//! disk is full, or the reader has closed or stalled, lines are dropped. The number of dropped
+//! lines is logged once writes succeed again.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
@@ -46,8 +46,8 @@ pub(super) fn start(
         Failure::new(Exit::Refused, format!("cannot start the logging thread: {error}"))
             .next("raise the process limit")
     })?;
-    // Internal errors would be reported on standard error by a macro that panics if the write
-    // fails.
+    // Disable reporting of internal errors, which uses a macro that panics if the write to standard
+    // error fails.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(|| &LINES);
     let lines = match format {
         LogFormat::Json => lines.json().boxed(),
@@ -75,8 +75,8 @@ pub(super) fn check(level: &str) -> Result<EnvFilter, Failure> {
     EnvFilter::try_new(filter).map_err(|error| refused(error.to_string()))
 }
 
-/// Repeats a directive for `zmesh::MODULE` for each crate of the workspace, so that filters use the
-/// public paths wherever a module is defined.
+/// Expands a directive for `zmesh::MODULE` to every crate of the workspace, so that a filter can
+/// use a module's public path regardless of which crate defines it.
 fn in_every_crate(directive: &str) -> Vec<String> {
     const CRATES: [&str; 7] =
         ["base", "node", "ports", "protocol", "server", "storage", "transport"];

@@ -18,8 +18,8 @@ use super::output::Record;
 use super::progress::Progress;
 use super::{Connect, Context};
 
-/// Maximum lag, in entries, at which a member counts as caught up. Under load it always lags a
-/// little.
+/// Maximum lag, in entries, at which a member counts as caught up. Under load, the lag is never
+/// zero.
 const LAG_MAX: u64 = 1_000;
 /// Interval between polls of a member's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -287,7 +287,8 @@ impl<'a> Members<'a> {
             };
             match done {
                 Ok(_) => self.report(service.service(), node, step)?,
-                // An earlier run removed the node from this service and stopped at a later one.
+                // An earlier run removed the node from this service, then failed at a later
+                // service.
                 Err(error) if step == Step::Remove && error.code() == ErrorCode::MemberUnknown => {
                     self.report(service.service(), node, step)?;
                 }
@@ -297,7 +298,7 @@ impl<'a> Members<'a> {
         Ok(())
     }
 
-    /// Builds an error that lists the services that do and do not have the change.
+    /// Builds an error that lists the services where the change was and was not applied.
     fn stopped(&self, step: Step, node: &NodeId, number: usize, error: &ClientError) -> Failure {
         let names = |services: &[Admin]| {
             let names: Vec<_> = services.iter().map(Admin::service).collect();
@@ -370,7 +371,7 @@ fn show_progress(roster: &Roster, node: &NodeId, progress: &mut Progress) -> boo
     if member.voter {
         return true;
     }
-    // Only the leader tracks progress; without one there is nothing to show.
+    // Only the leader tracks progress, so there is nothing to show without a leader.
     let Some(follower) = member.progress else { return false };
     if follower.snapshot_bytes_total > 0 {
         let what = format!("{}: snapshot to {node}, bytes", roster.service);

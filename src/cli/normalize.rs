@@ -1,9 +1,9 @@
 //! Normalizes arguments and environment variables: removes whitespace around list items, trailing
 //! commas, and the carriage returns in variables from a file saved on Windows.
 //!
-//! This runs before `clap`, which splits lists and reads variables without a hook to clean them up.
-//! A process cannot safely modify its own environment, so this one re-executes itself with the
-//! normalized environment and then finds nothing to change.
+//! This runs before `clap`, which has no hook for cleaning up lists and variables. A process cannot
+//! safely modify its own environment, so it re-executes itself with the normalized environment. The
+//! second run finds nothing to change and continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -39,7 +39,7 @@ fn reexec(args: &[OsString], variables: Vec<(String, OsString)>) {
     let _failed = command.exec();
 }
 
-/// The flags that take a list, and all variables with whether they take one.
+/// The flags that take a list, and for each environment variable whether it takes a list.
 #[derive(Debug, Default)]
 struct Lists {
     flags: BTreeSet<String>,

@@ -51,8 +51,8 @@ struct Row {
 }
 
 impl Row {
-    /// Builds the row for an address without a link. It has the peer fields too, for programs that
-    /// expect them.
+    /// Builds the row for an address without a link. The peer fields get placeholder values,
+    /// because programs that parse the output expect them.
     fn missing(unlinked: &Unlinked) -> Self {
         let peer = Peer {
             node: NodeId::new("-").expect("a dash is a valid node id"),

@@ -30,7 +30,7 @@ impl Process {
         Some(Self { pid, started: started(pid)? })
     }
 
-    /// Whether this process, rather than another with the same PID, is running.
+    /// Whether this process is still running. Another process that reuses the PID does not count.
     pub(super) fn is_running(&self) -> bool {
         started(self.pid).as_ref() == Some(&self.started)
     }

@@ -27,7 +27,7 @@ enum Shown {
 }
 
 impl Progress {
-    /// Selects the display according to standard error and `--json`.
+    /// Selects the display mode from `--json` and from whether standard error is a terminal.
     pub(super) fn new(out: Output) -> Self {
         let shown = match (out.is_json(), io::stderr().is_terminal()) {
             (true, _) => Shown::Nothing,

@@ -31,8 +31,8 @@ pub(super) struct Args {
     connect: Connect,
 }
 
-/// Publishes the message through the first connected node. This command has no direct link to
-/// subscribers that do not listen, such as other CLI commands.
+/// Publishes the message through the first connected node, because this command has no direct link
+/// to subscribers without a listen address, such as other CLI commands.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let value = match args.value.as_deref() {
         Some("-") => standard_input()?,

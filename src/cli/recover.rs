@@ -77,7 +77,8 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
 }
 
-/// Durably copies the number of log groups; with a different number, topics would not be found.
+/// Durably copies the file that records the log's number of Raft groups. With a different number,
+/// topics would be looked up in the wrong Raft group.
 fn copy_group_count(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Failure> {
     let (from, file) = (from.join(GROUPS_FILE), to.join(GROUPS_FILE));
     let copy = || {
@@ -97,7 +98,7 @@ fn copy_group_count(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Failu
     })
 }
 
-/// Returns the log groups that the directory is configured for but has no data of. They start
+/// Returns the log's Raft groups that are configured but have no data in the directory. They start
 /// empty.
 fn empty_groups(best: &Candidate) -> Vec<&'static str> {
     let groups = std::fs::read_to_string(best.dir.join(GROUPS_FILE)).unwrap_or_default();
@@ -186,7 +187,7 @@ fn confirm(args: &Args, best: &Candidate) -> Result<(), Failure> {
     }
 }
 
-/// Recovery replays the log, so it needs the state machine of the service.
+/// Looks up a service by name. Recovery needs the service's state machine to replay the Raft log.
 fn known(name: &str, report: &Report) -> Result<Service, Failure> {
     Service::named(name).ok_or_else(|| {
         let message = format!("{} belongs to no service of this binary", report.dir.display());

@@ -7,7 +7,7 @@ use clap::{Arg, Command};
 use zmesh::config::Settings;
 use zmesh_testkit::generated::assert_current;
 
-/// Option groups that many commands share, and that the CLI page therefore lists once.
+/// Option groups that many commands share. The CLI page lists them only once.
 const SHARED: [&str; 2] = ["Global options", "Connection"];
 
 #[test]
@@ -56,7 +56,8 @@ fn visible(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|command| !command.is_hide_set())
 }
 
-/// The flag of a setting. Its id is the key, prefixed with the group where keys would collide.
+/// Returns the flag of a setting. The flag's id is the key, prefixed with the group name if keys
+/// would collide.
 fn setting<'a>(zmesh: &'a Command, group: &str, key: &str) -> &'a Arg {
     let serve = zmesh.find_subcommand("serve").unwrap();
     let find = |id: &str| serve.get_arguments().find(|arg| arg.get_id() == id);

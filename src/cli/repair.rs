@@ -141,7 +141,7 @@ fn rejoin(
     let dir = &args.dir;
     let aside = name_aside(&without_trailing_slash(dir), Path::exists);
     let node = reports.iter().find_map(|report| report.node.clone());
-    // The new directory must have the same number of log groups.
+    // The new directory must use the same number of Raft groups for the log.
     let groups = std::fs::read_to_string(dir.join(GROUPS_FILE)).ok();
     let by_itself = reports.iter().all(|report| may_rejoin(disk, &report.dir));
     if args.apply {

@@ -118,7 +118,7 @@ impl Message {
     }
 }
 
-/// Sends the request and prints the reply, for `--all` one JSON line per node.
+/// Sends the request and prints the reply. With `--all`, prints one JSON line per node.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let payload = args.message.payload()?;
     let client = Client::connect(&args.connect).await?;

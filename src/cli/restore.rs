@@ -97,13 +97,14 @@ async fn restore(
     })
 }
 
-/// Whether the store has no keys. If it has any, the import fails before writing anything.
+/// Whether the store has no keys. Importing keys into a non-empty store fails before anything is
+/// written.
 async fn is_empty(client: &Client) -> Result<bool, Failure> {
     let state = Kv::new(&client.node).state().await;
     Ok(state.map_err(|error| failed(&ImportError::Kv(error)))?.keys == 0)
 }
 
-/// Returns a topic in the dump that has already had records in this cluster.
+/// Returns a topic of the dump to which records have already been appended in this cluster.
 async fn topic_in_use(client: &Client, source: &Source) -> Result<Option<String>, Failure> {
     let (log, mut used) = (Log::new(&client.node), BTreeSet::new());
     let mut after = String::new();
@@ -239,7 +240,7 @@ fn refused(name: &str, line: u64, error: &DumpError) -> Failure {
     Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message).adding(nothing)
 }
 
-/// Copies everything that is read to a file.
+/// A reader that also writes all data to a spool file.
 struct Tee<'a> {
     from: File,
     to: &'a File,

@@ -8,10 +8,10 @@
 //!   `{"ready":true,"node":"NAME","address":"ADDRESS"}`. A replica that does not sync every write
 //!   adds ` sync=MODE`, or `"sync":"MODE"`; a node with HTTP adds ` http=HOST:PORT`, or
 //!   `"http":"HOST:PORT"`, and likewise for `redis`, `tcp_kv` and `tcp_log`. Only `--print` adds
-//!   further output: one line per tick. Otherwise the parent may close its end of the pipe. Log
-//!   output goes to standard error.
-//! - The line does not wait for a leader: a replica that restarts on its own is ready but has no
-//!   quorum. Writes wait for a quorum until their deadline.
+//!   further output: one line per tick. Without `--print`, the parent may close its end of the pipe
+//!   after the ready line. Log output goes to standard error.
+//! - The ready line does not wait for a leader: a replica that restarts while the others are down
+//!   reports ready without a quorum. Writes wait for a quorum until their deadline.
 //! - SIGTERM, SIGINT and SIGHUP stop the node gracefully: it stops accepting requests, finishes
 //!   those in flight, transfers leadership, syncs and closes the WAL, notifies its peers, and exits
 //!   with code 0. Under `nohup`, SIGHUP is ignored.
@@ -406,7 +406,7 @@ pub(super) struct Stop {
     /// SIGHUP; `None` if the signal was inherited as ignored.
     hangup: Option<tokio::signal::unix::Signal>,
     parent: mpsc::Receiver<()>,
-    /// Held without `--exit-with-parent`, so that `parent` never closes.
+    /// Without `--exit-with-parent`, the sender is kept here so that `parent` never closes.
     _no_parent: Option<mpsc::Sender<()>>,
 }
 

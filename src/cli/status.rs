@@ -66,7 +66,7 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     rows.iter().flat_map(|row| remarks(&row.status)).try_for_each(|remark| out.text(&remark))
 }
 
-/// Prints a table of the log groups on these nodes, if they run any.
+/// Prints a table of the log's Raft groups on these nodes, if they run any.
 pub(super) fn print_groups<'a>(
     statuses: impl Iterator<Item = &'a Status>,
     out: Output,
@@ -89,7 +89,7 @@ fn remarks(status: &Status) -> Vec<String> {
     let mut remarks = Vec::new();
     let store_remarks = status.replica.as_ref().map(replica_remarks).unwrap_or_default();
     for (group, replica) in status.log.iter().enumerate() {
-        // A remark that also applies to the store is not repeated for each log group.
+        // A remark that also applies to the store is not repeated for each Raft group of the log.
         let own =
             replica_remarks(replica).into_iter().filter(|remark| !store_remarks.contains(remark));
         remarks.extend(own.map(|remark| format!("{node} (log group {group}){remark}")));
@@ -196,7 +196,7 @@ impl Record for Row {
     }
 }
 
-/// The table row for one log group on one node.
+/// The table row for one Raft group of the log on one node.
 #[derive(Debug, Serialize)]
 struct Group<'a> {
     node: &'a NodeId,

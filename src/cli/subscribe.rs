@@ -82,7 +82,7 @@ impl Args {
 /// Prints messages. The timeout applies to connecting; the subscription itself has none.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
-    // Publishers in other sites must learn of this node.
+    // Remove the visitor label, so that publishers in other sites learn of this node.
     client.node.set_system_label(VISITOR_LABEL, None);
     let printed = tokio::select! {
         printed = print_all(args, &client, context.out) => printed,
@@ -122,7 +122,7 @@ async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Mes
                 out.json(&json!({ "missed": count, "from": from }))?;
             }
             Err(loss @ (Loss::Missed { .. } | Loss::Removed { .. })) => tracing::warn!("{loss}"),
-            // A subscription outlasts transient errors.
+            // Keep the subscription open after a transient error.
             Err(Loss::Log(error)) if error.is_retryable() => {
                 tracing::warn!(%error, "no response; retrying")
             }
@@ -137,7 +137,7 @@ async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Mes
     }
 }
 
-/// Prints one line: with subject and sender on a terminal, otherwise only the verbatim value.
+/// Prints a message as one line. On a terminal, the subject and sender precede the value.
 fn print(message: &Message, out: Output) -> Result<(), Failure> {
     let (subject, from) = (message.subject(), &message.from);
     if out.is_json() {

@@ -1,4 +1,4 @@
-//! Missing links, as shown by `zmesh peers` and `zmesh status`.
+//! Reports configured addresses that a node has no link to, for `zmesh peers` and `zmesh status`.
 
 use serde::Serialize;
 use zmesh::status::Status;

@@ -12,10 +12,10 @@ use super::failure::Failure;
 pub(super) struct Version {
     pub(super) zmesh: &'static str,
     pub(super) libzmq: String,
-    /// Only whether it is linked: safe code cannot query its version.
+    /// Whether libsodium is linked. Its version cannot be queried from safe code.
     libsodium: &'static str,
     pub(super) curve: bool,
-    /// `None` if the build did not know it.
+    /// The Git commit, or `None` if it was unknown at build time.
     commit: Option<&'static str>,
 }
 

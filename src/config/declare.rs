@@ -1,5 +1,6 @@
-//! The macro behind `settings.rs`. For each group of settings it generates a struct with one
-//! optional field per setting, and for each setting with a default an accessor of the same name.
+//! The `settings!` macro used by `settings.rs`. For each group of settings, it generates a struct
+//! with one optional field per setting. Each setting with a default also gets an accessor of the
+//! same name.
 
 /// Declares all groups of settings.
 macro_rules! settings {

@@ -91,7 +91,8 @@ impl Source<'_> {
         Ok(())
     }
 
-    /// An unknown top-level key is either a misspelt table or a key outside its table.
+    /// Builds the error for an unknown top-level key, which is either a misspelt table name or a
+    /// key outside its table.
     fn unknown_group(&self, name: &str, line: usize) -> ConfigError {
         let groups = Settings::KEYS.iter().map(|(group, _)| *group);
         let suggestion = nearest(name, groups).map(|group| format!("[{group}]")).or_else(|| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::{ValueParser, ValueParserFactory};
 use serde::de::{Deserialize, Deserializer, Visitor};
 
-/// A duration. Zero parses; each option decides whether to accept it.
+/// A duration. Zero is valid here; each option decides whether to accept it.
 ///
 /// # Examples
 ///
@@ -61,7 +61,7 @@ impl FromStr for Period {
     }
 }
 
-/// Uses [`Period::read`], so that command-line errors are specific.
+/// Uses [`Period::read`], whose error messages are more specific than [`InvalidPeriod`].
 impl ValueParserFactory for Period {
     type Parser = ValueParser;
 
@@ -70,7 +70,7 @@ impl ValueParserFactory for Period {
     }
 }
 
-/// Uses [`Period::read`], so that errors in files are specific.
+/// Uses [`Period::read`], whose error messages are more specific than [`InvalidPeriod`].
 impl<'de> Deserialize<'de> for Period {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct Text;

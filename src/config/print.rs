@@ -68,7 +68,8 @@ fn toml_value(value: &Value) -> String {
     }
 }
 
-/// Converts a setting to a JSON value that parses back from a file as the same setting.
+/// Converts a setting to a JSON value. Written to a configuration file, the value parses back to
+/// the same setting.
 pub(super) trait Print: Sized {
     fn print(&self) -> Value;
 

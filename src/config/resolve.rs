@@ -1,7 +1,7 @@
 //! Constraints between settings, and defaults that depend on other settings.
 //!
-//! Each group is completed in place and then converted to the public types in [`Config`]. Rules
-//! that concern a single setting are in `settings.rs`.
+//! Each group of settings gets its defaults filled in, and is then converted to the public types in
+//! [`Config`]. Rules that concern a single setting are in `settings.rs`.
 //!
 //! Pure: no disk or network access.
 

@@ -12,7 +12,7 @@ use crate::log::{NAME_BYTES_MAX, is_name};
 pub(super) const ZERO: Period = Period(Duration::ZERO);
 pub(super) const DAY: Period = Period(Duration::from_secs(24 * 60 * 60));
 
-/// For intervals and timeouts. A value over one day is assumed to have the wrong unit.
+/// Validates an interval or a timeout. A value over one day is assumed to have the wrong unit.
 pub(super) fn interval(value: &Period) -> Result<(), String> {
     match *value {
         ZERO => Err("must be longer than 0".to_owned()),

@@ -1,8 +1,8 @@
 //! Human-readable byte sizes: `512`, `64KiB`, `10M`, `1.5 GB`.
 //!
-//! Printed sizes parse back to exactly the same number, which rules out crates that round. `KiB`,
-//! `MiB`, `GiB`, `TiB` and `K`, `M`, `G`, `T` are powers of 1,024; `kB`, `MB`, `GB`, `TB` are
-//! powers of 1,000.
+//! A printed size must parse back to exactly the same number, so formatting crates that round
+//! cannot be used. `KiB`, `MiB`, `GiB`, `TiB` and `K`, `M`, `G`, `T` are powers of 1,024; `kB`,
+//! `MB`, `GB`, `TB` are powers of 1,000.
 
 use std::fmt;
 use std::str::FromStr;

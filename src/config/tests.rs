@@ -380,8 +380,8 @@ fn clear_text_to_other_machines_is_refused() {
     }
 }
 
-/// A wrong path must not be read into memory, and encoding errors are distinguished from invalid
-/// TOML.
+/// An oversized file is rejected without being read into memory, and encoding errors are
+/// distinguished from invalid TOML.
 #[test]
 fn oversized_and_non_utf8_files_are_refused() {
     let dir = tempfile::tempdir().unwrap();

@@ -115,7 +115,7 @@ impl FromStr for Label {
 #[error("expected a label such as `role=math`")]
 pub struct InvalidLabel;
 
-/// In a file, labels are a table of strings.
+/// Deserializes labels from a TOML table of strings.
 pub(super) fn labels_of_table<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Vec<Label>>, D::Error> {

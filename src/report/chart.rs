@@ -1,4 +1,4 @@
-//! Line charts over a swept parameter, as SVG that is readable on light and dark backgrounds.
+//! Renders line charts of a parameter sweep as SVG that is readable on light and dark backgrounds.
 //!
 //! Pure, and also used by the benchmarks in `benches`.
 
@@ -124,7 +124,7 @@ impl Scale {
     }
 }
 
-/// Draws the title and axes of a row.
+/// Draws the title and axes of one row of two charts.
 pub fn frame(out: &mut String, title: &str) {
     text(out, (LEFT.0, 20.0), "title", &escape(title));
     for (from, to) in [LEFT, RIGHT] {

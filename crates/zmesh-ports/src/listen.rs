@@ -1,5 +1,5 @@
-//! Shell: The listener for clients without a zmesh node: an address, a dedicated thread, and a
-//! connection limit.
+//! Shell: Accepts TCP connections from clients without a zmesh node, on a dedicated thread and up
+//! to a connection limit.
 //!
 //! The HTTP gateway and the plain TCP protocols share this code. Each has its own thread, so client
 //! load never delays the node's heartbeats.
@@ -21,7 +21,7 @@ pub(crate) mod tokens;
 pub(crate) mod traffic;
 pub(crate) mod write_timeout;
 
-/// The listen backlog. A client that finds it full retries only after a second.
+/// The listen backlog. If it is full, a client's TCP stack retries only after a second.
 const BACKLOG: i32 = 4_096;
 /// The number of connections allowed beyond the limit. They get only a short response.
 const SPARE_MAX: usize = 16;

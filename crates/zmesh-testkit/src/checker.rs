@@ -31,7 +31,7 @@ pub struct Operation {
     pub key: usize,
     /// What the client did.
     pub action: Action,
-    /// When the client sent it.
+    /// When the client sent the operation.
     pub start: u64,
     /// When the response arrived. `None` if the outcome is unknown.
     pub end: Option<u64>,
@@ -67,8 +67,8 @@ pub enum Verdict {
 /// Searches for a linearization of the operations on one key.
 pub fn check(operations: &[Operation]) -> Verdict {
     let seen: HashSet<Option<u64>> = operations.iter().filter_map(Operation::seen).collect();
-    // An unanswered write can be ordered last, so unless a read observed it, it only slows the
-    // search.
+    // Drop unanswered writes that no read observed. They can always be ordered last, and would only
+    // slow the search.
     let counts =
         |it: &&Operation| it.end.is_some() || it.written().is_some_and(|it| seen.contains(&it));
     let mut operations: Vec<Operation> = operations.iter().filter(counts).copied().collect();
@@ -134,8 +134,8 @@ impl<'a> Search<'a> {
         candidates.into_iter().filter(|at| *at >= from).any(|at| self.take(at))
     }
 
-    /// The candidates for the next operation. If any linearization exists, one continues with a
-    /// candidate.
+    /// Returns the operations worth trying next. The pruning is safe: if the current order can be
+    /// completed at all, it can be completed starting with one of these.
     fn candidates(&self) -> Vec<usize> {
         // An operation cannot precede one that ended before it started. Operations are sorted by
         // start time.
@@ -151,8 +151,8 @@ impl<'a> Search<'a> {
         if let Some((at, _)) = reader(self.value) {
             return vec![*at];
         }
-        // An unanswered write is needed only directly before a read of its value, and of several
-        // equal writes the first suffices.
+        // An unanswered write is needed only directly before a read of its value. If several write
+        // the same value, trying the first is enough.
         let mut unanswered = HashSet::new();
         let is_needed = |(_, it): &&(usize, Operation)| {
             let is_read = |value| reader(value).is_some() && unanswered.insert(value);
@@ -173,7 +173,8 @@ impl<'a> Search<'a> {
         let value = match self.operations[at].action {
             Action::Read(seen) if seen != self.value => return false,
             Action::Read(seen) => seen,
-            // The current value is never written again, and a remaining read must still observe it.
+            // Values are unique, so the current value must not be overwritten while a remaining
+            // read still has to observe it.
             Action::Write(_) if self.value.is_some_and(|it| self.has_pending_read(it)) => {
                 return false;
             }

@@ -23,7 +23,7 @@ pub struct FinalState {
     pub end: u64,
 }
 
-/// Waits until the store serves and the consumer group has processed the whole topic.
+/// Waits until the store accepts requests and the consumer group has processed the whole topic.
 pub async fn final_state(node: Node, trace: Trace) -> FinalState {
     let kv = Kv::new(&node).with_timeout(ms(500));
     trace.line("waiting for the last write");
@@ -74,7 +74,8 @@ pub async fn agree(node: Node, service: &'static str) -> Result<(), String> {
     }
 }
 
-/// Each member's state hash at the newest mark that all members have reached.
+/// Commits a mark (a no-op entry) and returns each member's state hash at that entry. Retries until
+/// all members report one.
 async fn states(admin: &Admin) -> Vec<(NodeId, String)> {
     loop {
         tokio::time::sleep(ms(100)).await;

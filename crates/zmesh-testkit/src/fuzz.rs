@@ -45,7 +45,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("tcp", tcp),
 ];
 
-/// A frame of one or more envelopes, as received from a socket.
+/// Fuzzes the decoding of a frame of one or more envelopes, as received from a socket.
 pub fn envelope(data: &[u8]) {
     let limits = Limits { payload_bytes_max: 1 << 16 };
     for frame in Envelopes::new(Bytes::copy_from_slice(data)) {
@@ -58,7 +58,7 @@ pub fn envelope(data: &[u8]) {
     }
 }
 
-/// A system message. The first byte selects its kind.
+/// Fuzzes the decoding of system messages. The first byte selects the kind.
 pub fn system(data: &[u8]) {
     const KINDS: [Kind; 9] = [
         Kind::Goodbye,
@@ -79,7 +79,7 @@ pub fn system(data: &[u8]) {
     }
 }
 
-/// The payload of a request, a reply or a tick, for handlers of several types.
+/// Fuzzes the decoding of request, reply and tick payloads into several types.
 pub fn payloads(data: &[u8]) {
     #[derive(serde::Deserialize)]
     #[expect(dead_code, reason = "only decoded")]
@@ -97,14 +97,14 @@ pub fn payloads(data: &[u8]) {
     }
 }
 
-/// One of three newly created replicas.
+/// Creates one replica of a new three-member cluster.
 pub fn replica(raft_id: u64, now: Time) -> (Core<Sessions<KvMachine>, ()>, Store) {
     let machine = Sessions::new(KvMachine::new());
     fresh::replica(raft_id, &fresh::members(3), machine, fresh::SMALL, now)
 }
 
-/// Consensus and snapshot frames from another member, sent with a valid envelope to a running
-/// replica.
+/// Fuzzes a running replica with consensus and snapshot frames that have a valid envelope from
+/// another member.
 pub fn frames(data: &[u8]) {
     let now = Time::from_start(Duration::ZERO);
     let (mut core, mut store) = replica(1, now);
@@ -127,15 +127,15 @@ pub fn frames(data: &[u8]) {
         drop(settle(&mut core, &mut store, &mut unwritten, |_, _| {}));
         if core.failure().is_some_and(|reason| reason.contains("was acknowledged by this replica"))
         {
-            // A replica trusts a member that reports acknowledged entries which the replica lacks,
-            // and stops.
+            // This stop is expected: a member reported that the replica acknowledged entries which
+            // it no longer has. Continue with a new replica.
             ((core, store), unwritten) = (replica(1, now), None);
         }
     }
     assert_eq!(core.failure(), None, "no other peer input may stop a replica");
 }
 
-/// Client requests to the services, and their responses.
+/// Fuzzes the services with client requests, and the clients with responses.
 pub fn client(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else { return };
     let bytes = Bytes::copy_from_slice(body);
@@ -188,7 +188,7 @@ pub fn client(data: &[u8]) {
     }
 }
 
-/// A state machine snapshot. An accepted one must survive a round trip.
+/// Fuzzes the restoring of state machine snapshots. An accepted snapshot must survive a round trip.
 pub fn snapshot(data: &[u8]) {
     fn restore<M: Machine>(mut machine: M, again: M, mut bytes: &[u8]) {
         let before = image_bytes(machine.snapshot());
@@ -240,8 +240,8 @@ fn written(disk: &MemoryDisk, dir: &Path) -> (Identity, Vec<Entry>) {
     (identity, entries)
 }
 
-/// An arbitrarily corrupted WAL segment. Either all committed entries are intact, or the WAL fails
-/// to open.
+/// Fuzzes WAL recovery with a corrupted segment. Either all committed entries are intact, or the
+/// WAL fails to open.
 pub fn segment(data: &[u8]) {
     let Some((header, patch)) = data.split_at_checked(3) else { return };
     let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
@@ -274,7 +274,7 @@ fn segment_name(disk: &MemoryDisk, dir: &Path) -> String {
     names.find(|name| name.ends_with(".wal")).expect("a segment")
 }
 
-/// An arbitrarily corrupted WAL metadata file.
+/// Fuzzes WAL recovery with a corrupted metadata file.
 pub fn metadata(data: &[u8]) {
     let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
     let (identity, entries) = written(&disk, dir);
@@ -297,7 +297,7 @@ pub fn metadata(data: &[u8]) {
     }
 }
 
-/// A configuration file, or a flag value.
+/// Fuzzes the parsing of configuration files and flag values.
 pub fn config(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(written) = Written::parse(Path::new("zmesh.toml"), text)
@@ -327,7 +327,8 @@ pub fn config(data: &[u8]) {
     let _ = (Pattern::new(text), Pattern::regex(text));
 }
 
-/// Client input on a plain TCP port. The first byte is the chunk size.
+/// Fuzzes the plain TCP decoders. The first byte is the size of the chunks in which the input
+/// arrives.
 pub fn tcp(data: &[u8]) {
     let Some((chunk, data)) = data.split_first() else { return };
     let chunk = usize::from(*chunk).max(1);
@@ -357,7 +358,7 @@ fn requests<D: Decode>(data: &[u8], chunk: usize) -> Vec<D::Request> {
     found
 }
 
-/// A sequence of writes, reads and snapshots of the store, compared with a plain map.
+/// Runs a sequence of writes, reads and snapshots on the store, and compares it with a plain map.
 pub fn model(data: &[u8]) {
     let mut machine = KvMachine::new();
     let mut plain: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Keeps generated pages of the manual in step with the code.
+//! Checks that the generated pages of the manual match the code.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! A state machine that leaves its messages in the log, as topics do. Its state is only the indexes
-//! and checksums of the entries that it still refers to.
+//! A state machine that keeps its messages in the Raft log, as topics do. Its own state holds only
+//! the index and checksum of each retained message.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

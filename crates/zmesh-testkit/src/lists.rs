@@ -16,26 +16,26 @@ use std::fmt;
 pub struct Transaction {
     /// The index of the client.
     pub client: usize,
-    /// The whole list of a key, without what this transaction appended.
+    /// Each key that was read and its whole list, excluding this transaction's own append.
     pub reads: Vec<(usize, Vec<u64>)>,
     /// The keys and the elements appended to them.
     pub appends: Vec<(usize, u64)>,
-    /// When the client sent it.
+    /// When the client sent the transaction.
     pub start: u64,
     /// When the response arrived. `None` if the outcome is unknown.
     pub end: Option<u64>,
 }
 
-/// Dependency one transaction must precede another.
+/// The reason why a transaction A must precede a transaction B.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Dependency {
-    /// Write-write: the other appended after it to this key.
+    /// Write-write: B appended to this key after A.
     AppendedAfter(usize),
-    /// Write-read: the other read its append to this key.
+    /// Write-read: B read A's append to this key.
     SeenBy(usize),
-    /// Read-write: it did not see the other's append to this key.
+    /// Read-write: A did not see B's append to this key.
     Missed(usize),
-    /// Real time: it ended before the other started.
+    /// Real time: A ended before B started.
     Earlier,
 }
 
@@ -95,8 +95,8 @@ impl Lists {
         let mut appended = BTreeMap::new();
         for (writer, transaction) in history.iter().enumerate() {
             for append in &transaction.appends {
-                // The initial state may come from a transaction that is also recorded with an
-                // unknown outcome.
+                // Keep the first writer: an element of the initial state may also appear in a
+                // transaction with an unknown outcome.
                 appended.entry(*append).or_insert(writer);
             }
         }

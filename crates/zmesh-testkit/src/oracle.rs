@@ -3,9 +3,9 @@
 //! Direct contradictions are detected immediately. Linearizability and the presence of all
 //! acknowledged writes are checked at the end.
 //!
-//! A rebuilt cluster has a separate history, and must not return what only another cluster
+//! A rebuilt cluster has a separate history, and must not return data that only another cluster
 //! acknowledged. An operation in flight during the rebuild may have been applied by either cluster,
-//! and a late response is not held against the new one.
+//! so its response is not checked against the new cluster's history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ struct State {
 /// The results observed from one cluster.
 #[derive(Default)]
 struct ClusterHistory {
-    /// A trace stamp before its first operation.
+    /// A logical timestamp that precedes the cluster's first operation.
     began: u64,
     /// The initial value of the counter.
     sum: i64,
@@ -170,8 +170,8 @@ impl Oracle {
         self.state.lock().is_replaced(self.cluster)
     }
 
-    /// Updates the cluster's history, unless it has been replaced: then the result's origin is
-    /// unknown.
+    /// Updates the history of this handle's cluster. Does nothing if that cluster has been
+    /// replaced, because either cluster may have produced the result.
     fn note(&self, note: impl FnOnce(&mut ClusterHistory) -> Result<(), String>) {
         let mut state = self.state.lock();
         if state.is_replaced(self.cluster) {
@@ -347,8 +347,8 @@ impl Oracle {
         });
     }
 
-    /// Records an acknowledged append to the recreated topic, which must be read unless the topic
-    /// is deleted.
+    /// Records an acknowledged append to the recreated topic. The reader must find this record,
+    /// unless the topic is deleted first.
     pub fn kept(&self, value: Bytes) {
         self.note(|history| {
             history.kept.insert(value);
@@ -574,7 +574,7 @@ pub struct Span {
     pub client: usize,
     /// The index of the register.
     pub key: usize,
-    /// The trace stamp at which the operation started.
+    /// The logical timestamp at which the operation started.
     pub start: u64,
 }
 

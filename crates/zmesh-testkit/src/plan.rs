@@ -40,8 +40,8 @@ pub enum Kind {
     Wiped,
     /// The files of one computer are copied, or replaced by an earlier copy.
     OldCopy,
-    /// `OldCopy` at the worst moment: the only other member of three that has the newer writes is
-    /// isolated.
+    /// The worst case of `OldCopy`, in a cluster of three: when the copy is restored, the only
+    /// other member with the newer writes is isolated.
     OldCopyAmongLaggards,
 }
 
@@ -72,7 +72,7 @@ pub enum Rebuild {
     Restored,
 }
 
-/// A planted mistake, which the simulation must detect.
+/// A deliberately injected bug, which the simulation must detect.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Mutant {
     /// Disks acknowledge syncs without performing them.
@@ -102,7 +102,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    /// Every mistake.
+    /// All mutants.
     pub const ALL: [Self; 12] = [
         Self::LyingDisk,
         Self::RetryWithNewId,
@@ -118,7 +118,7 @@ impl Mutant {
         Self::FullDiskIgnored,
     ];
 
-    /// Adjusts `plan` to expose this mistake, if random plans rarely do.
+    /// Adjusts `plan` to trigger this bug, if random plans rarely trigger it.
     pub fn adjust_plan(self, plan: Plan) -> Plan {
         if self != Self::CopyVotes {
             return plan;
@@ -151,7 +151,7 @@ pub struct Plan {
     pub older: usize,
     /// When writes are synced.
     pub sync: SyncMode,
-    /// The planted mistake, if any.
+    /// The deliberately injected bug, if any.
     pub mutant: Option<Mutant>,
     /// The maximum interval between two faults.
     pub fault_interval_max: Duration,
@@ -171,8 +171,8 @@ pub struct Plan {
     pub duplicate_rate: f64,
     /// The probability that a consensus message is reordered.
     pub reorder_rate: f64,
-    /// The maximum relative drift of each clock, ten times that of real clocks. With much more
-    /// drift, messages would be wrongly rejected as expired.
+    /// The maximum relative drift of each clock. When enabled, it is ten times the drift of real
+    /// clocks. With much more drift, messages would be wrongly rejected as expired.
     pub drift: f64,
 }
 
@@ -187,7 +187,7 @@ impl Plan {
             // Unsynced writes are not guaranteed to survive a blackout.
             kinds.retain(|kind| *kind != Kind::Blackout);
         }
-        // Faults that need an operator exclude random membership changes.
+        // Faults that need operator repair are never combined with random membership changes.
         if !kinds.contains(&Kind::Members) {
             let damage = [Kind::FlippedBit, Kind::Wiped, Kind::OldCopy].get(rng.usize(..5));
             kinds.extend(damage);
@@ -229,7 +229,8 @@ impl Plan {
     }
 }
 
-/// Short timeouts, so that runs are eventful, and low limits, so that they are reached.
+/// Generates replica options with short timeouts and low limits, so that even a short run has
+/// elections and reaches the limits.
 fn options(rng: &mut fastrand::Rng) -> replica::Options {
     let election_timeout_min = ms(rng.u64(10..20) * 10);
     replica::Options {

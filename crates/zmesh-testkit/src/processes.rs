@@ -19,7 +19,8 @@ use zmesh::{Address, Node};
 
 /// A timeout that expires only if something is broken.
 pub const DEADLINE: Duration = Duration::from_secs(30);
-/// Below the ephemeral port range, so that a node's port is still free when it restarts.
+/// The range of random ports. It is below the ephemeral range, so that a node's port is still free
+/// when it restarts.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 /// The heartbeat settings of the clients and the processes.
 pub const HEARTBEAT: Heartbeat = Heartbeat {
@@ -170,7 +171,7 @@ impl Processes {
     /// Assigns names and addresses to members without starting them.
     pub fn describe(count: usize, flags: &[&str]) -> Self {
         let mut rng = fastrand::Rng::with_seed(uuid::Uuid::new_v4().as_u64_pair().0);
-        // Held until all are chosen, so that no port is chosen twice.
+        // Keep each port bound until all are chosen, so that no port is chosen twice.
         let mut held = Vec::new();
         while held.len() < count {
             held.extend(TcpListener::bind(("127.0.0.1", rng.u16(PORTS))));
@@ -274,7 +275,8 @@ impl Processes {
             command.args(["--peer", &format!("{}@{by}", self.id(other))]);
         }
         if !self.proxies.is_empty() {
-            // Nothing listens there, so members can connect only through the proxies.
+            // Advertise an address that nothing listens on, so that members can connect only
+            // through the proxies.
             command.args(["--advertise", &format!("tcp://127.0.0.1:{}", number + 1)]);
         }
         if self.address(number).key().is_some() {

@@ -62,8 +62,8 @@ impl Shim {
         control.write_all_at(&value.to_le_bytes(), offset).unwrap();
     }
 
-    /// Rolls back every write since the last sync of its file, and returns their number. The
-    /// process must have exited.
+    /// Rolls back every write since the last sync of its file, and returns the number of writes
+    /// lost. The process must have exited.
     pub fn lose_unsynced(&self) -> usize {
         let journal = self.folder.join("journal");
         let bytes = fs::read(&journal).unwrap();

@@ -5,7 +5,8 @@
 
 use std::path::PathBuf;
 
-/// The folder of the build profile, such as `target/debug`. Tests and benches run from its `deps`.
+/// The folder of the build profile, such as `target/debug`. Test and bench executables are in its
+/// `deps` subfolder.
 fn profile_dir() -> PathBuf {
     let executable = std::env::current_exe().unwrap();
     executable.ancestors().nth(2).expect("an executable in the target folder").to_owned()

@@ -42,7 +42,8 @@ impl Trace {
         }
     }
 
-    /// Adds a sent message to the checksum. It becomes a line only if `ZMESH_MESSAGES` is set.
+    /// Adds a sent message to the checksum. The message is also traced as a line if
+    /// `ZMESH_MESSAGES` is set.
     pub fn message(&self, from: &str, bytes: &[u8]) {
         if std::env::var_os("ZMESH_MESSAGES").is_some() {
             self.line(format_args!("{from} sends {}", bytes.escape_ascii()));

@@ -39,7 +39,7 @@ pub const TOPIC: &str = "events";
 pub const GROUP: &str = "workers";
 /// The key that clients increment.
 pub const COUNTER: &str = "counter";
-/// The key of the final write. A watch that has seen it has seen all writes.
+/// The key of the final write. A watch that has seen this key has seen all writes.
 pub const LAST: &str = "last";
 /// The key that the lock holder writes.
 pub const FENCED: &str = "fenced";
@@ -63,7 +63,7 @@ pub struct Workload {
     pub rng: fastrand::Rng,
     /// Set when writers should stop.
     pub stop: Arc<AtomicBool>,
-    /// The planted mistake, if any.
+    /// The deliberately injected bug, if any.
     pub mutant: Option<Mutant>,
     /// The acknowledgement level that quorum writes must report, given the sync mode.
     pub level: AckLevel,
@@ -227,7 +227,8 @@ impl Workload {
         span.write(&self.oracle, None, self.note("clear", &cleared));
     }
 
-    /// A write that only the leader acknowledged may still be lost, so its outcome is unknown.
+    /// Sets a register at acknowledgement level `leader`. Such a write may still be lost, so its
+    /// outcome counts as unknown even if it succeeds.
     async fn send_register(&self, kv: &Kv, name: Bytes, span: Span) {
         let number = self.value();
         let kv = kv.clone().acks(Acks::Leader);
@@ -430,7 +431,8 @@ impl Workload {
         }
     }
 
-    /// Writes its fencing token whenever it holds the lock. Writes of earlier holders must fail.
+    /// Repeatedly acquires the lock and writes the fencing token to a key. Writes of earlier
+    /// holders must fail.
     async fn write_under_lock(mut self) {
         let kv = self.kv();
         while self.should_continue() {
@@ -540,7 +542,8 @@ impl Workload {
         group.create(Start::First, options).await?;
         let mut member = group.member(format!("w{}", self.client)).prefetch(4).join().await?;
         if self.oracle.is_replaced() {
-            // It may have joined either cluster. Its records are redelivered to other consumers.
+            // The consumer may have joined the old or the new cluster, so leave. Its records are
+            // redelivered to other consumers.
             return member.leave().await;
         }
         for _ in 0..self.rng.u8(10..100) {

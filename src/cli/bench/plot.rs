@@ -12,7 +12,7 @@ use super::recorder::Row;
 /// The quantiles of the latency chart.
 pub(super) const QUANTILES: [f64; 9] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999];
 
-/// One result.
+/// The data to plot for one measurement.
 #[derive(Debug)]
 pub(super) struct Panel {
     pub(super) title: String,

@@ -34,7 +34,7 @@ pub(super) struct Recorder {
 pub(super) struct Row {
     /// Operations that completed in this interval.
     pub(super) done: u64,
-    /// Their highest latency.
+    /// The highest latency among those operations.
     pub(super) longest: Duration,
     pub(super) errors: u64,
 }

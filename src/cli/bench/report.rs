@@ -15,7 +15,7 @@ use super::plot::{self, Panel};
 use super::recorder::Figures;
 use super::{Args, Scenario, Sweep};
 
-/// One result.
+/// The result of one measurement.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     pub(super) scenario: Scenario,
@@ -24,7 +24,7 @@ pub(super) struct Report {
     pub(super) outstanding: u16,
     pub(super) payload: usize,
     pub(super) keys: u64,
-    /// `None` for a closed loop.
+    /// The target operations per second; `None` for a closed loop.
     pub(super) rate: Option<u32>,
     pub(super) transport: Kind,
     /// Number of members; `None` for an external cluster.

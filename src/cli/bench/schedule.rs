@@ -22,11 +22,11 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Returns the scheduled start of operation `number`, counted from 0, when requested at `now`.
+    /// Returns the scheduled start of operation `number`, counted from 0, or `None` if the run is
+    /// over. In a closed loop, the start is `now`.
     pub(super) fn intended(&self, number: u64, now: Duration) -> Option<Duration> {
         let at = match self.rate {
-            // Computed in nanoseconds, which lasts for centuries at a million operations per
-            // second.
+            // The result fits into `u64` nanoseconds for runs of up to several centuries.
             Some(rate) => {
                 let nanos = u128::from(number) * 1_000_000_000 / u128::from(rate.max(1));
                 Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -36,8 +36,8 @@ impl Schedule {
         (at < self.end).then_some(at)
     }
 
-    /// Returns how many operations from number `next` on were scheduled in the measured window up
-    /// to `now`, but never started because no worker was free.
+    /// Counts the operations that were due between the warm-up and `now` but never started, because
+    /// no worker was free. `next` is the number of the first operation not started.
     pub(super) fn not_begun(&self, next: u64, now: Duration) -> u64 {
         let Some(rate) = self.rate else { return 0 };
         let scheduled_before = |time: Duration| {
@@ -64,8 +64,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// An open loop keeps its rate no matter when its times are requested; a closed loop starts on
-    /// request.
+    /// An open loop's start times do not depend on the current time. A closed loop starts each
+    /// operation immediately.
     #[test]
     fn open_loop_keeps_its_times() {
         let open = Schedule { rate: Some(1_000), warm_up: SECOND, end: 3 * SECOND };

@@ -115,7 +115,7 @@ impl Work {
         if matches!(plan.scenario, Scenario::Get | Scenario::Mixed)
             && let Err(failure) = fill(&kv, &plan, &name, stop).await
         {
-            // Do not leave partial data behind in an external cluster.
+            // Remove the preloaded keys, because the cluster may outlive the benchmark.
             while let Ok(true) = clear_some(&kv, &name).await {}
             return Err(failure);
         }
@@ -278,7 +278,7 @@ async fn fill(kv: &Kv, plan: &Plan, name: &str, stop: &Stop) -> Result<(), Failu
     Ok(())
 }
 
-/// A key of 14 to 21 bytes.
+/// Returns the key with this number. It is 14 to 21 bytes long.
 fn key(name: &str, number: u64) -> String {
     format!("{name}/{number}")
 }

@@ -55,14 +55,14 @@ struct Shared {
 #[derive(Clone, Debug)]
 struct State {
     stopping: bool,
-    /// Per writer: its keys below this number are acknowledged.
+    /// The number of acknowledged keys per writer. Keys are numbered consecutively from 0.
     acknowledged: Vec<u64>,
     unknown: u64,
     refused: u64,
     latencies: Histogram<u64>,
-    /// Watch for the acknowledgement of an attempt that started after this time.
+    /// Only attempts that started after this time can set `first_after`.
     since: Option<Time>,
-    /// The time of that acknowledgement.
+    /// When the first attempt started after `since` was acknowledged.
     first_after: Option<Time>,
 }
 

@@ -1,8 +1,8 @@
 //! `zmesh demo --sites`: a shop linked to a cloud, and what each site can do while the link is cut.
 //!
 //! Each site is a multi-process cluster with its own store. The link is a TCP proxy in this
-//! process, which can cut it. A client in the shop sends requests and publishes sales to a client
-//! in the cloud.
+//! process, so the demo can cut it. A client in the shop (the till) sends requests and publishes
+//! sales to a client in the cloud (the office).
 
 use std::path::Path;
 
@@ -224,7 +224,7 @@ impl Link {
                     let relay = async {
                         let mut inbound = inbound;
                         if let Ok(mut outbound) = TcpStream::connect((host.as_str(), port)).await {
-                            // The side that closes the connection knows the reason.
+                            // Ignore errors: the nodes detect a closed connection themselves.
                             drop(copy_bidirectional(&mut inbound, &mut outbound).await);
                         }
                     };

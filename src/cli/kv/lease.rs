@@ -40,7 +40,7 @@ pub(in crate::cli) struct GrantArgs {
     connect: Connect,
 }
 
-/// Rejects a TTL that is out of range, which the store would silently clamp.
+/// Parses a TTL. Rejects values that are out of range, because the store would silently clamp them.
 fn ttl(text: &str) -> Result<Period, String> {
     match Period::read(text)? {
         // Compare whole days, because `1year` parses as 365.25 days.

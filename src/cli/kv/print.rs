@@ -24,7 +24,8 @@ impl Row {
         let mut json = entry(found);
         let mut value = text(&found.value);
         if is_key_only {
-            // Omit the value, because not read is different from empty.
+            // The value was not fetched. Omit the field, so that it is not mistaken for an empty
+            // value.
             json.as_object_mut().map(|fields| (fields.remove("value"), fields.remove("encoding")));
             value = String::new();
         }

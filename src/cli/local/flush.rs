@@ -1,7 +1,7 @@
 //! Waits for a disk that is busy with other programs' writes, such as a build of this binary.
 //!
-//! Every sync of a node would wait for those writes too: no member could stay leader, and
-//! benchmarks would measure the build.
+//! Otherwise every sync of a node would wait for those writes: leaders would time out, and
+//! benchmarks would measure the other programs' I/O.
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -9,7 +9,8 @@ const SILENT: &str = "exec sleep 1000";
 const STUBBORN: &str = "trap '' TERM; echo ready node=x address=y; exec sleep 1000";
 const FAILING: &str = "echo disk on fire >&2; exit 3";
 
-/// `sh serve ...` runs the file `serve` in the directory of the node.
+/// Creates a cluster whose nodes are shell scripts. With `/bin/sh` as the program, `sh serve ...`
+/// runs the file `serve` in the node's directory.
 fn cluster(dir: &Path, attached: bool, scripts: &[&str]) -> LocalCluster {
     let nodes = u16::try_from(scripts.len()).unwrap();
     let (cluster, preset) = ("test".to_owned(), Preset::LowLatency);

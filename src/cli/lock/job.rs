@@ -124,8 +124,9 @@ impl Job {
         self.watchdog.has_received(signal).await
     }
 
-    /// When a terminal closes, its shell sends SIGHUP to its jobs, and the system sends it to the
-    /// foreground process group once the shell has exited.
+    /// Whether a SIGHUP came from the terminal's shell as it exits. When a terminal closes, the
+    /// shell sends SIGHUP to its jobs. Once the shell has exited, the kernel also sends SIGHUP to
+    /// the foreground process group, which includes the command.
     async fn is_hung_up_by_shell(&self) -> bool {
         let shell = session().filter(|shell| *shell != getpid());
         let shell = shell.and_then(|shell| Process::of(shell.as_raw_pid().unsigned_abs()));
@@ -163,7 +164,8 @@ impl Job {
         }
     }
 
-    /// Handles a stop of the command. Returns whether this process should stop too.
+    /// Handles the command being suspended by `signal`. Returns whether this process should suspend
+    /// itself too.
     fn stopped(&mut self, signal: i32) -> bool {
         let reads = [Signal::TTIN, Signal::TTOU].iter().any(|it| it.as_raw() == signal);
         if !reads && signal != Signal::TSTP.as_raw() {
@@ -177,8 +179,8 @@ impl Job {
         if can_be_continued() {
             return true;
         }
-        // No shell could continue this process. The system handles orphaned process groups the same
-        // way.
+        // No shell could continue this process, so resume the command instead of suspending. The
+        // kernel treats orphaned process groups the same way.
         if reads {
             self.members().signal(Signal::HUP);
         }
@@ -249,8 +251,8 @@ fn is_pipe() -> bool {
     is_pipe("/dev/stdin") || is_pipe("/dev/stdout")
 }
 
-/// Whether a shell could continue this process group: an ancestor in the same session but in
-/// another group.
+/// Whether a shell could continue this process group. That requires an ancestor in the same session
+/// but in another process group.
 fn can_be_continued() -> bool {
     let all = process::all();
     let find = |pid: Pid| all.iter().find(|it| it.pid == pid);

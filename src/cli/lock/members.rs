@@ -1,12 +1,12 @@
-//! The running processes that a command has started: its process group, and the groups that a shell
-//! in it has created for its own jobs.
+//! Finds the running processes of a command: its process group, and any process groups that a shell
+//! inside it has created for jobs.
 //!
 //! A process that has started its own session (`setsid`, a daemon) has detached itself and is not
 //! signalled: a deployment that loses its lock must not take down the server that it has restarted.
 //!
 //! An orphaned process is no longer a descendant of the command. While `zmesh lock` runs, it adopts
-//! such processes. After that, they are identified by an environment variable inherited from the
-//! command.
+//! such orphans. If `zmesh lock` has exited, orphans are identified by an environment variable
+//! inherited from the command.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub(super) struct Members {
     pub(super) ancestors: Vec<Pid>,
     /// The value of [`MARK`], if some of the command's processes may not descend from `ancestors`.
     pub(super) mark: Option<String>,
-    /// The supervising processes in the group or among the ancestors, which are excluded.
+    /// The PIDs of `zmesh lock` and its watchdog, which never count as part of the command.
     pub(super) supervisors: Vec<Pid>,
 }
 
@@ -65,7 +65,8 @@ impl Members {
         all.iter().filter(belongs).copied().collect()
     }
 
-    /// Stops all processes, so that none can spawn a child that misses the next signal.
+    /// Suspends all processes with SIGSTOP, so that none can spawn a child that misses the next
+    /// signal.
     pub(super) fn stop(&self) {
         let mut stopped = BTreeSet::new();
         loop {

@@ -11,7 +11,7 @@ use crate::cli::process::is_ignored;
 
 /// Signals that terminate the command.
 const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
-/// Application-defined signals and terminal signals.
+/// Non-terminating signals to forward: Ctrl-Z and the user-defined signals.
 const OTHERS: [Signal; 3] = [Signal::TSTP, Signal::USR1, Signal::USR2];
 
 /// The signals that this process handles instead of being terminated by them.

@@ -17,7 +17,7 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
-    /// Returns `None` if there is no terminal, as under cron and systemd.
+    /// Opens the controlling terminal. Returns `None` if there is none, as under cron and systemd.
     pub(super) fn open() -> Option<Self> {
         let group = process::find(getpid())?.group?;
         let device = File::options().read(true).write(true).open("/dev/tty").ok()?;

@@ -1,17 +1,17 @@
 //! A helper process that terminates the command if `zmesh lock` cannot, because it was killed or
 //! stopped and no longer renews the lock.
 //!
-//! The watchdog leads the command's process group. This keeps the group ID valid for as long as it
-//! may be signalled, and lets the watchdog detect signals sent to all processes together, as by
-//! `systemctl stop`. It also hands the terminal back, which only a member of the foreground group
-//! may do.
+//! The watchdog is the leader of the command's process group. This keeps the process group ID valid
+//! for as long as the group may be signalled. It also lets the watchdog detect signals sent to all
+//! processes together, as by `systemctl stop`. Finally, the watchdog returns the terminal to
+//! `zmesh lock`, which only a member of the foreground process group may do.
 //!
 //! When the command is suspended at a terminal (Ctrl-Z), `zmesh lock` suspends too, and the
 //! watchdog renews the lock in its place.
 //!
-//! It reads one [`Message`] per line from standard input. It writes one line for each signal that
-//! it receives and one for each completed request. EOF on its input means that `zmesh lock` has
-//! exited.
+//! The watchdog reads one [`Message`] per line from standard input. It writes one line for each
+//! signal that it receives and one for each completed request. EOF on its input means that
+//! `zmesh lock` has exited.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -47,7 +47,7 @@ const ALLOWANCE: Duration = Duration::from_millis(300);
 /// Timeouts for the watchdog's start and for its replies.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Two reports within this time are treated as the same signal.
+/// Two deliveries of a signal within this time are treated as one.
 pub(super) const SAME_SIGNAL: Duration = Duration::from_millis(100);
 
 /// Signals that must not affect the watchdog, which shares the command's process group.
@@ -136,7 +136,7 @@ impl Watchdog {
         self.send(Message::Command(pid));
     }
 
-    /// Reports that the lock is held for `time_left`, unless updated later.
+    /// Tells the watchdog that the lock expires in `time_left`, unless a later message extends it.
     pub(super) fn notify_held(&self, time_left: Duration) {
         self.send(Message::Held(now_ms().saturating_add(millis(time_left))));
     }
@@ -146,7 +146,8 @@ impl Watchdog {
         self.send(Message::Pause);
     }
 
-    /// Has the watchdog, which is in the foreground group, hand the terminal to `group`.
+    /// Asks the watchdog to hand the terminal to `group`. Only the watchdog can do so, because it
+    /// is in the foreground process group.
     pub(super) async fn give_terminal(&mut self, group: Pid) {
         self.send(Message::Terminal(group.as_raw_pid()));
         self.answer(REPLY_TIMEOUT).await;
@@ -172,7 +173,8 @@ impl Watchdog {
         let _ignored = kill_process(self.pid, Signal::KILL);
     }
 
-    /// Ignores errors: without a watchdog, `zmesh lock` still terminates its command itself.
+    /// Sends a message to the watchdog. Errors are ignored, because `zmesh lock` can still
+    /// terminate its command without a watchdog.
     fn send(&self, message: Message) {
         let _ignored = self.input.try_write(message.to_string().as_bytes());
     }

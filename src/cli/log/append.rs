@@ -182,7 +182,8 @@ impl Writer<'_> {
         Err(failure)
     }
 
-    /// Appends one batch atomically. Fails if it is interrupted.
+    /// Appends one batch atomically. The outer error reports an interrupt, the inner one a failed
+    /// append.
     async fn append(&mut self, records: &[WithHeaders]) -> Result<Result<(), Error>, Failure> {
         let expected = self.args.expected.map(|first| first + self.count);
         let appending = async {
@@ -209,7 +210,7 @@ impl Writer<'_> {
     }
 }
 
-/// Returns the record that caused a batch to be rejected and the reason, if a single record did.
+/// If a single record caused the batch to be rejected, returns its index and the reason.
 fn culprit(error: &Error, records: &[WithHeaders]) -> Option<(usize, String)> {
     let find = |is_invalid: &dyn Fn(&WithHeaders) -> bool| records.iter().position(is_invalid);
     let key_bytes = |it: &WithHeaders| it.record.key.as_ref().map_or(1, |key| key.len());
@@ -283,7 +284,7 @@ fn print(
     context.out.text(&match (count, first.first.zip(end)) {
         (_, None) => format!("OK {}, not known to be appended", last.level),
         (1, Some((first, _))) => format!("OK offset {first}"),
-        // Others may have appended in between.
+        // Other clients appended records between the batches.
         (count, Some((first, end))) if end - first + 1 > count => {
             format!("OK {count} records, offsets {first} to {end} with gaps")
         }

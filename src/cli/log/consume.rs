@@ -106,7 +106,7 @@ async fn consume(
     poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut working = JoinSet::new();
     let mut left = args.count.unwrap_or(u64::MAX);
-    // The result, once it is known. After that, only in-flight records are finished.
+    // The result of the command, once known. When it is set, no new records are fetched.
     let mut end = None;
     while !working.is_empty() || (end.is_none() && left > 0) {
         let has_capacity = end.is_none() && left > 0 && working.len() < usize::from(args.jobs);
@@ -224,7 +224,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Keeps extending the delivery while the command runs.
+    /// Keeps extending the delivery's acknowledgement timeout while the command runs.
     async fn extend(&self, delivery: &Delivery) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(self.extend_after).await;

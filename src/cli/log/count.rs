@@ -1,7 +1,7 @@
-//! Counts the records from an offset on.
+//! Counts the records between an offset and the end of a topic.
 //!
 //! A compacted topic has fewer records than offsets, and only reading them gives the exact number.
-//! They are read for a limited time; after that, the count is reported as an upper bound.
+//! If reading takes too long, the number of offsets is reported as an upper bound instead.
 
 use std::fmt;
 use std::time::Duration;
@@ -37,7 +37,8 @@ pub(super) fn as_lag<S: Serializer>(count: &Count, to: S) -> Result<S::Ok, S::Er
     fields.end()
 }
 
-/// Counts the records from each of these offsets on, falling back to upper bounds after `within`.
+/// Counts the records from each offset to the end of the topic. Returns upper bounds if counting
+/// takes longer than `within`.
 pub(super) async fn from_each(
     topic: &Topic,
     view: &TopicView,

@@ -82,7 +82,7 @@ impl FromStr for Position {
                 let now = SystemTime::now();
                 Ok(since_1970(now.checked_sub(ago).unwrap_or(UNIX_EPOCH)))
             }
-            // Only an almost valid duration has a specific error message.
+            // Keep the specific message for an ambiguous unit, such as `10M`.
             Err(error) if error.starts_with('`') => Err(error),
             Err(_) => {
                 Err("expected an offset, `first`, `end`, `-10` for the last ten, a time such \

@@ -151,8 +151,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     }
 }
 
-/// Corrects each consumer group's lag for records removed by compaction. A lag that cannot be
-/// counted in time keeps its reported value.
+/// Subtracts the records removed by compaction from each consumer group's lag. If the count times
+/// out, the lag stays as reported.
 async fn count_lags(
     topic: &Topic,
     groups: &mut [GroupStatus],

@@ -106,8 +106,8 @@ pub(super) struct Reader<R> {
     end: Vec<u8>,
     /// Set if the first line shows that the input is UTF-16.
     encoding: Option<Encoding>,
-    /// Whether to strip a trailing carriage return from each line; `None` after the warning that
-    /// some lines keep one.
+    /// Whether to strip a trailing carriage return from each line. `None` means that carriage
+    /// returns are kept and the warning about them has already been logged.
     returns: Option<bool>,
     line: u64,
 }

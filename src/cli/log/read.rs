@@ -218,11 +218,12 @@ impl Reader {
         let Some((cursor, _)) = &self.cursor else { return Ok(None) };
         let end = self.topic.end().await?;
         let offset = cursor.load().await?;
-        // More records may have been appended and read since the first query.
+        // Check the end again: more records may have been appended and read since the first query.
         if offset.is_none_or(|offset| offset <= end) || offset <= Some(self.topic.end().await?) {
             return Ok(offset);
         }
-        // The first release stored such a cursor when the topic was recreated during a read.
+        // The first zmesh release could store a cursor beyond the end if the topic was recreated
+        // during a read.
         tracing::warn!(
             offset,
             end,
@@ -235,8 +236,8 @@ impl Reader {
     async fn print_all(&self, start: Start, count: Option<u64>) -> Result<(), Failure> {
         // Records appended meanwhile are not printed, or the read might never finish.
         let (mut next, mut end) = match start {
-            // The end comes from the first page, which is of the topic that the offset was resolved
-            // against.
+            // Take the end offset from the first page, which comes from the same incarnation of the
+            // topic as the resolved start offset.
             Start::Offset(offset) => (offset, u64::MAX),
             Start::End | Start::First => {
                 let view = self.topic.view().await.map_err(|error| self.failed(error))?;
@@ -316,7 +317,7 @@ impl Reader {
                     self.print(&[(record, tail.headers().clone())])?;
                     progress.unprinted = None;
                 }
-                // A tail outlasts transient errors.
+                // Keep tailing after a transient error.
                 Err(Error::Client(error)) if error.is_retryable() => {
                     tracing::warn!(%error, "no response; retrying");
                     continue;
@@ -380,7 +381,8 @@ impl Reader {
     }
 }
 
-/// An interrupted read must not be mistaken for a complete one.
+/// Returns the failure for an interrupted read, so that scripts do not mistake it for a complete
+/// read.
 fn interrupted_early() -> Failure {
     Failure::new(Exit::Refused, "interrupted before completion")
 }

@@ -148,8 +148,8 @@ impl Resolver {
         }
     }
 
-    /// The list may include the node itself, so that all nodes can share one list. A node skips its
-    /// own entry.
+    /// Validates the peer list. The list may include the node itself, so that all nodes can share
+    /// one list; a node skips its own entry.
     fn peers(&self, peers: &[PeerAddress]) -> Result<()> {
         let mut seen = BTreeSet::new();
         for PeerAddress { node, address: peer } in peers {

@@ -6,14 +6,14 @@ use super::{Resolver, Result};
 use crate::Address;
 use crate::config::{NodeConfig, TcpSettings};
 
-/// The default ports of these protocols.
+/// The default ports of the key-value, log and Redis protocols.
 const KV_PORT: u16 = 6555;
 const LOG_PORT: u16 = 9000;
 const REDIS_PORT: u16 = 6379;
 
 impl Resolver {
-    /// Any client that can reach these addresses can read and write, so they must never be exposed
-    /// by accident.
+    /// Resolves the TCP server settings. Without authentication, any client that reaches a server
+    /// can read and write, so no server may be exposed by accident.
     pub(super) fn tcp(&mut self, given: &mut TcpSettings, node: &NodeConfig) -> Result<()> {
         for (key, required, lacks_address) in [
             ("tcp.replies", "tcp.kv (--tcp-kv)", given.replies.is_some() && given.kv.is_none()),

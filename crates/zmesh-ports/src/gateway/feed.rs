@@ -65,8 +65,8 @@ impl Feed {
         loop {
             let Err(error) = self.follow(&range, seen).await;
             tracing::debug!(%error, "HTTP: store watch failed; retrying");
-            // After a compaction or a cluster change, restart; each watcher then checks its own
-            // position.
+            // After a compaction or a cluster change, restart from the current revision. Each
+            // watcher then catches up from its own position.
             seen = self.watchers.lock().seen.filter(|_| error.is_retryable());
             sleep(RETRY_DELAY).await;
         }

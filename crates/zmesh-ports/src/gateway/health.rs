@@ -1,9 +1,9 @@
 //! Liveness and readiness probes.
 //!
-//! A node that is waiting for a quorum, a peer or a disk is alive: restarting it would not help,
-//! and restarting three concurrently would take down the rest of the cluster. So `livez` fails only
-//! if a replica has stopped permanently, or if the node does not respond at all. `readyz` fails
-//! while requests sent to this node would fail.
+//! A node that is waiting for a quorum, a peer or a disk counts as alive. Restarting it would not
+//! help, and restarting all such nodes concurrently would take down the whole cluster. So `livez`
+//! fails only if a replica has stopped permanently, or if the node does not respond at all.
+//! `readyz` fails while requests sent to this node would fail.
 //!
 //! Pure.
 

@@ -16,7 +16,8 @@ use crate::log::Log;
 use crate::node::Node;
 use crate::status::{Build, Overview, Status};
 
-/// The maximum number of concurrent watches and subscriptions, which share their data.
+/// The maximum number of concurrent watches and subscriptions. These streams share their event
+/// data.
 const STREAMS_MAX: usize = 1_536;
 /// The maximum number of concurrent topic streams, each of which reads independently.
 const TAILS_MAX: usize = 64;

@@ -1,7 +1,8 @@
 //! Prometheus metrics: the node's status, named by Prometheus conventions.
 //!
 //! Cardinality is bounded. There are no per-peer series, because peers can be numerous and
-//! short-lived, and at most a thousand each for topics, consumer groups and cursors.
+//! short-lived. At most a thousand topics, a thousand consumer groups and a thousand cursors are
+//! reported.
 
 mod consumers;
 mod mirrors;

@@ -294,7 +294,7 @@ mod tests {
         found.duration("ttl").unwrap_err();
     }
 
-    /// An explicit header is forwarded or rejected; a trace header never causes a rejection.
+    /// An invalid `Zmesh-Header-*` header fails the request; an invalid trace header is ignored.
     #[test]
     fn message_headers_are_forwarded() {
         let given = [

@@ -17,8 +17,8 @@ pub(super) const JSON: &str = "application/json";
 /// The media type of raw bytes.
 pub(super) const BYTES: &str = "application/octet-stream";
 
-/// The size of the chunks passed to hyper. The rest stays here, and counts against the budget,
-/// until the client has read them.
+/// The size of the chunks passed to hyper. The rest of the body stays in [`Body`], and counts
+/// against the memory budget, until the client has read the earlier chunks.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// A response body.

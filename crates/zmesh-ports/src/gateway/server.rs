@@ -1,9 +1,10 @@
 //! Shell: Serves HTTP connections and requests within resource limits.
 //!
-//! A client can use one of [`CONNECTIONS_MAX`] connections, a request body of [`BODY_BYTES_MAX`]
-//! out of a shared [`BODIES_BYTES_MAX`], and a response out of a shared [`RESPONSES_BYTES_MAX`],
-//! each subject to the timeouts below. A few spare connections beyond the limit serve only health
-//! probes, so that a saturated gateway is not mistaken for a dead node.
+//! There are at most [`CONNECTIONS_MAX`] connections. A request body is at most [`BODY_BYTES_MAX`],
+//! and all bodies share a budget of [`BODIES_BYTES_MAX`]. All responses share a budget of
+//! [`RESPONSES_BYTES_MAX`]. The timeouts below limit how long a client can hold these resources. A
+//! few spare connections beyond the limit serve only health probes, so that a saturated gateway is
+//! not mistaken for a dead node.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

@@ -1,11 +1,11 @@
 //! The gateway's watchers: the keys that each one watches, and its pending changes.
 //!
-//! All watchers share one [feed](super::feed), so the cost of a write to the replica does not
-//! depend on their number. A watcher that starts before the feed's position, or falls behind it,
-//! queries the store to catch up.
+//! All watchers share one store watch, the [feed](super::feed), so more watchers do not add load on
+//! the replica. A watcher that starts before the feed's position, or falls behind it, queries the
+//! store to catch up.
 //!
-//! Pure. Invariant: a backlog holds every change to its keys after `from`, up to the last revision
-//! fed.
+//! Pure. Invariant: a watcher's backlog holds every change to its keys after revision `from`, up to
+//! the last revision that the feed delivered.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -55,7 +55,7 @@ pub(super) struct Watchers {
     /// The common prefix of all watchers, including removed ones. `None` while there are no
     /// watchers.
     pub(super) prefix: Option<Bytes>,
-    /// The last revision fed. `None` until the feed has started.
+    /// The last revision that the feed delivered. `None` until the feed has started.
     pub(super) seen: Option<Revision>,
 }
 

@@ -46,7 +46,8 @@ impl Tokens {
         Ok(Self { path: path.to_owned(), clock, cached: Mutex::new(cached) })
     }
 
-    /// Returns whether `token` is accepted. If the file has become unreadable, no token is.
+    /// Returns whether `token` is accepted. If the file has become unreadable, all tokens are
+    /// rejected.
     pub(crate) fn has(&self, token: &[u8]) -> bool {
         let mut cached = self.cached.lock();
         let now = self.clock.now();

@@ -20,7 +20,7 @@ impl<K> Default for Traffic<K> {
 }
 
 impl<K: Copy + Ord> Traffic<K> {
-    /// Records a request whose response started after `took`.
+    /// Records a request. `took` is the time until its response started.
     pub(crate) fn count(&self, kind: K, took: Duration) {
         self.0.lock().entry(kind).or_default().record(took);
     }

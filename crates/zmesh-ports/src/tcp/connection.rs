@@ -1,9 +1,9 @@
 //! Shell: Serves the connections of one protocol within resource limits.
 //!
-//! A client can use one of [`CONNECTIONS_MAX`] connections with a few KiB of buffers, and a larger
-//! request or response out of a shared budget, each subject to the timeouts below. A connection's
-//! next request is read only after the previous response is written, so a client that does not read
-//! blocks only itself.
+//! There are at most [`CONNECTIONS_MAX`] connections, each with a few KiB of its own buffers.
+//! Larger requests and responses draw on shared memory budgets. The timeouts below limit how long a
+//! client can hold these resources. A connection's next request is read only after the previous
+//! response is written, so a client that does not read blocks only itself.
 
 #[cfg(feature = "http")]
 use std::collections::BTreeMap;
@@ -30,12 +30,12 @@ use crate::time::histogram::Durations;
 
 /// The maximum number of concurrent connections. Further ones get an error and are closed.
 pub(super) const CONNECTIONS_MAX: usize = 10_000;
-/// The size up to which a request or response is exempt from the budgets, and up to which a
-/// connection reuses its buffers.
+/// Requests and responses up to this size are exempt from the memory budgets, and their buffers are
+/// reused.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
-/// The memory budget for all larger in-flight requests.
+/// The memory budget for all in-flight requests larger than [`SMALL_BYTES`].
 pub(super) const REQUESTS_BYTES_MAX: usize = 64 << 20;
-/// The memory budget for all larger unsent responses.
+/// The memory budget for all unsent responses larger than [`SMALL_BYTES`].
 pub(super) const RESPONSES_BYTES_MAX: usize = 256 << 20;
 /// The idle timeout of a connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -171,8 +171,8 @@ impl<P: Protocol> Connections<P> {
         }
     }
 
-    /// Handles requests sequentially. Returns an error if it must be sent to the client before
-    /// closing.
+    /// Handles requests sequentially. The caller must send a returned error to the client before
+    /// closing the connection.
     async fn serve_requests(
         &self,
         stream: &mut Stream,

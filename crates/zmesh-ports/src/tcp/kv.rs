@@ -1,4 +1,4 @@
-//! Shell: SET, GET, CLEAR and PING, compatible with a Rust key-value store from a blog.
+//! Shell: Serves SET, GET, CLEAR and PING over the key-value protocol in docs/reference/tcp.md.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,8 +1,8 @@
 //! Shell: Appends and reads over the Zue protocol.
 //!
-//! Zue has a single log, and only its leader accepts clients. Here the log is a topic, and any node
-//! accepts them: an append to a follower is forwarded, because Zue's own client does not follow
-//! redirects. Clients that do can be redirected to the leader instead ([`Options::redirect`]).
+//! Zue has a single log, and only its leader accepts clients. In zmesh, that log is a topic and any
+//! node accepts clients. A follower forwards appends to the leader, because Zue's own client does
+//! not follow redirects. For clients that do follow them, set [`Options::redirect`].
 
 use std::net::SocketAddr;
 
@@ -29,8 +29,8 @@ const LABEL: &str = "_tcp_log";
 pub struct Options {
     /// The topic. The first append creates it.
     pub topic: String,
-    /// Whether to redirect clients to the leader, if it also serves the topic, instead of serving
-    /// them here.
+    /// Whether to redirect clients to the leader instead of serving them on this node. Applies only
+    /// if the leader also serves this protocol.
     pub redirect: bool,
 }
 
@@ -45,7 +45,7 @@ impl Default for Options {
 pub(super) struct Service {
     node: Node,
     log: Log,
-    /// The handle for all appends, which batches those of different connections.
+    /// The topic handle. All connections share it, so that their appends are batched together.
     topic: Topic,
     /// The local replica that tracks the leader, if redirects are enabled.
     replica: Option<Replica>,

@@ -76,8 +76,9 @@ impl Workload {
                     stored => break stored?,
                 }
             };
-            // A reader that waits at the start of the topic receives the next cluster's records
-            // after a rebuild. Values are unique, so this is unambiguous.
+            // After a rebuild, a reader waiting at the start of the topic receives the new
+            // cluster's records, so attribute the record to the current cluster. Values are unique,
+            // so they cannot be confused.
             self.oracle.for_current_cluster().found(stored.record.value);
             *offset = stored.offset + 1;
         }

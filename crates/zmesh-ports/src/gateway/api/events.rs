@@ -1,9 +1,9 @@
 //! Shell: Server-sent event streams, as read by a browser's `EventSource`.
 //!
-//! An event's id is the position at which a client resumes after it; browsers send the last id back
-//! automatically. An idle stream periodically sends a heartbeat: an id without data, which
-//! applications do not see. It shows that both ends are alive, and advances the resume position so
-//! that it does not fall out of the retained history.
+//! An event's id is the position from which a client resumes after that event; browsers send the
+//! last id back automatically. An idle stream periodically sends a heartbeat: an id without data,
+//! which applications do not see. The heartbeat shows that both ends are alive. It also advances
+//! the resume position, which would otherwise fall out of the retained history.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -60,7 +60,8 @@ pub(super) fn event(id: Option<&str>, json: impl Display) -> String {
     format!("{id}data: {json}\n\n")
 }
 
-/// Formats a named event, which describes the stream itself.
+/// Formats a named event. Named events report on the stream itself, such as errors or missed
+/// messages.
 pub(super) fn named(name: &str, json: &Value) -> String {
     format!("event: {name}\n{}", event(None, json))
 }

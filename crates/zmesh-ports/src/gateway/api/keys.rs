@@ -174,14 +174,15 @@ async fn put(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body
     let lease = lease(&kv(1), ttl).await?;
     let result = set.lease(lease).await;
     if result.as_ref().is_err_and(|error| error.effect() == Effect::None) {
-        // The lease would expire anyway, but the number of leases is limited.
+        // Revoke the unused lease now rather than let it expire, because the number of leases is
+        // limited.
         let _later = mesh.kv.revoke(lease).await;
     }
     written(result)
 }
 
-/// Grants the lease that implements a key's TTL. A lease without its key has no effect, so a
-/// failure is reported as not applied.
+/// Grants the lease that implements a key's TTL. A failure is reported as having no effect: even if
+/// the lease was granted, the key was not written.
 async fn lease(kv: &Kv, ttl: Duration) -> Result<u64, Problem> {
     match kv.grant(ttl).await {
         Ok(lease) => Ok(lease.id),

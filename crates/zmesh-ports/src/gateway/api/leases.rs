@@ -79,8 +79,8 @@ pub(super) async fn lock(
     }
 }
 
-/// Converts a failed acquisition. If the store stopped responding, the lease may be queued and
-/// acquire the lock later.
+/// Converts the error of a failed lock request. If the store stopped responding, the request may
+/// already be in the wait queue, so its lease may still acquire the lock later.
 fn lock_error(error: Error) -> Problem {
     match error.is_retryable() {
         true => Problem::new(error.code(), Effect::Unknown, error.to_string())
@@ -102,7 +102,8 @@ fn lease_response(status: StatusCode, kv: &Kv, lease: Lease) -> Response<Body> {
     )
 }
 
-/// Describes a lock holder in the form of the transaction condition that fences its writes.
+/// Describes a lock holder. The JSON doubles as the transaction condition that fences the holder's
+/// writes.
 fn holder_response(fence: &Fence) -> Response<Body> {
     let key = String::from_utf8_lossy(&fence.key);
     response::json(StatusCode::OK, &json!({ "key": key, "created": fence.token }))

@@ -18,7 +18,8 @@ use crate::publish::{History, Loss, Subscribe, SubscribeError, Subscription};
 /// The queue limit per client, in messages and in bytes. Beyond it, the oldest messages are
 /// dropped.
 const QUEUED_MAX: (usize, usize) = (1_000, 256 << 10);
-/// The id of events that are not stored. A client that reconnects with it may have missed messages.
+/// The event id of messages that are not stored in a topic. A client that reconnects with this id
+/// may have missed messages.
 const LIVE: &str = "live";
 
 /// Publishes to a subject, or subscribes to a subject pattern.
@@ -108,7 +109,7 @@ async fn follow(
                 Err(Loss::Missed { count, .. } | Loss::Removed { count }) => {
                     named("missed", &json!({ "count": count }))
                 }
-                // A stream outlasts transient errors.
+                // Keep the stream open after a transient error.
                 Err(Loss::Log(error)) if error.is_retryable() => {
                     out.back_off().await;
                     break;

@@ -144,7 +144,8 @@ pub(super) async fn record(
 async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
     let parameters = request.parameters(&["key", "at"])?;
     let key = parameters.bytes("key");
-    // Trace headers must not cause a record to be rejected.
+    // Forward trace headers only if all members support record headers. Otherwise they would cause
+    // the record to be rejected.
     let headers = match topic.takes_headers().await? {
         true => request.forwarded_headers()?,
         false => request.message_headers()?,
@@ -264,7 +265,7 @@ async fn follow(mut tail: Tail, mut id: String, out: EventSender) {
                         return;
                     }
                 }
-                // A stream outlasts transient errors.
+                // Keep the stream open after a transient error.
                 Err(Error::Client(error)) if error.is_retryable() => out.back_off().await,
                 Err(error) => return out.fail(&Problem::from(error).of_read()).await,
             }

@@ -54,8 +54,9 @@ impl Watch {
             out.wait(watcher.changed()).await;
             let mut changes = Vec::new();
             if let Some((backlog, seen)) = watcher.take() {
-                // If the feed follows a different cluster, one query shows which of the two is
-                // gone.
+                // If the feed and this watch follow different clusters, one of the clusters has
+                // been replaced. Query the store: the query fails if this watch's cluster is the
+                // old one.
                 let is_ours = seen.cluster == self.kv.client().cluster();
                 if !self
                     .catch_up(if is_ours { backlog.from } else { self.next.revision }, &out)
@@ -73,14 +74,14 @@ impl Watch {
         }
     }
 
-    /// Sends changes in whole revisions, at least up to `revision`. Returns whether the stream can
-    /// continue.
+    /// Queries the store and sends the changes up to at least `revision`, never stopping in the
+    /// middle of a revision. Returns whether the stream can continue.
     async fn catch_up(&mut self, revision: u64, out: &EventSender) -> bool {
         while self.next.revision <= revision || self.next.ordinal > 0 {
             let before = self.next;
             let text = match self.next_page().await {
                 Ok(text) => text,
-                // A stream outlasts transient errors.
+                // Keep the stream open after a transient error.
                 Err(error) if error.is_retryable() => self.text(&[]),
                 Err(error) => {
                     out.fail(&Problem::from(error).of_read()).await;
@@ -105,7 +106,8 @@ impl Watch {
         Ok(self.text(&changes.collect::<Vec<_>>()))
     }
 
-    /// Formats `changes`, which directly precede `next`, as events followed by the resume position.
+    /// Formats `changes` as events, followed by a heartbeat with the resume position. The changes
+    /// must end just before `self.next`.
     fn text(&self, changes: &[Change]) -> String {
         let id = |number| Revision { cluster: self.kv.client().cluster(), number }.to_string();
         let later =

@@ -9,8 +9,8 @@ use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
 use crate::log::{Answer, PAGE_ROWS_MAX, Query, TopicView};
 use crate::replica::Replica;
 
-/// The maximum number of topics with their own series, and likewise of consumer groups and cursors.
-/// It bounds the cardinality.
+/// The maximum number of topics that get their own series, to bound the cardinality. The same limit
+/// applies to consumer groups and to cursors.
 const ROWS_MAX: usize = 1_000;
 
 /// The topics, consumer groups and cursors to report.
@@ -21,7 +21,7 @@ pub(super) struct Consumers {
     pub(super) groups: Vec<(String, GroupStatus)>,
     /// The topic name, cursor name and lag in records.
     pub(super) cursors: Vec<(String, String, u64)>,
-    /// Whether some were omitted because of the limit.
+    /// Whether any topic, consumer group or cursor was omitted because of [`ROWS_MAX`].
     pub(super) is_cut: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Renders metrics in the Prometheus text format, or as OpenMetrics if the client requests it.
 //!
-//! The formats differ in counter names and in the terminator. Metrics crates own the counters that
-//! they render; these values are counted elsewhere and only formatted here.
+//! The formats differ in counter names and in the terminator. No metrics crate is used, because
+//! those crates must own the counters that they render, whereas these values are counted elsewhere.
 //!
 //! Pure.
 

@@ -7,10 +7,12 @@
 //! key, value, text                                                 length u32 | bytes
 //! ```
 //!
-//! Integers are big-endian. A request's header is ignored, and a response's is 0. The blog that
-//! defines the protocol reads 32-bit commands, writes some as 16-bit, and uses the statuses `'0'`
-//! and `'1'`; its published code uses 16-bit commands and the statuses 0 and 1. The command width
-//! is detected from the first bytes. The response style cannot be detected and must be configured.
+//! Integers are big-endian. The header byte is ignored in requests, and is 0 in responses.
+//!
+//! The protocol comes from a blog post and has two variants. The post's text reads commands as 32
+//! bits (but writes some as 16 bits) and uses the statuses `'0'` and `'1'`. Its published code uses
+//! 16-bit commands and the statuses 0 and 1. The command width is detected from the first bytes.
+//! The response style cannot be detected and must be configured.
 //!
 //! Pure.
 
@@ -112,8 +114,8 @@ impl Decode for Decoder {
 
 /// Detects the command width of the first request. Returns `None` if more input is needed.
 ///
-/// Commands are below 4 and keys are 1 to 4,096 bytes long, so one form has zeros where the other
-/// does not.
+/// Command numbers are below 4 and keys are 1 to 4,096 bytes long, so the positions of the zero
+/// bytes distinguish the 16-bit form from the 32-bit form.
 fn command_bytes(input: &[u8]) -> Option<usize> {
     let is_zero = |at: usize| Some(*input.get(at..at + 2)? == [0, 0]);
     // header | 0 n ...                 2 bytes, not GET

@@ -118,7 +118,7 @@ impl Decode for Decoder {
     }
 }
 
-/// Decodes a record. Zue allows empty keys; such a record has no key here.
+/// Decodes a record. Zue allows an empty key, which is treated as no key.
 fn record(input: &mut Bytes) -> Option<Record> {
     let key = match input.try_get_i32_le().ok()? {
         ..0 => Bytes::new(),

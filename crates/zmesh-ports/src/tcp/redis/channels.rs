@@ -29,7 +29,7 @@ type Sender = mpsc::Sender<(Name, Answer)>;
 
 /// The subscriptions of one connection.
 pub(super) struct Channels {
-    /// Each task is aborted when its set is dropped.
+    /// The forwarding task of each subscription. Dropping its `JoinSet` aborts the task.
     tasks: BTreeMap<Name, JoinSet<()>>,
     sender: Sender,
     receiver: mpsc::Receiver<(Name, Answer)>,
@@ -76,7 +76,7 @@ impl Channels {
         self.tasks.remove(&(is_pattern, name.clone()));
     }
 
-    /// Returns the next messages, with an error where some were lost. Cancel safe.
+    /// Returns the next messages. An error in the list marks lost messages. Cancel safe.
     pub(super) async fn next(&mut self) -> Vec<Answer> {
         let mut all = Vec::new();
         self.receiver.recv_many(&mut all, usize::MAX).await;

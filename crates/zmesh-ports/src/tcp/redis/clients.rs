@@ -66,7 +66,7 @@ impl Clients {
             "SETNAME" => own.name = name(args.word()?)?,
             "SETINFO" if args.flag("LIB-NAME") => own.library = name(args.word()?)?,
             "SETINFO" if args.flag("LIB-VER") => own.version = name(args.word()?)?,
-            // Nothing is ever evicted.
+            // `NO-EVICT` and `NO-TOUCH` have no effect, because nothing is ever evicted.
             _ => require(args.option(&["ON", "OFF"]).is_some(), Error::SYNTAX)?,
         }
         Ok(OK)

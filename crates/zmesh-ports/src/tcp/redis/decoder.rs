@@ -8,7 +8,8 @@ use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::{integer, parsed};
 use crate::kv::redis::reply::{Answer, Error, shown};
 
-/// The maximum size of a command or transaction [in a batch](batch::size): one value and its key.
+/// The maximum size of a command or transaction, as [counted in a batch](batch::size). It fits the
+/// largest value and its key.
 pub(super) const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + 6_000;
 const WORDS_MAX: i64 = 1 << 18;
 const LINE_BYTES_MAX: usize = 16 << 10;
@@ -76,7 +77,8 @@ impl Decoder {
             input.advance(end + 1);
         }
         let Self { words, .. } = std::mem::take(self);
-        // Any web page can make a browser send a POST request to a loopback port.
+        // Reject HTTP, because any web page can make a browser send a POST request to a loopback
+        // port.
         match [&b"POST"[..], b"Host:"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
             true => Err(protocol_error("this port is for Redis, not for HTTP")),
             false => Ok(Some(words)),

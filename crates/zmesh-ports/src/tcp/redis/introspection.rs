@@ -15,10 +15,11 @@ use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
 use crate::tcp::connection::CONNECTIONS_MAX;
 
-/// The Redis version that the port reports. Client libraries select commands by it.
+/// The Redis version that the port reports. Client libraries use it to decide which commands to
+/// send.
 const REDIS_VERSION: &str = "7.2.0";
-/// How long `INFO` waits for the store. Clients send it on connect, which must work without a
-/// quorum.
+/// How long `INFO` waits for the store. Clients send `INFO` when they connect, and connecting must
+/// work without a quorum.
 const STORE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Name fragments of settings that only affect how Redis lays out or frees memory.
 const LAYOUT: [&str; 7] =

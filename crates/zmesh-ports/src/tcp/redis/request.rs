@@ -63,7 +63,7 @@ pub(super) enum Executor {
 
 impl Request {
     pub(super) fn new(mut words: Vec<Bytes>, store: &Store) -> Answer<Self> {
-        // Internal commands are off limits to clients: the port trusts and retains their results.
+        // Clients may not call internal commands, because the port trusts and stores their results.
         if words[0].starts_with(b"_") {
             return Err(commands::unknown(&words));
         }

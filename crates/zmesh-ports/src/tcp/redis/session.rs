@@ -89,8 +89,8 @@ struct Transaction {
 }
 
 impl Transaction {
-    /// Accounts for words retained until `EXEC`, and copies them so that they do not pin the input
-    /// buffer.
+    /// Counts command arguments against the transaction's size limit, and copies them so that they
+    /// do not pin the input buffer until `EXEC`.
     fn keep(&mut self, words: &[Bytes]) -> Answer<Vec<Bytes>> {
         self.bytes += batch::size(words) + size_of_val(words);
         require(self.bytes <= COMMAND_BYTES_MAX, "ERR a transaction has at most 8 MiB")?;
@@ -118,7 +118,7 @@ impl Session<'_> {
             self.run_batch().await?;
             next?;
             if !self.socket.out.is_empty() {
-                // This may read further commands.
+                // Flushing may also read further commands, so check the input again.
                 self.socket.flush().await?;
                 continue;
             }
@@ -272,8 +272,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Retries a blocked command whenever its keys change. Returns `None` on timeout. An attempt is
-    /// never cancelled.
+    /// Retries a blocked command whenever its keys change. Returns `None` on timeout. A timeout or
+    /// disconnect never cancels an attempt that is already in flight.
     async fn wait(&mut self, blocked: &Blocked, is_write: bool) -> Result<Option<Answer>, Closed> {
         self.socket.flush().await?;
         let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
@@ -406,8 +406,8 @@ impl Session<'_> {
         Ok(introspection::hello(self.id, self.state.is_resp3))
     }
 
-    /// Subscribes or unsubscribes. Each name gets a reply: the last is returned, the others are
-    /// written.
+    /// Subscribes or unsubscribes. Each name gets a confirmation. The last confirmation is
+    /// returned, and the earlier ones are written to the output buffer.
     async fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Answer {
         let is_pattern = command.starts_with('p');
         let names =
@@ -432,7 +432,8 @@ impl Session<'_> {
         words[0] = "_watch".into();
         let (store, mut batch) = (&self.port.store, self.batch_of(vec![words]));
         let transaction = &mut self.state.transaction;
-        // Fail the transaction: a pipelining client learns too late that nothing is watched.
+        // If `WATCH` fails, fail the transaction too: a pipelining client sends `EXEC` before it
+        // sees the error.
         let mut outcome = store
             .run(&mut batch, false, None)
             .await

@@ -20,7 +20,7 @@ use crate::time::{Clock, Time};
 /// The idle time before TCP keepalive probes start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 
-/// The end of a connection, with the error to send to the client, if any.
+/// Signals that the connection must close, with the error to send to the client, if any.
 #[derive(Debug)]
 pub(super) struct Closed(pub(super) Option<Error>);
 
@@ -30,7 +30,7 @@ impl From<Error> for Closed {
     }
 }
 
-/// The memory budgets shared by all connections, beyond a small allowance for each.
+/// The memory budgets shared by all connections. Small requests and replies are exempt.
 pub(super) struct Memory {
     requests: Arc<Semaphore>,
     replies: Arc<Semaphore>,

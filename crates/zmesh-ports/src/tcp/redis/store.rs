@@ -39,8 +39,8 @@ impl Store {
         }
     }
 
-    /// Runs at least the first command of a batch, or its transaction. If `cluster` is given, runs
-    /// only on that cluster.
+    /// Runs a batch. A transaction runs in full; otherwise at least the first command runs. If
+    /// `cluster` is given, the batch runs only on that cluster.
     pub(super) async fn run(
         &self,
         batch: &mut Batch,
@@ -109,7 +109,8 @@ impl Store {
         )
     }
 
-    /// Deletes expired keys that are never read. Writes nothing while there are none.
+    /// Periodically deletes expired keys, including those that no client accesses. Writes nothing
+    /// while no key has expired.
     pub(super) async fn sweep(&self) {
         loop {
             sleep(SWEEP_INTERVAL).await;

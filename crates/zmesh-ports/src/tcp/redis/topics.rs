@@ -21,9 +21,10 @@ use crate::protocol::headers::Headers;
 
 const PREFIX: &[u8] = b"zmesh:";
 const FIELDS: (&str, &str) = ("content-type", "application/redis-fields+json");
-/// The maximum number of deliveries awaiting `XACK`. An evicted one is redelivered.
+/// The maximum number of deliveries awaiting `XACK`. Beyond it, the oldest receipt is discarded and
+/// its record is redelivered.
 const RECEIPTS_MAX: usize = 65_536;
-/// The maximum number of records per read: for a consumer, and below for any other reader.
+/// The maximum number of records per read: `FETCHED_MAX` in a consumer group, `READ_MAX` otherwise.
 const FETCHED_MAX: u32 = 100;
 const READ_MAX: usize = 1_000;
 
@@ -129,8 +130,8 @@ impl Topics {
         let fetched = group.fetch_as(&String::from_utf8_lossy(consumer), count, wait).await?;
         for one in &fetched {
             if !reading.needs_ack {
-                // Returning an error would lose the records already acknowledged. The rest are
-                // redelivered.
+                // On failure, still return the records: an error reply would lose those already
+                // acknowledged. The unacknowledged ones are redelivered.
                 if group.settle(one.receipt, Verdict::Ack).await.is_err() {
                     break;
                 }
@@ -299,7 +300,8 @@ async fn create(group: &Group, id: &[u8]) -> Answer {
         Some(offset) => Start::Offset(offset),
     };
     require(!exists(group).await?, "BUSYGROUP Consumer Group name already exists")?;
-    // A consumer sends no heartbeats while it processes a record.
+    // A Redis consumer sends no heartbeats while it processes a record, so its session must last as
+    // long as the acknowledgement timeout.
     let options = GroupOptions::default();
     group.create(start, GroupOptions { session_timeout: options.ack_timeout, ..options }).await?;
     Ok(OK)

@@ -1,8 +1,8 @@
 //! Shell: Blocked clients, and the single watch that wakes them.
 //!
-//! Among clients blocked on the same command, only the first is woken, and the next when it leaves.
-//! A job for a hundred workers therefore costs a few attempts, and goes to the worker that has
-//! waited longest.
+//! If several clients are blocked on the same command, a change wakes only the first. The next is
+//! woken when the first stops waiting. Pushing one job to a hundred blocked workers therefore
+//! causes only a few attempts, and the job goes to the worker that has waited longest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -60,7 +60,7 @@ impl Waiters {
         Waiter { all: self, keys: &blocked.keys, number, woken }
     }
 
-    /// Watches the headers of all keys while any client is blocked.
+    /// Watches all Redis keys for changes while any client is blocked.
     pub(super) async fn watch(&self, kv: &Kv) {
         loop {
             while self.by_key.lock().is_empty() {
