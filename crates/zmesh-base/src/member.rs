@@ -30,5 +30,6 @@ pub enum FollowerState {
 
 /// The feature level of the first release, which members use until they agree on a higher one.
 pub const LEVEL_MIN: u32 = 1;
-/// The highest feature level that this build supports. The build rejects entries and snapshots of a higher level rather than misinterpret them.
+/// The highest feature level that this build supports. The build rejects entries and snapshots of a
+/// higher level rather than misinterpret them.
 pub const LEVEL_MAX: u32 = 3;

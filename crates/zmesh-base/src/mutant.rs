@@ -18,7 +18,8 @@ macro_rules! mutant {
                 false
             }
 
-            /// Runs `check` without the bug, which must pass, and then with it. Returns whether the second run panicked.
+            /// Runs `check` without the bug, which must pass, and then with it. Returns whether the
+            /// second run panicked.
             #[cfg(test)]
             pub(crate) fn breaks(check: impl Fn()) -> bool {
                 check();

@@ -1,6 +1,8 @@
 //! Everything that differs between operating systems. No other module has a platform `cfg`.
 //!
-//! A build without default features needs only [`ipc`] and [`permissions`], which compile everywhere. The modules behind the `system` feature need Unix: each has a Linux version and a portable one for macOS.
+//! A build without default features needs only [`ipc`] and [`permissions`], which compile
+//! everywhere. The modules behind the `system` feature need Unix: each has a Linux version and a
+//! portable one for macOS.
 
 #[cfg(feature = "system")]
 pub mod fs;

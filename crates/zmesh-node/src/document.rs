@@ -1,9 +1,14 @@
 //! Shared documents: several programs hold the same JSON value, edit it, and see each other's
 //! changes.
 //!
-//! [`Documents`] opens a [`Document`], a local copy that stays in sync with all other copies. A change is a JSON Patch (RFC 6902). The key-value store orders the changes: a change is written only if the version that it is based on is still the latest. The store's leader therefore hosts the document. If the leader fails, another member takes over and no acknowledged change is lost.
+//! [`Documents`] opens a [`Document`], a local copy that stays in sync with all other copies. A
+//! change is a JSON Patch (RFC 6902). The key-value store orders the changes: a change is written
+//! only if the version that it is based on is still the latest. The store's leader therefore hosts
+//! the document. If the leader fails, another member takes over and no acknowledged change is lost.
 //!
-//! A writer that loses a race receives the intervening changes. If they touch other parts of the document, the writer's change is applied on top of them. Otherwise the change is rejected, and [`Conflict`] describes the change that won.
+//! A writer that loses a race receives the intervening changes. If they touch other parts of the
+//! document, the writer's change is applied on top of them. Otherwise the change is rejected, and
+//! [`Conflict`] describes the change that won.
 //!
 //! docs/guide/documents.md describes the rules, the limits, and the storage layout for clients in
 //! other languages.

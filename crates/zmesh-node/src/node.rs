@@ -1,4 +1,5 @@
-//! Shell: A node is a participant in the mesh. It sends requests and ticks (one-way messages) to its peers, and handles the ones that they send.
+//! Shell: A node is a participant in the mesh. It sends requests and ticks (one-way messages) to
+//! its peers, and handles the ones that they send.
 //!
 //! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver`
 //! and `dispatch` are the shell around it.
@@ -162,7 +163,9 @@ impl Node {
         self.handle.address.as_ref()
     }
 
-    /// Returns another handle to this node that adds `headers` to every request, tick and published message. The new handle does not inherit this handle's headers. [`Request::header`] adds headers to a single message.
+    /// Returns another handle to this node that adds `headers` to every request, tick and published
+    /// message. The new handle does not inherit this handle's headers. [`Request::header`] adds
+    /// headers to a single message.
     ///
     /// Peers with an earlier release of zmesh get the messages without headers.
     ///
@@ -223,14 +226,18 @@ impl Node {
         self.new_request(target, subject, self.raw(payload), calls::bytes)
     }
 
-    /// Returns a handle that sends each request or tick to one matching peer. [`Any::choose`] sets how the peer is picked.
+    /// Returns a handle that sends each request or tick to one matching peer. [`Any::choose`] sets
+    /// how the peer is picked.
     pub fn any(&self, filter: Filter) -> Any {
         Any::new(self.clone(), filter)
     }
 
     /// Sends a request to one matching peer. [`Request::choose`] sets how the peer is picked.
     ///
-    /// The request fails over to the next matching peer, until the deadline, whenever it had no effect: the peer is busy, has no handler, is draining, or left before the request was sent. This node is a candidate if the filter [includes it](Filter::with_self), or if the choice is [sticky](Choice::Sticky).
+    /// The request fails over to the next matching peer, until the deadline, whenever it had no
+    /// effect: the peer is busy, has no handler, is draining, or left before the request was sent.
+    /// This node is a candidate if the filter [includes it](Filter::with_self), or if the choice is
+    /// [sticky](Choice::Sticky).
     ///
     /// # Errors
     ///
@@ -379,11 +386,14 @@ impl Node {
         Err(refused)
     }
 
-    /// Sends a one-way message to every matching peer, and returns the number of peers for which it was queued.
+    /// Sends a one-way message to every matching peer, and returns the number of peers for which it
+    /// was queued.
     ///
     /// # Errors
     ///
-    /// [`TickError::NoNodesMatchFilter`] if no peer matches. If the message could not be queued for any peer, the first peer's error. If only some queues are full, the call succeeds with a lower count.
+    /// [`TickError::NoNodesMatchFilter`] if no peer matches. If the message could not be queued for
+    /// any peer, the first peer's error. If only some queues are full, the call succeeds with a
+    /// lower count.
     pub fn tick_all<P>(
         &self,
         filter: &Filter,
@@ -412,7 +422,9 @@ impl Node {
         self.handle.shared.with(|core, now| core.choose_all(now, filter, with_self))
     }
 
-    /// Declares that messages are waiting for a local operation, such as a disk sync, that ends within `at_most`. Pass zero when the operation has ended. [Busy polling](Builder::busy_poll) does not count that time as idle.
+    /// Declares that messages are waiting for a local operation, such as a disk sync, that ends
+    /// within `at_most`. Pass zero when the operation has ended. [Busy polling](Builder::busy_poll)
+    /// does not count that time as idle.
     #[cfg(feature = "replica")]
     pub(crate) fn expect_pause(&self, at_most: Duration) {
         self.handle.shared.lock().pause = Some(at_most);
@@ -459,12 +471,14 @@ impl Node {
         })
     }
 
-    /// Starts a [`Burst`]. Returns false, and sends nothing, unless all its peers have queue capacity.
+    /// Starts a [`Burst`]. Returns false, and sends nothing, unless all its peers have queue
+    /// capacity.
     pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
         self.handle.shared.begin_burst(burst)
     }
 
-    /// Lets `write` append `bytes` bytes to the last burst. Returns false if the burst is full or already queued.
+    /// Lets `write` append `bytes` bytes to the last burst. Returns false if the burst is full or
+    /// already queued.
     pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         self.handle.shared.extend_burst(bytes, write)
     }
@@ -492,19 +506,23 @@ impl Node {
         self.handle.shared.with(|core, now| core.connect(now, address))
     }
 
-    /// Replaces the allow-list: only peers on the new list may connect. Joined peers whose keys are not on the list are disconnected immediately. Has no effect on a node that was started without keys or without an allow-list.
+    /// Replaces the allow-list: only peers on the new list may connect. Joined peers whose keys are
+    /// not on the list are disconnected immediately. Has no effect on a node that was started
+    /// without keys or without an allow-list.
     pub fn allow(&self, allowed: AllowList) {
         self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
     }
 
-    /// Closes the link to an address and stops dialing it. The peer at that address leaves with the reason `stopped`.
+    /// Closes the link to an address and stops dialing it. The peer at that address leaves with the
+    /// reason `stopped`.
     pub fn disconnect(&self, address: &Address) {
         self.handle.shared.with(|core, now| core.disconnect(now, address));
     }
 
     /// Replaces the labels that are announced to all current and future peers.
     ///
-    /// Labels that start with `_` are reserved for the system. Such entries in `labels` are ignored, and the current system labels are kept.
+    /// Labels that start with `_` are reserved for the system. Such entries in `labels` are
+    /// ignored, and the current system labels are kept.
     ///
     /// # Errors
     ///
@@ -516,7 +534,8 @@ impl Node {
             all.retain(|name, _| of_system(name));
             all.extend(labels.into_iter().filter(|(name, _)| !of_system(name)));
             all.insert(PUBLISH_LABEL.to_owned(), self.incarnation().to_string());
-            // Drop the optional system labels to fit the limit. Without them the node has no pub/sub, and receives large messages unsplit.
+            // Drop the optional system labels to fit the limit. Without them the node has no
+            // pub/sub, and receives large messages unsplit.
             if all.len() > LABELS_MAX {
                 all.retain(|name, _| !name.starts_with(PUBLISH_LABEL) && name != PARTS_LABEL);
             }

@@ -5,14 +5,17 @@
 //!
 //! - **The first message is not lost.** A subscription is established when every linked publisher
 //!   has confirmed it. A node that joins later is notified immediately.
-//! - **Subscriptions survive a reconnect.** A publisher remembers a disconnected subscriber for five minutes. When the subscriber returns, it is notified of how many messages it missed.
+//! - **Subscriptions survive a reconnect.** A publisher remembers a disconnected subscriber for
+//!   five minutes. When the subscriber returns, it is notified of how many messages it missed.
 //! - **Every loss is reported** to the subscriber at its position in the stream ([`Loss`]), and
 //!   counted at the publisher ([`Node::subscribers`]).
 //! - Messages of one publisher arrive in order, each once. A node does not receive its own
 //!   messages, unless it opts in with [`Subscribe::echo`].
 //! - **A slow subscriber chooses** the overflow policy: [`OnSlow`]. Its queue is bounded.
 //!
-//! A message reaches the subscriptions that exist when it is published. To serve later subscribers, persist it in a topic of the log with [`Publish::keep`], and read it with [`Subscribe::history`]. Nodes of earlier builds do not support pub/sub, and are sent nothing.
+//! A message reaches the subscriptions that exist when it is published. To serve later subscribers,
+//! persist it in a topic of the log with [`Publish::keep`], and read it with
+//! [`Subscribe::history`]. Nodes of earlier builds do not support pub/sub, and are sent nothing.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -67,7 +70,8 @@ use service::Service;
 use crate::node::Node;
 
 impl Node {
-    /// Sends a message to all subscribers of its subject. Await the result to get the number of subscribers to which it was sent. Zero is not an error.
+    /// Sends a message to all subscribers of its subject. Await the result to get the number of
+    /// subscribers to which it was sent. Zero is not an error.
     ///
     /// A queue group counts as one. Subscribers whose queue is full are not included, but the loss
     /// is counted. Publishing waits only for subscribers that use [`OnSlow::Block`].
@@ -89,7 +93,9 @@ impl Node {
         Publish::new(self.clone(), subject, self.raw(payload))
     }
 
-    /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest, as for handlers. Awaiting the result returns the [`Subscription`] once every linked publisher has confirmed it.
+    /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest,
+    /// as for handlers. Awaiting the result returns the [`Subscription`] once every linked
+    /// publisher has confirmed it.
     ///
     /// # Errors
     ///

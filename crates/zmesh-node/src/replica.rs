@@ -1,10 +1,15 @@
 //! A replica: Raft consensus, a WAL and a state machine.
 //!
-//! [`Core`] holds the logic and does no I/O; [`Store`] owns the disk. A driver runs them in a loop, each iteration of which is called a turn:
+//! [`Core`] holds the logic and does no I/O; [`Store`] owns the disk. A driver runs them in a loop,
+//! each iteration of which is called a turn:
 //!
 //! 1. pass in all pending inputs: frames, proposals, reads;
 //! 2. call [`Core::turn`] with the current time;
-//! 3. until no work is left: send [`Core::take_frames`], deliver [`Core::take_done`], and then either call [`Core::apply`], or pass the result of [`Core::take_persist`] to [`Store::persist`] and call [`Core::persisted`]. A leader applies first, because its clients are waiting for their results. A follower writes first, because the leader is waiting for its acknowledgement;
+//! 3. until no work is left: send [`Core::take_frames`], deliver [`Core::take_done`], and then
+//!    either call [`Core::apply`], or pass the result of [`Core::take_persist`] to
+//!    [`Store::persist`] and call [`Core::persisted`]. A leader applies first, because its clients
+//!    are waiting for their results. A follower writes first, because the leader is waiting for its
+//!    acknowledgement;
 //! 4. sleep until [`Core::poll_timeout`] or the next input.
 //!
 //! [`Replica`] is such a driver, on a [`Node`](crate::node::Node) and a real disk.

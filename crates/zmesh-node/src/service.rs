@@ -1,7 +1,7 @@
 //! The replicated services that every member runs.
 //!
-//! Hosting, status, health, metrics, dumps and recovery all iterate over and match on [`Service`], so none of them can overlook a
-//! new service.
+//! Hosting, status, health, metrics, dumps and recovery all iterate over and match on [`Service`],
+//! so none of them can overlook a new service.
 
 use crate::{kv, log};
 

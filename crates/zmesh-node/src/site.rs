@@ -10,8 +10,11 @@
 //!   handler may have run.
 //! - **Hubs form a tree.** A hub can be behind another hub. An uplink that would create a loop is
 //!   refused, and the refusal names the existing route.
-//! - **One active uplink.** All nodes of a site may be configured with the same hubs: one node connects, and another takes over when that node fails. When a hub is lost, its nodes fail over to the next configured hub, or to an alternative that the lost hub advertised.
-//! - **Locality first.** A message for any one of several nodes goes to a node in the sender's zone (label `zone`) if one accepts it, and otherwise preferably to a node in the sender's site.
+//! - **One active uplink.** All nodes of a site may be configured with the same hubs: one node
+//!   connects, and another takes over when that node fails. When a hub is lost, its nodes fail over
+//!   to the next configured hub, or to an alternative that the lost hub advertised.
+//! - **Locality first.** A message for any one of several nodes goes to a node in the sender's zone
+//!   (label `zone`) if one accepts it, and otherwise preferably to a node in the sender's site.
 //!
 //! Each site keeps its own store and log; replicas are not reached through hubs.
 //!
@@ -54,7 +57,8 @@ use crate::node::{Builder, IntoAddress, Node, RegisterError, SiteSettings, Start
 use crate::transport::Address;
 
 impl Builder {
-    /// Adds a hub: a node in another site that this node dials. Other sites reach this node and its site through the hub.
+    /// Adds a hub: a node in another site that this node dials. Other sites reach this node and its
+    /// site through the hub.
     ///
     /// With several hubs, the next is tried when one is lost or refuses. All nodes of a site may be
     /// given the same hubs: one node connects and the others stand by. [`Node::uplink`] reports the

@@ -305,12 +305,14 @@ impl Status {
         replica::understood(&self.labels)
     }
 
-    /// The feature level that the members of the store have agreed on, according to this node. Every member supports that level.
+    /// The feature level that the members of the store have agreed on, according to this node.
+    /// Every member supports that level.
     pub fn agreed_level(&self) -> u32 {
         replica::agreed(&self.labels, crate::kv::SERVICE)
     }
 
-    /// The term in which the node claims to be leader, or `None` if it is not leading. If several nodes claim leadership, only the node with the highest term can still commit.
+    /// The term in which the node claims to be leader, or `None` if it is not leading. If several
+    /// nodes claim leadership, only the node with the highest term can still commit.
     pub fn leads_in(&self) -> Option<u64> {
         self.running().filter(|running| running.role == Role::Leader).map(|running| running.term)
     }

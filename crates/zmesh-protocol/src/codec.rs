@@ -1,6 +1,8 @@
 //! Reads and writes the fields of commands, responses and snapshots.
 //!
-//! Numbers are little endian. Byte strings have a length prefix: one byte for names, two for keys, four for values. Pure; reading never panics, never copies out of [`Bytes`], and never allocates based on a declared length that exceeds the input.
+//! Numbers are little endian. Byte strings have a length prefix: one byte for names, two for keys,
+//! four for values. Pure; reading never panics, never copies out of [`Bytes`], and never allocates
+//! based on a declared length that exceeds the input.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 

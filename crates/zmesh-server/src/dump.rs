@@ -1,6 +1,9 @@
 //! The open format for exporting and importing everything that a cluster stores.
 //!
-//! A dump is text with one JSON object per line; see [docs/reference/dump.md](../../../docs/reference/dump.md). The last line holds counts and a checksum, so a truncated or modified dump is detected before any of it is used. [`Export`] writes a dump of a cluster, and [`Import`] restores one into another cluster.
+//! A dump is text with one JSON object per line; see
+//! [docs/reference/dump.md](../../../docs/reference/dump.md). The last line holds counts and a
+//! checksum, so a truncated or modified dump is detected before any of it is used. [`Export`]
+//! writes a dump of a cluster, and [`Import`] restores one into another cluster.
 //!
 //! Pure: it uses only the reader or writer that it is given, and holds one line in memory.
 
@@ -28,7 +31,8 @@ pub const VERSION: u32 = 1;
 /// The maximum line length when reading: an 8 MiB value with every byte escaped to six, plus a key
 /// and a margin.
 const LINE_BYTES_MAX: u64 = 64 << 20;
-/// The maximum size of a string after JSON escaping. A larger string is written as base64, which is more compact, because other readers of version 1 accept lines of only up to 16 MiB.
+/// The maximum size of a string after JSON escaping. A larger string is written as base64, which is
+/// more compact, because other readers of version 1 accept lines of only up to 16 MiB.
 const TEXT_BYTES_MAX: usize = 12 << 20;
 /// The number of bytes inspected after the last line.
 const REST_BYTES_MAX: u64 = 1 << 10;
@@ -439,7 +443,8 @@ impl<R: BufRead> Reader<R> {
         self.bytes
     }
 
-    /// Returns the number of lines read so far. After an error, the last line read is the invalid one, or the last one before the dump was truncated.
+    /// Returns the number of lines read so far. After an error, the last line read is the invalid
+    /// one, or the last one before the dump was truncated.
     pub fn lines(&self) -> u64 {
         self.line
     }
@@ -523,7 +528,9 @@ impl<R: BufRead> Reader<R> {
         Ok(())
     }
 
-    /// Returns the next line and the checksum of everything before it, or `None` at the end of the input. CRLF line endings are converted back to LF, so the checksum covers the text as originally written.
+    /// Returns the next line and the checksum of everything before it, or `None` at the end of the
+    /// input. CRLF line endings are converted back to LF, so the checksum covers the text as
+    /// originally written.
     fn line(&mut self) -> Result<Option<(Line, u32)>, DumpError> {
         let mut bytes = Vec::new();
         (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;

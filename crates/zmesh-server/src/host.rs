@@ -32,11 +32,14 @@ use crate::wal::{self, Disk, OpenMode, RealDisk};
 pub const GROUPS_FILE: &str = "log-groups";
 /// The maximum number of bytes read from that file.
 const GROUPS_FILE_BYTES: usize = 16;
-/// The store's WAL segment size and in-memory window size are divided by these values for each of the log's Raft groups. The sizes are smaller because there are several Raft groups, and because retention frees only whole segments.
+/// The store's WAL segment size and in-memory window size are divided by these values for each of
+/// the log's Raft groups. The sizes are smaller because there are several Raft groups, and because
+/// retention frees only whole segments.
 const GROUP_SHARE: u64 = 4;
 const WINDOW_SHARE: usize = 4;
 
-/// How long a stopping replica waits for its leadership transfer. Waiting longer gains nothing, because an election completes in the same time.
+/// How long a stopping replica waits for its leadership transfer. Waiting longer gains nothing,
+/// because an election completes in the same time.
 const RESIGNATION_MAX: Duration = Duration::from_secs(1);
 
 /// The replicas of one node. Clones are cheap and refer to the same replicas.
@@ -258,7 +261,9 @@ impl Host {
         .await
     }
 
-    /// Waits until another node announces a different number of Raft groups while a replica on this node is still forming its Raft group. Once all local replicas have formed, a disagreeing node is the misconfigured one, so this never returns.
+    /// Waits until another node announces a different number of Raft groups while a replica on this
+    /// node is still forming its Raft group. Once all local replicas have formed, a disagreeing
+    /// node is the misconfigured one, so this never returns.
     ///
     /// # Cancel safety
     ///

@@ -110,7 +110,8 @@ pub struct Consensus<L: Log> {
 }
 
 impl<L: Log> Consensus<L> {
-    /// Starts from the state on disk. [`Self::poll`] returns the committed entries after the snapshot again, so that they can be reapplied.
+    /// Starts from the state on disk. [`Self::poll`] returns the committed entries after the
+    /// snapshot again, so that they can be reapplied.
     ///
     /// # Errors
     ///
@@ -191,7 +192,10 @@ impl<L: Log> Consensus<L> {
     /// One call advances Raft by at most half an election timeout, so that a local pause is not
     /// mistaken for silence from the other replicas.
     ///
-    /// Ticks occur at multiples of the tick interval after this replica's creation time, and a leader sends heartbeats at multiples of the heartbeat interval on the clock. So replicas in one process send their heartbeats simultaneously if they share a clock and were created on an interval boundary.
+    /// Ticks occur at multiples of the tick interval after this replica's creation time, and a
+    /// leader sends heartbeats at multiples of the heartbeat interval on the clock. So replicas in
+    /// one process send their heartbeats simultaneously if they share a clock and were created on
+    /// an interval boundary.
     pub fn tick(&mut self, now: Time) -> bool {
         let interval = self.options.tick_interval;
         let elapsed = now.saturating_since(self.ticked);
@@ -247,7 +251,8 @@ impl<L: Log> Consensus<L> {
         self.refusals.count(refusal);
     }
 
-    /// Proposes entries as one batch. Returns the index of the first entry and the term of the batch.
+    /// Proposes entries as one batch. Returns the index of the first entry and the term of the
+    /// batch.
     ///
     /// # Errors
     ///
@@ -273,7 +278,10 @@ impl<L: Log> Consensus<L> {
         self.propose_entries(vec![membership_entry(data, context)])
     }
 
-    /// Proposes a feature level, which every member must support. The entry counts as a membership change, so no other change can be in progress. This guarantees that the members are the same when the entry is proposed and when it is applied. The entry is not a command, so only a leader can propose it.
+    /// Proposes a feature level, which every member must support. The entry counts as a membership
+    /// change, so no other change can be in progress. This guarantees that the members are the same
+    /// when the entry is proposed and when it is applied. The entry is not a command, so only a
+    /// leader can propose it.
     ///
     /// # Errors
     ///
@@ -368,7 +376,9 @@ impl<L: Log> Consensus<L> {
         self.synced
     }
 
-    /// Whether every replica that may count towards a quorum syncs its writes. That means this replica and every voter it has heard from; a voter that never sent a message has acknowledged nothing.
+    /// Whether every replica that may count towards a quorum syncs its writes. That means this
+    /// replica and every voter it has heard from; a voter that never sent a message has
+    /// acknowledged nothing.
     pub fn is_durable(&self) -> bool {
         self.synced && !self.unsynced.iter().any(|raft_id| self.membership.is_voter(*raft_id))
     }
@@ -379,7 +389,9 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// Accepts messages from a replica that is not yet a member according to the applied log. A lagging replica needs this to accept a leader that joined later. The caller must have verified that replica's handshake.
+    /// Accepts messages from a replica that is not yet a member according to the applied log. A
+    /// lagging replica needs this to accept a leader that joined later. The caller must have
+    /// verified that replica's handshake.
     pub fn admit(&mut self, raft_id: u64) {
         self.admitted.insert(raft_id);
     }
@@ -453,7 +465,8 @@ impl<L: Log> Consensus<L> {
         }));
         // A re-added node counts as inactive, regardless of what its old raft id sent.
         self.last_heard.retain(|raft_id, _| !self.removed.contains(raft_id));
-        // Step down explicitly. The `raft` crate would keep a removed leader in office, where it would panic on its missing progress entry or prevent an election.
+        // Step down explicitly. The `raft` crate would keep a removed leader in office, where it
+        // would panic on its missing progress entry or prevent an election.
         if !self.membership.is_voter(self.raft_id) && self.role() != Role::Follower {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -467,10 +480,14 @@ impl<L: Log> Consensus<L> {
         let would_campaign = self.node.raft.election_elapsed + 1 >= self.election_ticks;
         let is_bound = would_campaign && self.promise.holds(self.now);
         if self.role() != Role::Leader && (self.is_behind() || is_bound) {
-            // Skip the tick so that no election starts. The `raft` crate assumes that a replica with unpersisted entries cannot win an election, and a replica that has promised a leader not to vote must not start one.
+            // Skip the tick so that no election starts. The `raft` crate assumes that a replica
+            // with unpersisted entries cannot win an election, and a replica that has promised a
+            // leader not to vote must not start one.
             return;
         }
-        // The `raft` crate times heartbeats from the election. Run extra ticks to align them with the clock's heartbeat intervals. Doing this in one step makes only the first heartbeat early.
+        // The `raft` crate times heartbeats from the election. Run extra ticks to align them with
+        // the clock's heartbeat intervals. Doing this in one step makes only the first heartbeat
+        // early.
         let heartbeat_ticks = self.options.heartbeat_ticks();
         let beat = (number - 1) % heartbeat_ticks.max(1) as u128;
         while self.role() == Role::Leader && (self.node.raft.heartbeat_elapsed() as u128) < beat {
@@ -484,7 +501,9 @@ impl<L: Log> Consensus<L> {
         self.leave_joint();
     }
 
-    /// Resends `MsgTimeoutNow`, which the `raft` crate sends only once. The message may be lost, and the transferee ignores it until all membership and feature level changes are applied there.
+    /// Resends `MsgTimeoutNow`, which the `raft` crate sends only once. The message may be lost,
+    /// and the transferee ignores it until all membership and feature level changes are applied
+    /// there.
     fn resend_transfer(&mut self) {
         let Some(to) = self.transferee() else { return };
         let matched = self.node.raft.prs().get(to).map(|progress| progress.matched);
@@ -493,7 +512,8 @@ impl<L: Log> Consensus<L> {
         }
     }
 
-    /// Renews the catch-up budget (the bytes of entries that may be read for lagging followers) and resumes sending to them. Their responses trigger further appends.
+    /// Renews the catch-up budget (the bytes of entries that may be read for lagging followers) and
+    /// resumes sending to them. Their responses trigger further appends.
     fn resume_catch_up(&mut self) {
         if !self.node.store().renew_budget() || self.role() != Role::Leader {
             return;
@@ -507,7 +527,8 @@ impl<L: Log> Consensus<L> {
         self.after_call();
     }
 
-    /// Proposes leaving joint consensus. The `raft` crate does this automatically, but may lose that entry when the leader changes.
+    /// Proposes leaving joint consensus. The `raft` crate does this automatically, but may lose
+    /// that entry when the leader changes.
     fn leave_joint(&mut self) {
         let pending = self.node.raft.has_pending_conf();
         if self.role() == Role::Leader && self.membership.is_joint() && !pending {
@@ -541,7 +562,8 @@ impl<L: Log> Consensus<L> {
             if self.promise.holds(self.now) && wire::is_ordinary_vote(&message) {
                 continue;
             }
-            // Accept empty entries, such as a new leader's first entry, even on a full disk: they need almost no space.
+            // Accept empty entries, such as a new leader's first entry, even on a full disk: they
+            // need almost no space.
             let content =
                 |entry: &Entry| !entry.get_data().is_empty() || !entry.get_context().is_empty();
             let drops_entries = !self.has_room || self.is_disk_behind();
@@ -554,7 +576,8 @@ impl<L: Log> Consensus<L> {
                     continue;
                 }
             }
-            // Ignore the error: the `raft` crate rejects only messages from replicas whose progress it does not track.
+            // Ignore the error: the `raft` crate rejects only messages from replicas whose progress
+            // it does not track.
             let _ = self.node.step(message);
             self.note_quorum();
             self.after_call();

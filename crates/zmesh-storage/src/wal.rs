@@ -1,6 +1,10 @@
 //! The write-ahead log (WAL): a replica's durable Raft state.
 //!
-//! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records, a lock file and a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back and drops them after a snapshot. It never repairs data that may have been acknowledged. It truncates only a torn tail: an incomplete last write that was never synced, and so never acknowledged. With any other damage, the WAL does not open.
+//! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records,
+//! a lock file and a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back
+//! and drops them after a snapshot. It never repairs data that may have been acknowledged. It
+//! truncates only a torn tail: an incomplete last write that was never synced, and so never
+//! acknowledged. With any other damage, the WAL does not open.
 //!
 //! All disk access goes through [`Disk`], so simulations run the production code.
 //!
@@ -303,7 +307,8 @@ impl Wal {
         self.table.base().index + 1
     }
 
-    /// The last index, synced or not. If there are no entries, the index of the last compacted entry.
+    /// The last index, synced or not. If there are no entries, the index of the last compacted
+    /// entry.
     pub fn last_index(&self) -> u64 {
         self.table.last().index
     }
@@ -337,7 +342,9 @@ impl Wal {
     pub fn store_hard_state(&mut self, hard_state: HardState) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         let stored = self.hard_state();
-        // A write that failed on a full disk may have left part of its batch behind. After a reopen, that part would replace existing entries. So do not advance the commit index until it is erased.
+        // A write that failed on a full disk may have left part of its batch behind. After a
+        // reopen, that part would replace existing entries. So do not advance the commit index
+        // until it is erased.
         self.finish_segment().or_else(|_| self.check_not_poisoned())?;
         let known = if self.is_finished() { hard_state.commit.min(self.synced_index) } else { 0 };
         let commit = known.max(stored.commit);
@@ -433,7 +440,8 @@ impl Wal {
         self.delete_segments_before(first_sequence)
     }
 
-    /// Drops all entries; the log continues after `point`, the last entry of a snapshot. The stored commit index is raised to `point`.
+    /// Drops all entries; the log continues after `point`, the last entry of a snapshot. The stored
+    /// commit index is raised to `point`.
     ///
     /// # Errors
     ///

@@ -1,7 +1,9 @@
 //! Moves whole messages between nodes: one listener that accepts many peers, and one link for each
 //! dialed address.
 //!
-//! A transport deals only in routes and bytes. Message semantics, peer identity and liveness belong to the layers above. Those layers do not depend on libzmq, so the transport implementation is configurable.
+//! A transport deals only in routes and bytes. Message semantics, peer identity and liveness belong
+//! to the layers above. Those layers do not depend on libzmq, so the transport implementation is
+//! configurable.
 //!
 //! # Contract
 //!
@@ -17,8 +19,11 @@
 //! 5. No event signals that a peer of the listener has disconnected, but a [`Report`] may. `send`
 //!    to a closed route fails with [`SendError::NotConnected`].
 //! 6. A message larger than [`Options::message_bytes_max`] never reaches the receiver.
-//! 7. Each connection of a link has a distinct routing id. The first connection uses the id passed to [`Transport::dial`], and later ones use [`RoutingId::for_connection`]. Otherwise a listener that has not yet noticed a lost connection would ignore the new one as a duplicate.
-//! 8. After calling any other method, the caller must call [`Transport::poll_event`] before its task sleeps.
+//! 7. Each connection of a link has a distinct routing id. The first connection uses the id passed
+//!    to [`Transport::dial`], and later ones use [`RoutingId::for_connection`]. Otherwise a
+//!    listener that has not yet noticed a lost connection would ignore the new one as a duplicate.
+//! 8. After calling any other method, the caller must call [`Transport::poll_event`] before its
+//!    task sleeps.
 //! 9. An implementation may move bytes, accept and connect only while it is polled.
 //! 10. Dropping the transport closes everything immediately, without waiting for peers.
 //! 11. A link to an address with a key is encrypted, and is ready only once the listener has proved

@@ -1,6 +1,7 @@
 //! Shell: File system calls that the standard library lacks.
 //!
-//! Syncing needs no platform code: on macOS, `File::sync_data` and `File::sync_all` issue `F_FULLFSYNC`, which also flushes the drive's cache.
+//! Syncing needs no platform code: on macOS, `File::sync_data` and `File::sync_all` issue
+//! `F_FULLFSYNC`, which also flushes the drive's cache.
 
 use std::fs::File;
 use std::io;

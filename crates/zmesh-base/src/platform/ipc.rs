@@ -1,4 +1,5 @@
-//! Unix domain sockets, which back `ipc://` addresses. On platforms that lack them, binding and connecting fail.
+//! Unix domain sockets, which back `ipc://` addresses. On platforms that lack them, binding and
+//! connecting fail.
 
 #[cfg(unix)]
 mod unix;

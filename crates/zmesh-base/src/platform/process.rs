@@ -12,7 +12,8 @@ pub use linux::{adopt_orphans, all, find, own_executable, started};
 #[cfg(not(target_os = "linux"))]
 pub use portable::{adopt_orphans, all, find, own_executable, started};
 
-/// An entry of the process table. A related id is `None` if it refers to a process outside this container.
+/// An entry of the process table. A related id is `None` if it refers to a process outside this
+/// container.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Listed {
     /// The process id.

@@ -1,6 +1,7 @@
 //! A lock-free latency histogram.
 //!
-//! Pure. Any thread may record a duration, which costs a linear search of the buckets and two atomic additions.
+//! Pure. Any thread may record a duration, which costs a linear search of the buckets and two
+//! atomic additions.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -48,11 +48,15 @@ impl Changes {
 
     /// Returns the next change. Waits until there is one, even while the store is unreachable.
     ///
-    /// Changes arrive in order, each once. Applying all patches, [including the reader's own](Self::with_own), reproduces the document. A reader that lags by more than [`CHANGES_KEPT`](super::CHANGES_KEPT) changes gets the whole document instead of the missed changes.
+    /// Changes arrive in order, each once. Applying all patches, [including the reader's
+    /// own](Self::with_own), reproduces the document. A reader that lags by more than
+    /// [`CHANGES_KEPT`](super::CHANGES_KEPT) changes gets the whole document instead of the missed
+    /// changes.
     ///
     /// # Errors
     ///
-    /// - [`Error::Damaged`]: the stored data is not a valid document. The next call waits until the stored data changes.
+    /// - [`Error::Damaged`]: the stored data is not a valid document. The next call waits until the
+    ///   stored data changes.
     /// - [`Error::Stopped`]: the node has stopped.
     ///
     /// # Cancel safety

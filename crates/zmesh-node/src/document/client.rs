@@ -37,7 +37,10 @@ pub struct Documents {
 
 /// An open document: a local copy that stays in sync with all others. Clones share the copy.
 ///
-/// Reads are served from the local copy. The copy includes every change made through this handle, and other writers' changes as soon as they arrive. [`refresh`](Self::refresh) waits for all changes that were acknowledged before the call. A document that does not exist is `null`, and the first change creates it.
+/// Reads are served from the local copy. The copy includes every change made through this handle,
+/// and other writers' changes as soon as they arrive. [`refresh`](Self::refresh) waits for all
+/// changes that were acknowledged before the call. A document that does not exist is `null`, and
+/// the first change creates it.
 ///
 /// A change returns once a quorum has it on disk. Dropping the future of a change does not cancel
 /// it. Dropping the last clone discards the local copy; the document remains in the mesh.
@@ -55,11 +58,14 @@ pub struct Listed {
     pub version: u64,
 }
 
-/// A change that is applied when awaited. Resolves to the document version that contains the change.
+/// A change that is applied when awaited. Resolves to the document version that contains the
+/// change.
 ///
 /// # Errors
 ///
-/// - [`Error::Conflict`]: another writer has changed the same part since the [base version](Self::on). This change was not applied, and the local copy includes the other writer's change.
+/// - [`Error::Conflict`]: another writer has changed the same part since the [base
+///   version](Self::on). This change was not applied, and the local copy includes the other
+///   writer's change.
 /// - [`Error::Misfit`], [`Error::Invalid`], [`Error::Unfit`], [`Error::VersionUnknown`],
 ///   [`Error::Busy`]: the change was not applied.
 /// - [`Error::Store`]: with [`Effect::Unknown`](crate::error::Effect::Unknown), the change may have
@@ -215,7 +221,8 @@ impl Document {
         Edit { follower: Arc::clone(&self.follower), patch: read(&patch), on }
     }
 
-    /// Replaces the whole document. The replacement is unconditional, unless [`on`](Edit::on) names a version that the document must still have.
+    /// Replaces the whole document. The replacement is unconditional, unless [`on`](Edit::on) names
+    /// a version that the document must still have.
     pub fn set(&self, document: &impl Serialize) -> Edit {
         let patch = json::value_of(document).map(replacing).map_err(Error::from);
         Edit { follower: Arc::clone(&self.follower), patch, on: None }
@@ -224,7 +231,10 @@ impl Document {
     /// Edits the document with a closure that receives it as a `T`. Returns the version that
     /// contains the change.
     ///
-    /// Only what the closure changes is written, so object fields that `T` does not define are preserved. If another writer wins the race, the closure is called again on the updated document, so there is never a conflict. The closure should therefore have no effect other than modifying its argument.
+    /// Only what the closure changes is written, so object fields that `T` does not define are
+    /// preserved. If another writer wins the race, the closure is called again on the updated
+    /// document, so there is never a conflict. The closure should therefore have no effect other
+    /// than modifying its argument.
     ///
     /// # Errors
     ///
@@ -264,7 +274,8 @@ impl Document {
 }
 
 impl Edit {
-    /// Sets the base version: the version of the [`View`] from which the change was derived. 0 means that the document did not exist.
+    /// Sets the base version: the version of the [`View`] from which the change was derived. 0
+    /// means that the document did not exist.
     pub fn on(self, version: u64) -> Self {
         Self { on: Some(version), ..self }
     }

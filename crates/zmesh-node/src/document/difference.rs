@@ -46,7 +46,8 @@ pub(super) fn decode<T: DeserializeOwned>(document: &Value) -> Result<T, Error> 
     T::deserialize(document).map_err(|error| Error::Type { reason: error.to_string() })
 }
 
-/// Returns the patch from `before` to `after`. The patch applies to `document`, which may have fields that `before` lacks.
+/// Returns the patch from `before` to `after`. The patch applies to `document`, which may have
+/// fields that `before` lacks.
 fn difference(document: &Value, before: &Value, after: &Value) -> Patch {
     let mut comparison = Comparison { document, path: PointerBuf::root(), found: Vec::new() };
     comparison.values(before, after, false);

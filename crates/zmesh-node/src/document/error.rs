@@ -11,7 +11,8 @@ use crate::error::{Effect, ErrorCode};
 use crate::kv;
 use crate::node::HandlerError;
 
-/// An error from a document operation. [`effect`](Self::effect) reports whether the change may have been applied. Only some store errors leave the outcome unknown.
+/// An error from a document operation. [`effect`](Self::effect) reports whether the change may have
+/// been applied. Only some store errors leave the outcome unknown.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -71,7 +72,8 @@ pub enum Error {
     /// The document would be too large, too deeply nested, or not valid JSON. Nothing was changed.
     #[error("the document would be {0}")]
     Unfit(#[from] Unfit),
-    /// The changes since the base version are unknown, because that version is too old or never existed. Nothing was changed.
+    /// The changes since the base version are unknown, because that version is too old or never
+    /// existed. Nothing was changed.
     #[error("version {asked} cannot be compared with the current version, {present}")]
     VersionUnknown {
         /// The base version of the change.

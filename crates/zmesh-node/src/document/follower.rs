@@ -1,4 +1,5 @@
-//! Shell: Keeps a local copy of a document in sync with the store. A background task does this until the last handle is dropped.
+//! Shell: Keeps a local copy of a document in sync with the store. A background task does this
+//! until the last handle is dropped.
 //!
 //! [`Holder`] makes the decisions, and this module does the I/O. The copy's state belongs to one
 //! cluster, so every request is pinned to that cluster, and the document is reloaded if the cluster
@@ -22,7 +23,8 @@ use crate::replica::ClientError;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The delay before reloading a damaged document.
 const DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The maximum total size of a document's stored changes. Valid documents stay far below this limit.
+/// The maximum total size of a document's stored changes. Valid documents stay far below this
+/// limit.
 const LOADED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// An open document. Dropping it aborts the background task.
@@ -196,7 +198,8 @@ impl Shared {
             if self.update(&kv, |holder| holder.apply_committed(draft, settled.revision))
                 == Err(Gap)
             {
-                // The change is committed. If this load fails, the background task fetches the change later.
+                // The change is committed. If this load fails, the background task fetches the
+                // change later.
                 let _later = self.load().await;
             }
             return Ok(Some(version));

@@ -1,6 +1,7 @@
 //! The local copy of a document: applies changes from the store and drafts new ones.
 //!
-//! The store delivers either the next change or a snapshot of the whole document, which replaces any previous state. A change that arrives out of sequence is a [`Gap`] and forces a reload.
+//! The store delivers either the next change or a snapshot of the whole document, which replaces
+//! any previous state. A change that arrives out of sequence is a [`Gap`] and forces a reload.
 //!
 //! Recent changes are kept for two reasons: a change based on an earlier version is checked against
 //! them for conflicts, and readers of the change stream are served from them. There are no
@@ -27,18 +28,22 @@ use crate::kv::{Entry, Event, Page, Transaction};
 /// The number of changes between snapshots. The store keeps the changes since the second-to-last
 /// snapshot.
 const SNAPSHOT_INTERVAL: usize = 64;
-/// A snapshot is also written when the changes since the last snapshot are larger than both the document and this many bytes.
+/// A snapshot is also written when the changes since the last snapshot are larger than both the
+/// document and this many bytes.
 const SNAPSHOT_BYTES_MIN: usize = 16 * 1024;
 /// The number of recent changes that a [`Document`](super::Document) keeps, up to a total of 1 MiB.
 pub const CHANGES_KEPT: usize = 128;
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
-/// The size limit for other writers' changes. It is lenient, because other clients may count bytes differently.
+/// The size limit for other writers' changes. It is lenient, because other clients may count bytes
+/// differently.
 const ACCEPTED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 
 /// A document at one version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct View {
-    /// The version, which increases by one with each change, or 0 if the document does not exist. If a document is deleted and recreated by a writer that saw the old document, it continues at a higher version.
+    /// The version, which increases by one with each change, or 0 if the document does not exist.
+    /// If a document is deleted and recreated by a writer that saw the old document, it continues
+    /// at a higher version.
     pub version: u64,
     /// The document, or `null` if it does not exist.
     pub value: Arc<Value>,
@@ -63,7 +68,8 @@ pub struct Change {
     pub version: u64,
     /// The node that made the change.
     pub from: String,
-    /// The change as a JSON Patch. If earlier changes were skipped, because the reader was too slow or they are no longer retained, the patch replaces the whole document.
+    /// The change as a JSON Patch. If earlier changes were skipped, because the reader was too slow
+    /// or they are no longer retained, the patch replaces the whole document.
     pub patch: Value,
 }
 
@@ -96,10 +102,12 @@ pub(super) struct Holder {
     /// Every change up to this store revision has been applied.
     seen: u64,
     recent: VecDeque<Recent>,
-    /// The sequence number of the last change in `recent`, or of a later gap. `last_of_others` is the same, but ignores this copy's own changes.
+    /// The sequence number of the last change in `recent`, or of a later gap. `last_of_others` is
+    /// the same, but ignores this copy's own changes.
     last: u64,
     last_of_others: u64,
-    /// The version of the last stored snapshot. `since_snapshot` holds the number and total size of the changes after it.
+    /// The version of the last stored snapshot. `since_snapshot` holds the number and total size of
+    /// the changes after it.
     snapshot_version: u64,
     since_snapshot: (usize, usize),
 }
@@ -167,7 +175,8 @@ impl Holder {
         }
     }
 
-    /// Resets the store revision and the version, because the next load comes from a different cluster.
+    /// Resets the store revision and the version, because the next load comes from a different
+    /// cluster.
     pub(super) fn reset(&mut self) {
         self.seen = 0;
         self.view.version = 0;
@@ -257,7 +266,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Drafts a change to the current document, or returns `None` for a no-op. If a base version `on` is given, fails when a later change has touched the same parts.
+    /// Drafts a change to the current document, or returns `None` for a no-op. If a base version
+    /// `on` is given, fails when a later change has touched the same parts.
     pub(super) fn draft(&self, patch: &Patch, on: Option<u64>) -> Result<Option<Draft>, Error> {
         self.view()?;
         let whole = replacement(patch);

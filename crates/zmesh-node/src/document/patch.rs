@@ -66,7 +66,8 @@ pub(super) fn to_json(patch: &Patch) -> Value {
     serde_json::to_value(patch).expect("a patch has only string keys")
 }
 
-/// Returns the patched document and its size as JSON. Records in `places` the parts that the patch touches, up to and including the first operation that fails.
+/// Returns the patched document and its size as JSON. Records in `places` the parts that the patch
+/// touches, up to and including the first operation that fails.
 pub(super) fn apply(
     document: &Value,
     patch: &Patch,

@@ -27,9 +27,11 @@ const CHANGES: &str = "_document.changes/";
 pub(super) struct Record {
     /// The node that made the change.
     pub(super) from: String,
-    /// A random id of the open copy that made the change. A copy uses it to recognize its own changes.
+    /// A random id of the open copy that made the change. A copy uses it to recognize its own
+    /// changes.
     pub(super) origin: String,
-    /// The document's incarnation. A recreated document gets a new incarnation, even if its name and versions are the same.
+    /// The document's incarnation. A recreated document gets a new incarnation, even if its name
+    /// and versions are the same.
     pub(super) life: String,
     /// The patch, or `None` if the whole document was replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -68,9 +68,12 @@ pub struct Kv {
 /// The result of an acknowledged write.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Written {
-    /// The store's latest revision. If the write changed anything, this is the revision of the write. A read at this revision or later sees the write. Below acknowledgement level `quorum` the field is 0, because the write is not known to have been applied.
+    /// The store's latest revision. If the write changed anything, this is the revision of the
+    /// write. A read at this revision or later sees the write. Below acknowledgement level `quorum`
+    /// the field is 0, because the write is not known to have been applied.
     pub revision: u64,
-    /// The Raft log index at which the command was first applied. At acknowledgement level `leader`, this is the command's index in the leader's log; at level `none`, it is 0.
+    /// The Raft log index at which the command was first applied. At acknowledgement level
+    /// `leader`, this is the command's index in the leader's log; at level `none`, it is 0.
     pub index: u64,
     /// The term of the responding leader.
     pub term: u64,
@@ -156,7 +159,9 @@ impl Kv {
         Ok(Self { client: self.client.pinned().await?, ..self.clone() })
     }
 
-    /// Returns a handle pinned to the revision's cluster. A revision without a cluster refers to the cluster that the handle last used, except for revision 0, which is valid in every cluster.
+    /// Returns a handle pinned to the revision's cluster. A revision without a cluster refers to
+    /// the cluster that the handle last used, except for revision 0, which is valid in every
+    /// cluster.
     #[doc(hidden)]
     pub fn of_revision(&self, revision: Revision) -> Self {
         let last = || self.client.cluster().filter(|_| revision.number > 0);
@@ -164,7 +169,8 @@ impl Kv {
         cluster.map_or_else(|| self.clone(), |cluster| self.of_cluster(cluster))
     }
 
-    /// Whether `error` reports that the cluster was replaced and this handle, being unpinned, may retry in the new cluster.
+    /// Whether `error` reports that the cluster was replaced and this handle, being unpinned, may
+    /// retry in the new cluster.
     fn may_follow_cluster_change(&self, error: &Error) -> bool {
         let is_another = matches!(error, Error::Client(ClientError::OtherCluster { .. }));
         is_another && !self.client.is_pinned()
@@ -221,7 +227,8 @@ impl Kv {
         Get::new(self, key.into())
     }
 
-    /// Reads a key from one replica's applied state, however stale, and also returns the replica's applied index. Works without a quorum, but may miss acknowledged writes.
+    /// Reads a key from one replica's applied state, however stale, and also returns the replica's
+    /// applied index. Works without a quorum, but may miss acknowledged writes.
     ///
     /// # Errors
     ///
@@ -333,7 +340,9 @@ impl Kv {
     /// Grants a lease. Keys [attached](Set::lease) to it are deleted if it is not renewed within
     /// `ttl` (100 ms to one year).
     ///
-    /// The lease expires through a replicated command, which the leader proposes only after the full TTL has elapsed on its clock. A new leader restarts the TTL, so a leader change delays expiry.
+    /// The lease expires through a replicated command, which the leader proposes only after the
+    /// full TTL has elapsed on its clock. A new leader restarts the TTL, so a leader change delays
+    /// expiry.
     ///
     /// # Errors
     ///

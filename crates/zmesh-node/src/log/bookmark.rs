@@ -1,6 +1,9 @@
 //! Bookmarks: offsets bound to one incarnation of a topic.
 //!
-//! An incarnation lasts from the creation of a topic to its deletion. A bare offset changes meaning when its topic is deleted and recreated, or when the cluster is replaced. The client therefore tracks which incarnation an offset came from, and later operations on that offset are rejected if the incarnation has changed.
+//! An incarnation lasts from the creation of a topic to its deletion. A bare offset changes meaning
+//! when its topic is deleted and recreated, or when the cluster is replaced. The client therefore
+//! tracks which incarnation an offset came from, and later operations on that offset are rejected
+//! if the incarnation has changed.
 //!
 //! Pure.
 

@@ -106,9 +106,12 @@ impl Log {
         self.with_groups(groups)
     }
 
-    /// Sets the operation timeout, including retries [default: 5 s]. For an append, the timeout starts when its batch is sent. Before that, the append may wait up to one timeout for queue capacity and another for the preceding batch.
+    /// Sets the operation timeout, including retries [default: 5 s]. For an append, the timeout
+    /// starts when its batch is sent. Before that, the append may wait up to one timeout for queue
+    /// capacity and another for the preceding batch.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
-        // Each client stores its timeout, so new clients are needed. The existing clients and their sessions stay with the other clones of this handle.
+        // Each client stores its timeout, so new clients are needed. The existing clients and their
+        // sessions stay with the other clones of this handle.
         self.timeout = timeout;
         self.clients = Arc::default();
         self
@@ -169,7 +172,8 @@ impl Log {
     ///
     /// # Errors
     ///
-    /// [`Error::GroupsDiffer`] if peers announce different numbers; [`ClientError::NoReplica`] if no peer announces the number in time.
+    /// [`Error::GroupsDiffer`] if peers announce different numbers; [`ClientError::NoReplica`] if
+    /// no peer announces the number in time.
     ///
     /// # Cancel safety
     ///

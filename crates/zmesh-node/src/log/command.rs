@@ -17,7 +17,11 @@
 //! expectation     0: any; 1: no such cursor; 2: `expected`
 //! ```
 //!
-//! A command that names a topic may end with the topic id (u64). The command is rejected if the topic now has a different id, which means that it was deleted and recreated. An append may include the id only if it has an expected offset. Below feature level 2, ids are not understood: an append with an id is rejected for malformed records, and any other command with an id is rejected as malformed.
+//! A command that names a topic may end with the topic id (u64). The command is rejected if the
+//! topic now has a different id, which means that it was deleted and recreated. An append may
+//! include the id only if it has an expected offset. Below feature level 2, ids are not understood:
+//! an append with an id is rejected for malformed records, and any other command with an id is
+//! rejected as malformed.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -63,7 +67,9 @@ const MUST_EXIST: u8 = 2;
 pub enum Command {
     /// Appends records to a topic atomically.
     Append(Append),
-    /// Relocates old records into this Raft log entry, so that their original entries can be truncated. The body is a list of parts, which is not decoded here; a part that does not match the log is skipped. Proposed by the leader.
+    /// Relocates old records into this Raft log entry, so that their original entries can be
+    /// truncated. The body is a list of parts, which is not decoded here; a part that does not
+    /// match the log is skipped. Proposed by the leader.
     Carry(Bytes),
     /// Deletes a cursor. Succeeds if it does not exist.
     ClearCursor {

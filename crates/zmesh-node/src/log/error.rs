@@ -44,7 +44,8 @@ pub enum Error {
     TooSlow {
         /// The number of unread records.
         records: u64,
-        /// The age of the oldest unread record: the reader's wall clock minus the producer's timestamp.
+        /// The age of the oldest unread record: the reader's wall clock minus the producer's
+        /// timestamp.
         age: Duration,
     },
 }

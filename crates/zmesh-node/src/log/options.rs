@@ -114,7 +114,9 @@ impl TopicOptions {
         counted.chain(self.age).map(seconds).min()
     }
 
-    /// Encodes the options as `age s u64 | bytes u64 | records u64 | record bytes max u32 | dirty percent u8 | after s u64 | tombstones for s u64`. An absent limit is encoded as 0, as are the last three fields if compaction is off.
+    /// Encodes the options as `age s u64 | bytes u64 | records u64 | record bytes max u32 | dirty
+    /// percent u8 | after s u64 | tombstones for s u64`. An absent limit is encoded as 0, as are
+    /// the last three fields if compaction is off.
     #[doc(hidden)]
     pub fn put(&self, out: &mut BytesMut) {
         out.put_u64_le(self.age.map_or(0, |age| age.as_secs()));

@@ -5,7 +5,9 @@
 //! headers   bytes u16 | header...                               follows the value if bit 15 of key bytes is set
 //! ```
 //!
-//! [Headers](crate::protocol::headers) are encoded as in envelopes. Below [feature level](crate::replica::FEATURE_LEVEL) 3, bit 15 is read as part of the key length, so a record with headers is rejected for its key size.
+//! [Headers](crate::protocol::headers) are encoded as in envelopes. Below [feature
+//! level](crate::replica::FEATURE_LEVEL) 3, bit 15 is read as part of the key length, so a record
+//! with headers is rejected for its key size.
 //!
 //! Numbers are little endian. Records are proposed, logged and returned to readers exactly as the
 //! producer encoded them. Pure; decoding never panics and copies nothing.
@@ -292,7 +294,8 @@ mod tests {
         );
     }
 
-    /// Older releases read the header bit as part of the key length and reject the record, so all members must do the same.
+    /// Older releases read the header bit as part of the key length and reject the record, so all
+    /// members must do the same.
     #[test]
     fn headers_are_unknown_below_their_level() {
         let headers = Headers::from_pairs([("a", "b")]).unwrap();

@@ -37,7 +37,8 @@ impl Any {
         Self { node, filter, choice: Choice::default() }
     }
 
-    /// Sets how the peer is chosen [default: the peer with the fewest requests in flight from this node].
+    /// Sets how the peer is chosen [default: the peer with the fewest requests in flight from this
+    /// node].
     #[must_use]
     pub fn choose(mut self, by: Choice) -> Self {
         self.choice = by;

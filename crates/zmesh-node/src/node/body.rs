@@ -59,7 +59,9 @@ macro_rules! header_methods {
         /// [`Peer::headers`](crate::node::Peer::headers). A peer that runs an earlier release
         /// receives the message without headers, unless they are [required](Self::require_headers).
         ///
-        /// The call fails with `Invalid`, and nothing is sent, if the name is malformed, the value has control characters, or the message would have more than 64 headers or 8 KiB of headers.
+        /// The call fails with `Invalid`, and nothing is sent, if the name is malformed, the value
+        /// has control characters, or the message would have more than 64 headers or 8 KiB of
+        /// headers.
         ///
         /// ```
         /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RequestError> {

@@ -65,7 +65,8 @@ impl IntoAddress for String {
     }
 }
 
-/// The error for a libzmq without CURVE encryption. Cargo ignores the `[patch]` section of a dependency, so a downstream program gets the stock libzmq, which lacks CURVE.
+/// The error for a libzmq without CURVE encryption. Cargo ignores the `[patch]` section of a
+/// dependency, so a downstream program gets the stock libzmq, which lacks CURVE.
 const NO_CURVE: &str = "this libzmq was built without encryption, so it would ignore the keys: use the \
                         native transport, or put zmq-sys = { git = \"URL of zmesh's repository\" } \
                         under [patch.crates-io] in the Cargo.toml of your program";
@@ -175,7 +176,10 @@ impl Builder {
     ///
     /// All nodes can be given the same list: each skips its own address, even under an alias.
     ///
-    /// A node that only dials, without [`bind`](Self::bind), is reachable only from the nodes that it has dialed. Two such nodes cannot reach each other, not even through a third node, so at least one of them must listen. On a single machine, `bind("tcp://127.0.0.1:0")` is enough. [`Node::unlinked`] reports which addresses have no link, and why.
+    /// A node that only dials, without [`bind`](Self::bind), is reachable only from the nodes that
+    /// it has dialed. Two such nodes cannot reach each other, not even through a third node, so at
+    /// least one of them must listen. On a single machine, `bind("tcp://127.0.0.1:0")` is enough.
+    /// [`Node::unlinked`] reports which addresses have no link, and why.
     pub fn connect(mut self, address: impl IntoAddress) -> Self {
         self.seeds.push(address.into_address());
         self
@@ -198,7 +202,11 @@ impl Builder {
     /// [default: 200 µs with a [native](transport::Kind::Native) transport, else zero, which
     /// disables busy polling].
     ///
-    /// The node polls only on a current-thread runtime, where no other thread waits on its sockets, and only while most messages arrive within the limit. Other tasks run between polls. Time that a replica on the node spends waiting for a fast disk does not count towards the limit. A larger limit avoids the wake-up for slower replies too, but keeps a CPU busy while the node waits for them.
+    /// The node polls only on a current-thread runtime, where no other thread waits on its sockets,
+    /// and only while most messages arrive within the limit. Other tasks run between polls. Time
+    /// that a replica on the node spends waiting for a fast disk does not count towards the limit.
+    /// A larger limit avoids the wake-up for slower replies too, but keeps a CPU busy while the
+    /// node waits for them.
     pub fn busy_poll(mut self, limit: Duration) -> Self {
         self.busy_poll = Some(limit);
         self
@@ -210,19 +218,27 @@ impl Builder {
         self
     }
 
-    /// The maximum payload size, in both directions [default: 8 MiB; at most 1 GiB]. With a larger limit, one message may block a link for longer and use more memory. Use the same limit on all nodes.
+    /// The maximum payload size, in both directions [default: 8 MiB; at most 1 GiB]. With a larger
+    /// limit, one message may block a link for longer and use more memory. Use the same limit on
+    /// all nodes.
     pub fn payload_bytes_max(mut self, bytes: usize) -> Self {
         self.payload_bytes_max = bytes;
         self
     }
 
-    /// The maximum number of messages and bytes queued for sending to one peer [default: 10,000 and 64 MiB]. The same limits apply separately to that peer's messages queued for local handlers. With larger limits, a slow peer or handler costs more memory. With smaller limits, bursts are refused sooner.
+    /// The maximum number of messages and bytes queued for sending to one peer
+    /// [default: 10,000 and 64 MiB]. The same limits apply separately to that peer's messages
+    /// queued for local handlers. With larger limits, a slow peer or handler costs more memory.
+    /// With smaller limits, bursts are refused sooner.
     pub fn queue(mut self, messages_max: usize, bytes_max: usize) -> Self {
         self.queue = QueueLimits { messages_max, bytes_max, ..self.queue };
         self
     }
 
-    /// The maximum number of bytes queued for sending to all peers together [default: 1 GiB]. The same limit applies separately to messages queued for local handlers. With a larger limit, many slow peers cost more memory. With a smaller limit, they block messages to other peers sooner.
+    /// The maximum number of bytes queued for sending to all peers together [default: 1 GiB]. The
+    /// same limit applies separately to messages queued for local handlers. With a larger limit,
+    /// many slow peers cost more memory. With a smaller limit, they block messages to other peers
+    /// sooner.
     pub fn queue_total(mut self, bytes_max: usize) -> Self {
         self.queue.total_bytes_max = bytes_max;
         self
@@ -289,7 +305,10 @@ impl Builder {
         self
     }
 
-    /// The allow-list of a node with keys: which keys may connect, and their roles [default: none]. With a list, the node dials only keys that have the peer role. Without a list, it dials the configured addresses and the addresses learned from those peers. [`Node::allow`] replaces the list.
+    /// The allow-list of a node with keys: which keys may connect, and their roles [default: none].
+    /// With a list, the node dials only keys that have the peer role. Without a list, it dials the
+    /// configured addresses and the addresses learned from those peers. [`Node::allow`] replaces
+    /// the list.
     pub fn allow(mut self, allowed: AllowList) -> Self {
         self.allowed = Some(allowed);
         self
@@ -303,7 +322,8 @@ impl Builder {
         self
     }
 
-    /// Starts the bare node. Programs call [`start`](Self::start), which adds the built-in services.
+    /// Starts the bare node. Programs call [`start`](Self::start), which adds the built-in
+    /// services.
     pub(crate) fn start_node(mut self) -> Result<Node, StartError> {
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         let node = NodeId::new(&self.id).map_err(|error| StartError::Options(error.to_string()))?;
@@ -324,7 +344,8 @@ impl Builder {
             Some(_) => Duration::ZERO,
             None => self.kind().busy_poll(),
         });
-        // libzmq does not report progress on a partially received message, so ask peers to split large messages into parts.
+        // libzmq does not report progress on a partially received message, so ask peers to split
+        // large messages into parts.
         let wants_parts = self.transport.is_none() && self.kind() == transport::Kind::Libzmq;
         let mut transport = match self.transport.take() {
             Some(transport) => transport,
@@ -525,7 +546,8 @@ impl std::fmt::Debug for Builder {
 mod tests {
     use super::*;
 
-    /// Without CURVE the keys would have no effect, and the links would not be encrypted. Our own builds always include CURVE, so the test simulates a build that lacks it.
+    /// Without CURVE the keys would have no effect, and the links would not be encrypted. Our own
+    /// builds always include CURVE, so the test simulates a build that lacks it.
     #[test]
     fn build_without_curve_refuses_keys() {
         let builder = || Node::builder("a").bind("tcp://127.0.0.1:0");

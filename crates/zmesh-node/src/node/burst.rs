@@ -1,6 +1,8 @@
 //! A burst: a tick to several peers whose payload can be appended to until it is sent.
 //!
-//! The next caller to lock the core, including the driver, first queues the pending burst. So a burst adds no delay, no message overtakes it, and its peers and their queue capacity cannot change before it is queued.
+//! The next caller to lock the core, including the driver, first queues the pending burst. So a
+//! burst adds no delay, no message overtakes it, and its peers and their queue capacity cannot
+//! change before it is queued.
 //!
 //! Pure.
 

@@ -1,6 +1,11 @@
 //! Adaptive busy polling: whether an idle driver keeps polling or sleeps.
 //!
-//! Waking up takes 30 to 60 µs on a small machine, more than anything else in a round trip. A driver that keeps polling, and yields between polls, notices a fast reply within a few µs. If the reply is late, the driver wastes CPU time up to the polling limit. So the driver polls only while most recent messages arrived within that limit, whether it was polling or sleeping at the time. A node that gets a thousand requests per second, or only pings, sleeps. Time that a replica spends waiting for a fast disk does not count towards the limit.
+//! Waking up takes 30 to 60 µs on a small machine, more than anything else in a round trip. A
+//! driver that keeps polling, and yields between polls, notices a fast reply within a few µs. If
+//! the reply is late, the driver wastes CPU time up to the polling limit. So the driver polls only
+//! while most recent messages arrived within that limit, whether it was polling or sleeping at the
+//! time. A node that gets a thousand requests per second, or only pings, sleeps. Time that a
+//! replica spends waiting for a fast disk does not count towards the limit.
 //!
 //! Pure: time enters as `now`.
 
@@ -17,7 +22,8 @@ const CREDIT_MAX: u8 = 8;
 
 /// A yield that returns within this time found no other thread that wanted the CPU.
 const UNCONTENDED_YIELD: Duration = Duration::from_micros(2);
-/// The number of polls that skip the yield after an uncontended yield. A yield takes as long as a poll, and may delay a message.
+/// The number of polls that skip the yield after an uncontended yield. A yield takes as long as a
+/// poll, and may delay a message.
 const POLLS_WITHOUT_YIELD: u8 = 12;
 
 /// The busy-polling policy of one driver.
@@ -133,14 +139,16 @@ mod tests {
         assert!(!poll.keeps_polling(instant));
     }
 
-    /// Simulates a request and its reply, followed by a pause. Only every second event is fast, so polling does not pay off.
+    /// Simulates a request and its reply, followed by a pause. Only every second event is fast, so
+    /// polling does not pay off.
     #[test]
     fn pairs_are_not_worth_it() {
         let mut poll = BusyPoll::new(LIMIT);
         assert_eq!(wasted(&mut poll, [50, 1_000].repeat(1_000)), Duration::ZERO);
     }
 
-    /// Simulates many rounds in which a follower receives an entry, syncs it and responds. Returns whether the follower polled in the last round.
+    /// Simulates many rounds in which a follower receives an entry, syncs it and responds. Returns
+    /// whether the follower polled in the last round.
     fn polls_through_syncs(between: Duration) -> bool {
         let (mut poll, mut now, sync) = (BusyPoll::new(LIMIT), instant(), LIMIT * 2);
         let mut round = || {

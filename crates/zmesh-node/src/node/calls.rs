@@ -45,7 +45,8 @@ pub struct Request<R> {
 impl<R> Request<R> {
     /// Waits for the reply at most this long [default: the node's request timeout].
     ///
-    /// The remaining time is sent with the request. A node that receives the request too late does not run the handler.
+    /// The remaining time is sent with the request. A node that receives the request too late does
+    /// not run the handler.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -59,13 +60,16 @@ impl<R> Request<R> {
         Request { shared, target, subject, body, timeout, system, provided, decode: undecoded }
     }
 
-    /// Sends the request only if the peer currently has this label; otherwise the error is [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so it reaches only the process that announced the label.
+    /// Sends the request only if the peer currently has this label; otherwise the error is
+    /// [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so
+    /// it reaches only the process that announced the label.
     pub(crate) fn provided(mut self, announced: Option<RequiredLabel>) -> Self {
         self.provided = announced;
         self
     }
 
-    /// Sets how a matching node is chosen [default: the node with the fewest requests in flight from this node]. Has no effect on a request to a specific node.
+    /// Sets how a matching node is chosen [default: the node with the fewest requests in flight
+    /// from this node]. Has no effect on a request to a specific node.
     pub fn choose(mut self, by: Choice) -> Self {
         if let Target::Any(_, choice) = &mut self.target {
             *choice = by;

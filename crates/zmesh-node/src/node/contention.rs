@@ -1,6 +1,9 @@
 //! Detects CPU contention, under which busy polling is harmful.
 //!
-//! A polling thread yields between polls. If a CPU-bound thread takes over, it keeps the CPU for a whole time slice and delays the poller, whereas a sleeping thread would be woken immediately. So polling backs off after a long yield. The backoff grows if another long yield occurs right after polling resumes.
+//! A polling thread yields between polls. If a CPU-bound thread takes over, it keeps the CPU for a
+//! whole time slice and delays the poller, whereas a sleeping thread would be woken immediately. So
+//! polling backs off after a long yield. The backoff grows if another long yield occurs right after
+//! polling resumes.
 //!
 //! Pure: time enters as instants.
 
@@ -8,7 +11,8 @@ use std::time::{Duration, Instant};
 
 /// A yield that takes this long gave a time slice to another thread.
 const LONG_YIELD: Duration = Duration::from_millis(1);
-/// A long yield within this time after a backoff is assumed to have the same cause, and increases the backoff.
+/// A long yield within this time after a backoff is assumed to have the same cause, and increases
+/// the backoff.
 const RECURRENCE_WINDOW: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 

@@ -435,7 +435,8 @@ impl<T> Core<T> {
         let id = request.0.to_le_bytes();
         let message = Message::of_system(CANCEL_SUBJECT, &id);
         if route == loopback::LOOPBACK {
-            // If the queue is full, the handler sees the cancellation at the request's deadline instead.
+            // If the queue is full, the handler sees the cancellation at the request's deadline
+            // instead.
             drop(self.tick_itself(message));
         } else if self.has_capacity(route, message) {
             self.enqueue(now, route, Kind::Tick, RequestId::NONE, None, message);
@@ -482,7 +483,8 @@ impl<T> Core<T> {
         if self.stopped {
             return;
         }
-        // Fail the requests before the peers leave, so that the error is `Stopped` and not `PeerLost`.
+        // Fail the requests before the peers leave, so that the error is `Stopped` and not
+        // `PeerLost`.
         for (_, waiting) in self.requests.drain() {
             self.resolve(waiting, Err(RequestError::Stopped));
         }

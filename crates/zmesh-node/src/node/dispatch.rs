@@ -1,6 +1,8 @@
 //! Shell: Dispatches messages to handlers, as their [queues](super::handler_queue) permit.
 //!
-//! A handler's future is polled once when its message arrives, and becomes a task only if it has to wait. Most handlers complete immediately, and so need no task. A handler that panics fails only its own request.
+//! A handler's future is polled once when its message arrives, and becomes a task only if it has to
+//! wait. Most handlers complete immediately, and so need no task. A handler that panics fails only
+//! its own request.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -43,7 +45,8 @@ struct Job {
     middleware: Option<Arc<[Arc<dyn Middleware>]>>,
     reply_to: ReplyTo,
     deadline: Option<Time>,
-    /// Acknowledges a flow-controlled tick on drop, which happens when the handler starts or the job is discarded.
+    /// Acknowledges a flow-controlled tick on drop, which happens when the handler starts or the
+    /// job is discarded.
     receipt: Option<Arc<Receipt>>,
 }
 
@@ -81,7 +84,8 @@ pub(crate) struct Dispatcher {
     outcomes: Vec<(ReplyTo, Outcome)>,
     /// Reused for the handlers of one message.
     found: Vec<Handler>,
-    /// When the last request handler of this turn finished. Reused as the next handler's start time to save a clock read.
+    /// When the last request handler of this turn finished. Reused as the next handler's start time
+    /// to save a clock read.
     ended: Option<Time>,
 }
 
@@ -159,7 +163,8 @@ impl Dispatcher {
         self.outcomes.push((to, outcome));
     }
 
-    /// Handles cancellations, drop reports and flow-control probes. Returns false for any other message.
+    /// Handles cancellations, drop reports and flow-control probes. Returns false for any other
+    /// message.
     fn handle_control(&mut self, delivery: &Delivery) -> bool {
         match delivery.subject.as_str() {
             CANCEL_SUBJECT => {
@@ -253,7 +258,8 @@ impl Dispatcher {
                 if let Some(subject) = subject {
                     queue.continues(subject);
                 }
-                // A system handler that supports cancellation has already registered for it during the first poll.
+                // A system handler that supports cancellation has already registered for it during
+                // the first poll.
                 let request = if is_system { RequestId::NONE } else { reply_to.request };
                 let hold = self.shared.unfinished.hold(reply_to.route, request, is_system);
                 let started = Started { future, reply_to, held: self.payloads.hold(bytes), hold };
@@ -303,7 +309,8 @@ impl Dispatcher {
         if let Some(queue) = self.queues.get(&id) {
             return (id, Arc::clone(queue));
         }
-        // Peers and handlers change over time, so remove idle queues whenever the number of queues doubles.
+        // Peers and handlers change over time, so remove idle queues whenever the number of queues
+        // doubles.
         if self.queues.len() >= 64 && self.queues.len().is_power_of_two() {
             self.queues.retain(|_, queue| queue.is_busy());
         }
@@ -495,7 +502,8 @@ impl Running {
     /// Polls the handler and converts a panic into an error. Records a request's duration, and
     /// returns its end time.
     fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<(Outcome, Option<Time>)> {
-        // A future that panicked is never polled again, so `AssertUnwindSafe` cannot expose its broken state.
+        // A future that panicked is never polled again, so `AssertUnwindSafe` cannot expose its
+        // broken state.
         let outcome = match catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(cx))) {
             Ok(poll) => ready!(poll),
             Err(panic) => note_panic(shared, panic.as_ref()),

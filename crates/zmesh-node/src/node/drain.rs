@@ -18,15 +18,21 @@ const BARRIER_TIMEOUT: Duration = Duration::from_millis(250);
 const TRANSIT_GRACE: Duration = Duration::from_millis(50);
 
 impl Node {
-    /// Stops the node gracefully: refuses new requests, finishes and answers the requests in flight, and then [stops](Self::stop). Waits at most `limit` for them.
+    /// Stops the node gracefully: refuses new requests, finishes and answers the requests in
+    /// flight, and then [stops](Self::stop). Waits at most `limit` for them.
     ///
-    /// Peers are notified first, and choose other nodes for [`request_any`](Self::request_any). From then on, peers see only this node's system labels. A request that still arrives is refused with [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has no effect. Ticks are still handled. Handlers can use the node until they are done.
+    /// Peers are notified first, and choose other nodes for [`request_any`](Self::request_any).
+    /// From then on, peers see only this node's system labels. A request that still arrives is
+    /// refused with [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has no effect.
+    /// Ticks are still handled. Handlers can use the node until they are done.
     ///
-    /// Returns the number of messages that were unfinished when `limit` expired. Their callers cannot know whether they had an effect. 0 means that nothing was interrupted.
+    /// Returns the number of messages that were unfinished when `limit` expired. Their callers
+    /// cannot know whether they had an effect. 0 means that nothing was interrupted.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the node continues to refuse requests. Call `drain` again, or call [`stop`](Self::stop).
+    /// If the future is dropped, the node continues to refuse requests. Call `drain` again, or call
+    /// [`stop`](Self::stop).
     ///
     /// # Examples
     ///
@@ -42,7 +48,9 @@ impl Node {
         left
     }
 
-    /// Runs the first phase of [`drain`](Self::drain), without stopping the node. The node stays linked, so that the program can release the resources that its handlers used before it calls [`stop`](Self::stop).
+    /// Runs the first phase of [`drain`](Self::drain), without stopping the node. The node stays
+    /// linked, so that the program can release the resources that its handlers used before it calls
+    /// [`stop`](Self::stop).
     ///
     /// # Cancel safety
     ///

@@ -1,6 +1,8 @@
 //! Shell: Drives one node: moves events from the transport into the core and effects out of it.
 //!
-//! The driver is a single future on the user's runtime, either current-thread or multi-thread. A dedicated thread would cost two wake-ups for every message. The driver works in turns of limited size and yields between them, so that a flood of messages does not starve other tasks.
+//! The driver is a single future on the user's runtime, either current-thread or multi-thread. A
+//! dedicated thread would cost two wake-ups for every message. The driver works in turns of limited
+//! size and yields between them, so that a flood of messages does not starve other tasks.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -49,13 +51,16 @@ pub(crate) struct Driver {
     /// When the last goodbye was passed to the transport.
     drained: Option<Time>,
     finished: watch::Sender<bool>,
-    /// Whether the driver yields after delivering a reply, so that the caller can send its next message sooner. Disabled on a multi-thread runtime, where the yield would wake other threads, which would steal the tasks.
+    /// Whether the driver yields after delivering a reply, so that the caller can send its next
+    /// message sooner. Disabled on a multi-thread runtime, where the yield would wake other
+    /// threads, which would steal the tasks.
     yields_to_callers: bool,
     /// Whether a caller got a reply since the driver last yielded.
     resolved: bool,
     /// Whether the last poll ended by yielding to callers, which may have queued new requests.
     callers_ran: bool,
-    /// Whether a message was delivered to a handler and nothing was sent since. If so, another task probably has work.
+    /// Whether a message was delivered to a handler and nothing was sent since. If so, another task
+    /// probably has work.
     delivered: bool,
     busy_poll: BusyPoll,
 }
@@ -85,7 +90,8 @@ impl Driver {
             resolved: false,
             callers_ran: false,
             delivered: false,
-            // Never busy-poll on a multi-thread runtime, where another thread owns tokio's I/O driver and sleeps in it.
+            // Never busy-poll on a multi-thread runtime, where another thread owns tokio's I/O
+            // driver and sleeps in it.
             busy_poll: BusyPoll::new(if shares_one_thread { busy_poll } else { Duration::ZERO }),
         }
     }
@@ -243,7 +249,9 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
-        // Usually only one message is waiting, so the first turn reads just one event. Its reply is then sent before the extra transport poll that finds nothing. If callers have just run, the first turn reads no event, so that their messages are sent first.
+        // Usually only one message is waiting, so the first turn reads just one event. Its reply is
+        // then sent before the extra transport poll that finds nothing. If callers have just run,
+        // the first turn reads no event, so that their messages are sent first.
         let mut events_max = if std::mem::take(&mut driver.callers_ran) { 0 } else { 1 };
         for _ in 0..TURNS_BEFORE_YIELD {
             let busy = driver.turn(cx, events_max);
@@ -296,7 +304,9 @@ fn now() -> Instant {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // The runtime may shut down before the node is stopped. Waiting callers and event subscribers must still be notified. The core's other outputs need a runtime, so they are discarded.
+        // The runtime may shut down before the node is stopped. Waiting callers and event
+        // subscribers must still be notified. The core's other outputs need a runtime, so they are
+        // discarded.
         self.shared.with(|core, now| core.stop(now));
         self.advance();
         for output in std::mem::take(&mut self.outputs) {

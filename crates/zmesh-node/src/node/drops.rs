@@ -15,7 +15,9 @@ use super::shared::Shared;
 use crate::id::NodeId;
 use crate::protocol::envelope::Subject;
 
-/// The subject of the tick that notifies a sender of dropped ticks. The payload is the number of dropped ticks (8 bytes, little-endian), followed by the subject of the last dropped tick. Older builds ignore this notification.
+/// The subject of the tick that notifies a sender of dropped ticks. The payload is the number of
+/// dropped ticks (8 bytes, little-endian), followed by the subject of the last dropped tick. Older
+/// builds ignore this notification.
 pub(super) const DROPPED_SUBJECT: &str = "_dropped";
 /// Time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);

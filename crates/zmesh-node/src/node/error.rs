@@ -277,7 +277,8 @@ impl From<std::convert::Infallible> for HandlerError {
     }
 }
 
-/// Converts a boxed error. A [`HandlerError`] is returned unchanged. Any other error becomes a [failure](HandlerError::failed) whose message includes the error's causes.
+/// Converts a boxed error. A [`HandlerError`] is returned unchanged. Any other error becomes a
+/// [failure](HandlerError::failed) whose message includes the error's causes.
 impl From<Box<dyn Error + Send + Sync>> for HandlerError {
     fn from(error: Box<dyn Error + Send + Sync>) -> Self {
         match error.downcast::<Self>() {

@@ -16,7 +16,8 @@ pub struct Events {
     /// `None` while a receive is pending.
     receiver: Option<broadcast::Receiver<Event>>,
     waiting: Pending<(broadcast::Receiver<Event>, Result<Event, broadcast::error::RecvError>)>,
-    /// Whether the final event was returned. The channel itself stays open as long as the node's handles exist.
+    /// Whether the final event was returned. The channel itself stays open as long as the node's
+    /// handles exist.
     ended: bool,
 }
 

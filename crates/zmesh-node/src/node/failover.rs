@@ -66,7 +66,8 @@ impl Failover {
         error: RequestError,
     ) -> Result<InFlight, RequestError> {
         if let RequestError::Timeout { peer, .. } = error {
-            // The last attempt had only the remaining time. Report the caller's original timeout instead.
+            // The last attempt had only the remaining time. Report the caller's original timeout
+            // instead.
             return Err(RequestError::Timeout { peer, after: self.timeout });
         }
         if !may_fail_over(&error) || self.deadline <= shared.clock.now() {

@@ -1,6 +1,7 @@
 //! The wire format of messages that are forwarded to remote nodes.
 //!
-//! Forwarded messages use a system subject. A header before the payload holds the sender, the destination and the original subject. `docs/internals/sites.md` has the layout.
+//! Forwarded messages use a system subject. A header before the payload holds the sender, the
+//! destination and the original subject. `docs/internals/sites.md` has the layout.
 //!
 //! Pure.
 
@@ -72,7 +73,8 @@ impl Forward {
 /// Size of the fixed fields before the names.
 const FIXED_BYTES: usize = 1 + 8;
 
-/// A forwarded tick for several nodes. Each receiver's payload is its own head followed by the shared tail.
+/// A forwarded tick for several nodes. Each receiver's payload is its own head followed by the
+/// shared tail.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Spread {
     /// How many more nodes may forward it.
@@ -141,7 +143,8 @@ pub(crate) fn refusal(by: &NodeId, message: &str) -> String {
     format!("{by}\n{message}")
 }
 
-/// Splits a relayed error into the refusing node and the message. If the text has no node prefix, the refusing node is `responder`.
+/// Splits a relayed error into the refusing node and the message. If the text has no node prefix,
+/// the refusing node is `responder`.
 pub(crate) fn refused_by(responder: &NodeId, text: &str) -> (NodeId, String) {
     let named = text.split_once('\n').and_then(|(by, rest)| Some((NodeId::new(by).ok()?, rest)));
     let (by, message) = named.unwrap_or_else(|| (responder.clone(), text));

@@ -208,7 +208,8 @@ impl Next {
                 self.position += 1;
                 middleware.handle(call, self)
             }
-            // Call the handler lazily, so that none of its code runs until the middleware awaits the future.
+            // Call the handler lazily, so that none of its code runs until the middleware awaits
+            // the future.
             None => Box::pin(async move { (self.handler)(call).await }),
         }
     }

@@ -18,7 +18,8 @@ use crate::time::Time;
 
 /// How long a message may be blocked by a handler of another subject before a warning is logged.
 const HELD_UP_MIN: Duration = Duration::from_secs(1);
-/// How many flow-controlled ticks a sender may queue beyond the normal limit. Flow control keeps their number small.
+/// How many flow-controlled ticks a sender may queue beyond the normal limit. Flow control keeps
+/// their number small.
 const EXTRA_MESSAGES: usize = 1_024;
 
 /// The memory budget for payloads that are queued or held by a pending handler.
@@ -37,7 +38,8 @@ impl Payloads {
         self.limits
     }
 
-    /// Whether another payload fits into the budget. This check does not race, because only the dispatcher adds payloads.
+    /// Whether another payload fits into the budget. This check does not race, because only the
+    /// dispatcher adds payloads.
     pub(crate) fn has_capacity(&self, bytes: usize) -> bool {
         self.bytes.load(Ordering::Relaxed) + bytes <= self.limits.total_bytes_max
     }
@@ -110,7 +112,8 @@ struct Sender<J> {
     bytes: usize,
     /// The number of messages popped from `waiting`.
     popped: u64,
-    /// For [`Keep::LatestOfSubject`]: the position of each subject's message. Subtract `popped` to get its index in `waiting`.
+    /// For [`Keep::LatestOfSubject`]: the position of each subject's message. Subtract `popped` to
+    /// get its index in `waiting`.
     latest: HashMap<Subject, u64>,
 }
 
@@ -173,7 +176,8 @@ impl<J> HandlerQueue<J> {
         self.state.lock().running > 0
     }
 
-    /// Queues a message that found no free slot. First checks for a free slot again: another thread may have released the last busy slot since, and nothing would then pop the message.
+    /// Queues a message that found no free slot. First checks for a free slot again: another thread
+    /// may have released the last busy slot since, and nothing would then pop the message.
     pub(crate) fn push(&self, sender: &NodeId, message: Waiting<J>) -> Pushed<J> {
         let mut state = self.state.lock();
         if state.running < self.limits.running_max {
@@ -220,7 +224,8 @@ impl<J> HandlerQueue<J> {
         state.last_started != *subject && !std::mem::replace(&mut state.is_watched, true)
     }
 
-    /// If a message has been blocked by another subject for a second, returns its subject and the subject of the running message.
+    /// If a message has been blocked by another subject for a second, returns its subject and the
+    /// subject of the running message.
     pub(crate) fn held_up(&self, now: Time) -> Option<(Subject, Subject)> {
         let state = self.state.lock();
         let mut waiting = state.senders.values().flat_map(|sender| &sender.waiting);

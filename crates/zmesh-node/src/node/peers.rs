@@ -12,13 +12,16 @@ use crate::link::greeting::PeerInfo;
 use crate::protocol::system::Labels;
 use crate::transport::{Address, LinkId, Route, RoutingId};
 
-/// The label of a node that supports pub/sub. Its value is the node's incarnation, so that pub/sub messages cannot reach another incarnation. Keys of any role may announce it.
+/// The label of a node that supports pub/sub. Its value is the node's incarnation, so that pub/sub
+/// messages cannot reach another incarnation. Keys of any role may announce it.
 pub(crate) const PUBLISH_LABEL: &str = "_publish";
 /// The label that a node announces when it dials another site. Keys of any role may announce it.
 pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
-/// The label of a short-lived node, such as a CLI command. Such a node is not advertised to other sites. Keys of any role may announce the label.
+/// The label of a short-lived node, such as a CLI command. Such a node is not advertised to other
+/// sites. Keys of any role may announce the label.
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
-/// The label of a node that has subscriptions. Publishers briefly wait for its list of subscriptions when it joins.
+/// The label of a node that has subscriptions. Publishers briefly wait for its list of
+/// subscriptions when it joins.
 pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
 #[derive(Debug)]
@@ -168,7 +171,8 @@ impl Peers {
         changed
     }
 
-    /// Sets or removes the indirect route to a node. If the node is also linked, the labels and incarnation from the link take precedence.
+    /// Sets or removes the indirect route to a node. If the node is also linked, the labels and
+    /// incarnation from the link take precedence.
     pub(crate) fn set_remote(&mut self, node: &NodeId, remote: Option<Remote>) -> RemoteChange {
         let Some(remote) = remote else {
             let Some(peer) = self.peers.get_mut(node) else { return RemoteChange::None };
@@ -262,7 +266,9 @@ impl Peers {
         self.revision
     }
 
-    /// Joined peers with their labels, sorted by id. Omits a peer whose labels came from a different incarnation than the one that messages would reach, which can happen while two incarnations are linked.
+    /// Joined peers with their labels, sorted by id. Omits a peer whose labels came from a
+    /// different incarnation than the one that messages would reach, which can happen while two
+    /// incarnations are linked.
     pub(crate) fn announcing(&self) -> impl Iterator<Item = (&NodeId, &Labels)> {
         let known = self.peers.iter().filter(|(_, peer)| peer.reached() == Some(peer.labels_of));
         known.map(|(node, peer)| (node, &peer.labels))

@@ -130,7 +130,8 @@ impl Node {
         On::new(self, Pattern::regex(expression))
     }
 
-    /// Like [`on`](Self::on), for a system subject. Only peers with at least the role `needs` may call the handler.
+    /// Like [`on`](Self::on), for a system subject. Only peers with at least the role `needs` may
+    /// call the handler.
     pub(crate) fn on_system(&self, pattern: &str, needs: Role) -> On<'_> {
         On { system: true, needs, ..self.on(pattern) }
     }
@@ -186,28 +187,36 @@ impl<'a> On<'a> {
 }
 
 impl On<'_> {
-    /// Runs this handler for up to `max` messages concurrently. Each peer's messages still start in order. Further requests are refused with `BUSY`, and further ticks are dropped and counted, unless a [backlog](Self::backlog) lets them wait.
+    /// Runs this handler for up to `max` messages concurrently. Each peer's messages still start in
+    /// order. Further requests are refused with `BUSY`, and further ticks are dropped and counted,
+    /// unless a [backlog](Self::backlog) lets them wait.
     pub fn concurrent(mut self, max: usize) -> Self {
         self.has_own_queue = true;
         (self.order.is_by_peer, self.order.running_max) = (false, max);
         self
     }
 
-    /// Handles each peer's messages sequentially, in the order in which the peer sent them, independently of other handlers.
+    /// Handles each peer's messages sequentially, in the order in which the peer sent them,
+    /// independently of other handlers.
     pub fn ordered(mut self) -> Self {
         self.has_own_queue = true;
         (self.order.is_by_peer, self.order.running_max) = (true, 1);
         self
     }
 
-    /// Sets how many messages of one peer may be queued for this handler [default: none with [`concurrent`](Self::concurrent), otherwise the node's limit]. The node's limit, [`Builder::queue`](super::Builder::queue), always applies. Setting a backlog gives the handler its own queue, so it runs independently of other handlers.
+    /// Sets how many messages of one peer may be queued for this handler
+    /// [default: none with [`concurrent`](Self::concurrent), otherwise the node's limit]. The
+    /// node's limit, [`Builder::queue`](super::Builder::queue), always applies. Setting a backlog
+    /// gives the handler its own queue, so it runs independently of other handlers.
     pub fn backlog(mut self, messages: usize) -> Self {
         self.has_own_queue = true;
         self.backlog = Some(messages);
         self
     }
 
-    /// Sets which messages are kept when the [backlog](Self::backlog) is full [default: the oldest]. This gives the handler its own queue, so it runs independently of other handlers.
+    /// Sets which messages are kept when the [backlog](Self::backlog) is full
+    /// [default: the oldest]. This gives the handler its own queue, so it runs independently of
+    /// other handlers.
     ///
     /// ```
     /// # fn example(node: zmesh::Node) -> Result<(), zmesh::RegisterError> {

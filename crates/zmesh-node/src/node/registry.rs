@@ -43,5 +43,6 @@ pub(crate) struct Order {
     pub(crate) keep: Keep,
 }
 
-/// The number of the default queue. All handlers that use it process each peer's messages in send order, regardless of subject.
+/// The number of the default queue. All handlers that use it process each peer's messages in send
+/// order, regardless of subject.
 pub(crate) const SHARED_QUEUE: u64 = 0;

@@ -25,7 +25,9 @@ impl Node {
         }
     }
 
-    /// Sends a system tick to several nodes, each of which must currently announce the given label. Each payload is a per-node head followed by the shared `tail`. The tail crosses each inter-site link only once.
+    /// Sends a system tick to several nodes, each of which must currently announce the given label.
+    /// Each payload is a per-node head followed by the shared `tail`. The tail crosses each
+    /// inter-site link only once.
     pub(crate) fn system_spread(
         &self,
         subject: &Subject,

@@ -1,6 +1,8 @@
 //! Peer selection: filters and load-balancing strategies.
 //!
-//! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of the matching peers, using the strategy that a [`Choice`] names. Filters and choosers see a peer only as a [`Candidate`].
+//! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of the matching peers,
+//! using the strategy that a [`Choice`] names. Filters and choosers see a peer only as a
+//! [`Candidate`].
 //!
 //! Pure: randomness is passed in, and equal inputs give equal choices.
 
@@ -36,14 +38,17 @@ pub struct Candidate<'a> {
 
 /// A condition on peers. Cheap to clone.
 ///
-/// Equality tests ([`label`](Self::label), [`ne`](Self::ne), [`one_of`](Self::one_of)) compare strings. Ordering tests (`gt`, `gte`, `lt`, `lte`, `between`) compare numerically if both sides are finite decimal numbers, and otherwise compare the strings byte by byte.
+/// Equality tests ([`label`](Self::label), [`ne`](Self::ne), [`one_of`](Self::one_of)) compare
+/// strings. Ordering tests (`gt`, `gte`, `lt`, `lte`, `between`) compare numerically if both sides
+/// are finite decimal numbers, and otherwise compare the strings byte by byte.
 ///
 /// A peer without the label never matches, except for `ne` and `not_one_of`, which it always
 /// matches. [`not`](Self::not) inverts the whole result, so `gt(..).not()` matches such a peer too.
 ///
 /// # Text form
 ///
-/// A filter is a comma-separated list of conditions, all of which must hold. The empty string matches every peer.
+/// A filter is a comma-separated list of conditions, all of which must hold. The empty string
+/// matches every peer.
 ///
 /// | text | filter |
 /// |---|---|
@@ -250,7 +255,8 @@ impl Default for Filter {
     }
 }
 
-/// Formats the filter in its text form. Filters that the text form cannot express are shown with parentheses, `or` and `not`.
+/// Formats the filter in its text form. Filters that the text form cannot express are shown with
+/// parentheses, `or` and `not`.
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let joined = |f: &mut fmt::Formatter<'_>, filters: &[Self], between: &str| {
@@ -327,7 +333,9 @@ pub enum Choice {
     Random,
     /// Round robin: the least recently chosen peer, across all filters.
     RoundRobin,
-    /// The same node for the same key, as long as that node is available. When a node joins or leaves, only its own keys move. All nodes make the same choice, in any language: see [`sticky_weight`]. The sender is therefore a candidate too, if it matches and has a handler.
+    /// The same node for the same key, as long as that node is available. When a node joins or
+    /// leaves, only its own keys move. All nodes make the same choice, in any language: see
+    /// [`sticky_weight`]. The sender is therefore a candidate too, if it matches and has a handler.
     Sticky(Vec<u8>),
 }
 
@@ -409,9 +417,11 @@ impl Chooser {
     }
 }
 
-/// The weight of `node` for `key`. The candidate with the highest weight owns the key (rendezvous hashing).
+/// The weight of `node` for `key`. The candidate with the highest weight owns the key (rendezvous
+/// hashing).
 ///
-/// The weight is the FNV-1a hash of the key, a zero byte and the node id, passed through the SplitMix64 finalizer. FNV alone hardly mixes the last bytes into the high bits.
+/// The weight is the FNV-1a hash of the key, a zero byte and the node id, passed through the
+/// SplitMix64 finalizer. FNV alone hardly mixes the last bytes into the high bits.
 pub fn sticky_weight(key: &[u8], node: &NodeId) -> u64 {
     let bytes = key.iter().chain(&[0]).chain(node.as_str().as_bytes());
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {

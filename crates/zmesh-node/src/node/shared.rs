@@ -29,7 +29,8 @@ use crate::transport;
 pub(crate) enum Ticket {
     /// The caller that waits for the reply.
     Caller(oneshot::Sender<Result<Reply, RequestError>>),
-    /// A flow-controlled tick has no waiting caller. Its permit is released when the acknowledgement arrives.
+    /// A flow-controlled tick has no waiting caller. Its permit is released when the
+    /// acknowledgement arrives.
     Permit(Option<OwnedSemaphorePermit>),
 }
 
@@ -79,7 +80,8 @@ impl State {
         if self.core.has_work() || self.core.is_stopped() {
             return true;
         }
-        // A request queued on a full link creates no immediate work, but its deadline may be earlier than the driver's timer.
+        // A request queued on a full link creates no immediate work, but its deadline may be
+        // earlier than the driver's timer.
         let due = self.core.poll_timeout();
         due.is_some_and(|due| self.wakes_at.is_none_or(|at| due < at))
     }
@@ -133,7 +135,8 @@ impl Shared {
         }
     }
 
-    /// Whether this peer's requests are refused because the node is draining. The node's own requests are accepted, since unfinished handlers may still call their own node.
+    /// Whether this peer's requests are refused because the node is draining. The node's own
+    /// requests are accepted, since unfinished handlers may still call their own node.
     pub(crate) fn refuses(&self, peer: &NodeId) -> bool {
         self.refuses.load(Ordering::Relaxed) && self.with(|core, _| core.identity().node != *peer)
     }

@@ -1,6 +1,7 @@
 //! Shell: A fast path for system requests that an existing task answers.
 //!
-//! A handler that has to wait costs a task and a channel per request. To avoid that cost, a handler may register a shortcut: a synchronous function that is offered each request first.
+//! A handler that has to wait costs a task and a channel per request. To avoid that cost, a handler
+//! may register a shortcut: a synchronous function that is offered each request first.
 
 use std::sync::Arc;
 
@@ -12,7 +13,9 @@ use super::handler::Outcome;
 use crate::protocol::envelope::Format;
 use crate::time::Time;
 
-/// A function that either takes a request or leaves it to the handler. It runs in the node's driver, so it must neither block nor panic. It must also bound the number of requests that it takes.
+/// A function that either takes a request or leaves it to the handler. It runs in the node's
+/// driver, so it must neither block nor panic. It must also bound the number of requests that it
+/// takes.
 pub(crate) type Shortcut = Arc<dyn Fn(&mut Offer<'_>) + Send + Sync>;
 
 /// Sends the outcome of a request.

@@ -18,7 +18,8 @@ pub struct Counters {
     pub rejected: BTreeMap<&'static str, u64>,
     /// Envelopes lost in transit, detected as gaps in a link's sequence numbers.
     pub lost_on_links: u64,
-    /// Incoming ticks that were lost in transit or with a broken connection, according to the counts in the senders' pings.
+    /// Incoming ticks that were lost in transit or with a broken connection, according to the
+    /// counts in the senders' pings.
     pub ticks_lost: u64,
     /// Requests and ticks that arrived after their deadline and were not executed.
     pub expired: u64,

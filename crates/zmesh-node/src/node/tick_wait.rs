@@ -1,7 +1,10 @@
 //! Shell: Flow-controlled ticks, which wait for capacity in the sender's queue and at the
 //! receiver's handlers.
 //!
-//! A flow-controlled tick is sent as a request to a system subject, and the receiver acknowledges it when the handler has started. A sender has a limited window of unacknowledged ticks per receiver and subject. Peers that run a release without this feature get ordinary ticks, and the sender then waits only for its own queue.
+//! A flow-controlled tick is sent as a request to a system subject, and the receiver acknowledges
+//! it when the handler has started. A sender has a limited window of unacknowledged ticks per
+//! receiver and subject. Peers that run a release without this feature get ordinary ticks, and the
+//! sender then waits only for its own queue.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -26,7 +29,8 @@ pub(crate) const FLOW_CONTROL_SUBJECT: &str = "_tick";
 const ACK_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Node {
-    /// Sends a one-way message like [`tick`](Self::tick), but with backpressure: waits while this node's send queue or the peer's handler queue is full.
+    /// Sends a one-way message like [`tick`](Self::tick), but with backpressure: waits while this
+    /// node's send queue or the peer's handler queue is full.
     ///
     /// A sender that awaits each tick therefore cannot outrun the handler for long, and none of its
     /// ticks is dropped for lack of capacity. Up to 64 ticks are in flight at a time. A peer with
@@ -35,7 +39,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// The same as for [`tick`](Self::tick); nothing was sent. [`TickError::Full`] means that no capacity became free before the timeout, which is the node's request timeout unless [`TickWait::timeout`] is called.
+    /// The same as for [`tick`](Self::tick); nothing was sent. [`TickError::Full`] means that no
+    /// capacity became free before the timeout, which is the node's request timeout unless
+    /// [`TickWait::timeout`] is called.
     ///
     /// # Cancel safety
     ///
@@ -96,7 +102,8 @@ impl TickWait {
     }
 }
 
-/// Whether this incarnation of a peer acknowledges flow-controlled ticks. Probes the peer once and caches the result in `window`.
+/// Whether this incarnation of a peer acknowledges flow-controlled ticks. Probes the peer once and
+/// caches the result in `window`.
 async fn supports_acks(
     shared: &Shared,
     window: &Window,

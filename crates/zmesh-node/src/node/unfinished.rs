@@ -15,7 +15,8 @@ use tokio::sync::Notify;
 use crate::id::RequestId;
 use crate::transport::Route;
 
-/// Identifies a request. The route is part of the key because each sender assigns its own ids, and may have two links.
+/// Identifies a request. The route is part of the key because each sender assigns its own ids, and
+/// may have two links.
 type Key = (Route, RequestId);
 
 /// The unfinished incoming messages of a node, and their cancellation state.

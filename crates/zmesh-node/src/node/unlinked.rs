@@ -12,10 +12,12 @@ use crate::transport::Address;
 /// How long a link may be missing before a warning is logged. Nodes that start together have no
 /// peers at first, and the name of a killed node is free again after 1.5 ping intervals.
 const GRACE: Duration = Duration::from_secs(4);
-/// The minimum time between two warnings with the same cause. `CHANGE_INTERVAL` applies if the cause has changed.
+/// The minimum time between two warnings with the same cause. `CHANGE_INTERVAL` applies if the
+/// cause has changed.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum numbers of tracked failures and of warnings per minute. Both are bounded because unauthenticated peers can invent any number of names.
+/// The maximum numbers of tracked failures and of warnings per minute. Both are bounded because
+/// unauthenticated peers can invent any number of names.
 const FAILURES_MAX: usize = 1_024;
 const LINES_MAX: u32 = 30;
 

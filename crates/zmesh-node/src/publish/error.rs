@@ -19,7 +19,8 @@ pub enum PublishError {
     /// The payload cannot be encoded, is larger than the limit, or the subject is not allowed.
     #[error("invalid message: {0}")]
     Invalid(#[from] InvalidMessage),
-    /// Appending the message to its topic failed, or the outcome is unknown. The message was not sent to any subscriber.
+    /// Appending the message to its topic failed, or the outcome is unknown. The message was not
+    /// sent to any subscriber.
     #[error(transparent)]
     Log(#[from] log::Error),
     /// The node is at its label limit, and needs one more label for pub/sub.
@@ -28,7 +29,8 @@ pub enum PublishError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
-    /// The relay peer named by [`Publish::via`](super::Publish::via) runs an earlier build without pub/sub.
+    /// The relay peer named by [`Publish::via`](super::Publish::via) runs an earlier build without
+    /// pub/sub.
     #[error("{peer} runs a build that cannot publish: name another node")]
     TakesNoPart {
         /// The peer.

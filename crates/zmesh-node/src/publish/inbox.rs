@@ -20,7 +20,8 @@ use crate::time::Time;
 
 /// How long an out-of-order message waits for its predecessors.
 const REORDER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of out-of-order messages per publisher. If more arrive, the missing predecessors are considered lost.
+/// Maximum number of out-of-order messages per publisher. If more arrive, the missing predecessors
+/// are considered lost.
 const EARLY_MAX: usize = 1_024;
 /// The approximate memory overhead of a message, excluding subject and payload.
 const MESSAGE_BYTES: usize = 128;
@@ -31,13 +32,16 @@ const OVERHEAD_BYTES_MAX: usize = 9 << 10;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum OnSlow {
-    /// Each publisher waits at most this long for capacity, and then drops the message. After such a timeout, the publisher does not wait again until the subscriber has consumed a message. The queue limits apply per publisher.
+    /// Each publisher waits at most this long for capacity, and then drops the message. After such
+    /// a timeout, the publisher does not wait again until the subscriber has consumed a message.
+    /// The queue limits apply per publisher.
     Block(Duration),
     /// The oldest messages are dropped.
     DropOldest,
     /// The subscription ends with [`Loss::TooSlow`].
     Fail,
-    /// Only the latest message of each subject is queued. It takes the position of the message that it replaces. If there are too many subjects, the oldest messages are dropped.
+    /// Only the latest message of each subject is queued. It takes the position of the message that
+    /// it replaces. If there are too many subjects, the oldest messages are dropped.
     KeepLatest,
 }
 
@@ -114,7 +118,8 @@ impl Inbox {
         }
     }
 
-    /// Adds a received message. `node` and `incarnation` identify the sender that maintains `counts`, which may be a relay rather than the original publisher.
+    /// Adds a received message. `node` and `incarnation` identify the sender that maintains
+    /// `counts`, which may be a relay rather than the original publisher.
     pub(super) fn receive(
         &mut self,
         now: Time,
@@ -388,7 +393,9 @@ impl Inbox {
         let Some(source) = self.sources.get_mut(&incarnation) else { return };
         source.waiting -= 1;
         source.lost += u64::from(is_lost);
-        // A non-blocking subscription reports only losses. A blocking subscription also reports progress: the first consumed message schedules a report, and consuming half of the queue makes the report urgent.
+        // A non-blocking subscription reports only losses. A blocking subscription also reports
+        // progress: the first consumed message schedules a report, and consuming half of the queue
+        // makes the report urgent.
         let taken = source.progress().taken - source.reported.taken;
         let is_reportable = taken == 1 || taken == (self.messages_max as u64).div_ceil(2);
         if is_lost || is_reportable && matches!(self.on_slow, OnSlow::Block(_)) {

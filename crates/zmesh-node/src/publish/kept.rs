@@ -1,7 +1,8 @@
 //! Shell: Messages persisted in a topic of the log, for subscribers that start late or must miss
 //! nothing.
 //!
-//! The publisher appends the messages to the topic, and such subscribers read only from the topic. So there is a single order, with no gap or duplicate between historical and live messages.
+//! The publisher appends the messages to the topic, and such subscribers read only from the topic.
+//! So there is a single order, with no gap or duplicate between historical and live messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, ready};
@@ -46,7 +47,8 @@ pub(super) struct Reader {
     has_ended: bool,
 }
 
-/// Builds the record that stores a message. The record's key is the subject, so that a compacted topic retains the latest message of each subject.
+/// Builds the record that stores a message. The record's key is the subject, so that a compacted
+/// topic retains the latest message of each subject.
 pub(super) fn record(node: &Node, content: &Content) -> WithHeaders {
     let kept =
         Kept { origin: node.incarnation(), from: node.id().clone(), content: content.clone() };

@@ -24,7 +24,8 @@ pub struct Message {
     pub payload: Bytes,
     /// The headers set by the publisher: see [`Publish::header`](super::Publish::header).
     pub headers: Headers,
-    /// The number of earlier messages of the same subject that this message replaced: see [`OnSlow::KeepLatest`](super::OnSlow).
+    /// The number of earlier messages of the same subject that this message replaced: see
+    /// [`OnSlow::KeepLatest`](super::OnSlow).
     pub replaced: u64,
     /// The message's offset in its topic, for subscribers with a [`History`](super::History).
     pub offset: Option<u64>,

@@ -5,7 +5,9 @@
 //!               ^ a subscription without capacity stays open until it has some, or times out
 //! ```
 //!
-//! A subscriber that loses its link is remembered for a while. The messages that it misses are counted, and reported when it returns. A queue group is treated as one recipient with several candidate subscriptions.
+//! A subscriber that loses its link is remembered for a while. The messages that it misses are
+//! counted, and reported when it returns. A queue group is treated as one recipient with several
+//! candidate subscriptions.
 //!
 //! Pure: time enters as `now`.
 //!
@@ -86,7 +88,8 @@ struct Credit {
     /// The size of each message that was sent and not yet consumed.
     outstanding: VecDeque<usize>,
     bytes: usize,
-    /// Whether a wait timed out and the subscriber has consumed nothing since. If so, the publisher does not wait again.
+    /// Whether a wait timed out and the subscriber has consumed nothing since. If so, the publisher
+    /// does not wait again.
     stalled: bool,
 }
 
@@ -109,7 +112,8 @@ impl Offer {
     }
 }
 
-/// A recipient that has not been sent the message yet: either a single subscription, or the subscriptions of a queue group, of which one gets the message.
+/// A recipient that has not been sent the message yet: either a single subscription, or the
+/// subscriptions of a queue group, of which one gets the message.
 #[derive(Debug)]
 struct Open(Vec<Key>);
 
@@ -157,7 +161,8 @@ pub struct SubscriberView {
     pub linked: bool,
     /// The number of messages sent to the subscription.
     pub sent: u64,
-    /// The number of messages that the subscription missed: dropped because a queue was full, lost in transit, or dropped by a slow subscriber.
+    /// The number of messages that the subscription missed: dropped because a queue was full, lost
+    /// in transit, or dropped by a slow subscriber.
     pub lost: u64,
 }
 
@@ -320,7 +325,8 @@ impl Publisher {
         Offer { began: now, bytes, open, full: BTreeSet::new(), sent: 0 }
     }
 
-    /// Removes from an offer the recipients that have capacity now, and returns them grouped by node. The caller sends each batch, and then calls [`settle`](Self::settle).
+    /// Removes from an offer the recipients that have capacity now, and returns them grouped by
+    /// node. The caller sends each batch, and then calls [`settle`](Self::settle).
     pub(super) fn batches(&self, offer: &mut Offer) -> Vec<Batch> {
         let mut by_node: BTreeMap<NodeId, Vec<Batch>> = BTreeMap::new();
         let mut open = Vec::new();
@@ -379,7 +385,8 @@ impl Publisher {
         offer.open.extend(batch.open);
     }
 
-    /// Drops the message for recipients that do not block or have timed out. Returns the deadline for waiting on the remaining recipients, or `None` if the offer is done.
+    /// Drops the message for recipients that do not block or have timed out. Returns the deadline
+    /// for waiting on the remaining recipients, or `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut Offer) -> Option<Time> {
         let mut until = None;
         let (began, full) = (offer.began, std::mem::take(&mut offer.full));
@@ -400,7 +407,8 @@ impl Publisher {
         }
     }
 
-    /// How long to wait for capacity at a subscription; `None` if it is non-blocking, stalled or disconnected.
+    /// How long to wait for capacity at a subscription; `None` if it is non-blocking, stalled or
+    /// disconnected.
     fn block_timeout(&self, (node, id): &Key) -> Option<Duration> {
         let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
         let credit = peer.subscriptions.get(id)?.credit.as_ref()?;
@@ -487,7 +495,8 @@ impl Subscription {
 }
 
 impl Credit {
-    /// Whether a message of this size fits. One outstanding message is always allowed, however large.
+    /// Whether a message of this size fits. One outstanding message is always allowed, however
+    /// large.
     fn has_capacity(&self, bytes: usize) -> bool {
         let fits = self.bytes.saturating_add(bytes) <= self.bytes_max;
         self.outstanding.is_empty() || self.outstanding.len() < self.messages_max && fits

@@ -45,15 +45,19 @@ impl Publish {
         self
     }
 
-    /// Relays the message through a peer, which publishes it to its own peers. This connects two nodes that only dial: they cannot link to each other, but both can link to a node that listens.
+    /// Relays the message through a peer, which publishes it to its own peers. This connects two
+    /// nodes that only dial: they cannot link to each other, but both can link to a node that
+    /// listens.
     ///
-    /// This node remains the publisher: the message is not echoed back to it, and subscribers see it as the sender.
+    /// This node remains the publisher: the message is not echoed back to it, and subscribers see
+    /// it as the sender.
     pub fn via(mut self, peer: impl AsRef<str>) -> Self {
         self.via = Some(peer.as_ref().into());
         self
     }
 
-    /// Appends the message to a topic of the log before sending it, for subscribers with a [`History`](super::History). Those subscribers are not included in the returned count.
+    /// Appends the message to a topic of the log before sending it, for subscribers with a
+    /// [`History`](super::History). Those subscribers are not included in the returned count.
     pub fn keep(mut self, topic: &Topic) -> Self {
         self.topic = Some(Box::new(topic.clone()));
         self
@@ -73,7 +77,8 @@ impl Publish {
         if via.is_none()
             && let Some((sent, messages)) = Service::of(&node).extend_burst(&node, &content)
         {
-            // Every fourth message consumes one unit of tokio's cooperative budget, so the task yields about once per full burst.
+            // Every fourth message consumes one unit of tokio's cooperative budget, so the task
+            // yields about once per full burst.
             if messages % 4 == 0 {
                 tokio::task::consume_budget().await;
             }

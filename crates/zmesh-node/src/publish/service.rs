@@ -107,7 +107,8 @@ impl Service {
 
     // ---- publishing ------------------------------------------------------------------------
 
-    /// Finds the recipients of a message published by `from`. If a newly linked node has not sent its subscriptions yet, returns `Err` with the deadline for waiting on them.
+    /// Finds the recipients of a message published by `from`. If a newly linked node has not sent
+    /// its subscriptions yet, returns `Err` with the deadline for waiting on them.
     pub(super) fn offer(
         &self,
         node: &Node,
@@ -126,7 +127,8 @@ impl Service {
         }
     }
 
-    /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the deadline that the last attempt returned.
+    /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the
+    /// deadline that the last attempt returned.
     pub(super) async fn wait<T>(&self, mut attempt: impl FnMut() -> Result<T, Time>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
@@ -142,7 +144,8 @@ impl Service {
         }
     }
 
-    /// Sends a message to all recipients with capacity. Returns the deadline for waiting on the remaining recipients, if any.
+    /// Sends a message to all recipients with capacity. Returns the deadline for waiting on the
+    /// remaining recipients, if any.
     pub(super) fn serve(
         &self,
         node: &Node,
@@ -185,7 +188,8 @@ impl Service {
         }
     }
 
-    /// Builds a burst that starts with this message. Returns `None` if the message must be sent unbatched, or if this node is among its recipients.
+    /// Builds a burst that starts with this message. Returns `None` if the message must be sent
+    /// unbatched, or if this node is among its recipients.
     fn burst(
         &self,
         links: &Links,
@@ -200,7 +204,8 @@ impl Service {
         Some(Burst { subject: BURST, heads: heads.collect::<Option<_>>()?, tail })
     }
 
-    /// Appends a message to the last burst if possible. Returns the number of subscriptions that get the burst, and the number of messages in it.
+    /// Appends a message to the last burst if possible. Returns the number of subscriptions that
+    /// get the burst, and the number of messages in it.
     pub(super) fn extend_burst(&self, node: &Node, content: &Content) -> Option<(usize, usize)> {
         let (in_burst, bytes) = (content.bytes_in_burst()?, content.payload.len());
         let Publishing { table, audience, .. } = &mut *self.publishing.lock();
@@ -225,7 +230,8 @@ impl Service {
         ))
     }
 
-    /// Sends a message to several nodes, which may be in other sites. The message crosses each inter-site link only once.
+    /// Sends a message to several nodes, which may be in other sites. The message crosses each
+    /// inter-site link only once.
     fn spread(
         &self,
         node: &Node,

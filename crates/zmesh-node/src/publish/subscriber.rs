@@ -1,6 +1,8 @@
 //! The subscribing side of a node: its subscriptions, and what each publisher knows of them.
 //!
-//! A publisher gets the full list of subscriptions when it joins, and deltas afterwards. The publisher confirms each update before the next is sent, so the node knows which publishers lack a subscription. The updates also report the subscriber's progress.
+//! A publisher gets the full list of subscriptions when it joins, and deltas afterwards. The
+//! publisher confirms each update before the next is sent, so the node knows which publishers lack
+//! a subscription. The updates also report the subscriber's progress.
 //!
 //! Pure: time enters as `now`.
 
@@ -19,7 +21,8 @@ use crate::time::{Time, earliest};
 const REMOVED_MAX: usize = 1_000;
 /// The delay before retrying a publisher that refused or did not respond.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long a disconnected publisher is remembered. This is longer than a publisher remembers a subscriber, so that the publisher's counts never refer to state that we have dropped.
+/// How long a disconnected publisher is remembered. This is longer than a publisher remembers a
+/// subscriber, so that the publisher's counts never refer to state that we have dropped.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(900);
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
@@ -32,7 +35,8 @@ pub(super) struct Subscriber {
     revision: u64,
     /// The most recently removed subscriptions, as (revision, id).
     removed: VecDeque<(u64, u64)>,
-    /// The revision of the newest removal evicted from `removed`. A publisher at a lower revision needs the full list.
+    /// The revision of the newest removal evicted from `removed`. A publisher at a lower revision
+    /// needs the full list.
     removed_since: u64,
     publishers: BTreeMap<NodeId, Publisher>,
     /// Publishers that lost their link, and when; they may reconnect and resume.

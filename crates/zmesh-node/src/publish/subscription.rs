@@ -54,14 +54,17 @@ impl Subscribe {
         self.with(|options| options.on_slow = on_slow)
     }
 
-    /// The maximum number of messages and bytes queued for the program [default: 10,000 and 64 MiB]. With larger limits, a slow program costs more memory. With smaller limits, bursts cause loss or blocking sooner. One message is always allowed.
+    /// The maximum number of messages and bytes queued for the program
+    /// [default: 10,000 and 64 MiB]. With larger limits, a slow program costs more memory. With
+    /// smaller limits, bursts cause loss or blocking sooner. One message is always allowed.
     pub fn queue(self, messages_max: usize, bytes_max: usize) -> Self {
         self.with(|options| {
             (options.messages_max, options.bytes_max) = (messages_max.max(1), bytes_max);
         })
     }
 
-    /// Joins a queue group: each message goes to only one of the group's subscriptions, which may be on any node. The subscriptions are served round-robin, skipping any whose queue is full.
+    /// Joins a queue group: each message goes to only one of the group's subscriptions, which may
+    /// be on any node. The subscriptions are served round-robin, skipping any whose queue is full.
     pub fn group(mut self, name: impl AsRef<str>) -> Self {
         let name = name.as_ref();
         if name.is_empty() || name.len() > GROUP_BYTES_MAX {
@@ -146,7 +149,8 @@ impl fmt::Debug for Subscribe {
 
 /// A stream of the messages of matching subjects, from all current and future linked publishers.
 ///
-/// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns. Dropping it ends the subscription.
+/// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns.
+/// Dropping it ends the subscription.
 #[derive(Debug)]
 pub struct Subscription(Source);
 

@@ -26,7 +26,8 @@ pub(super) const BURST: &str = "_publish.burst";
 pub(super) struct Interest {
     /// The revision that this delta applies to; 0 for a full list.
     pub(super) base: u64,
-    /// The subscription revision after this update. It increases with each subscribe and unsubscribe of one incarnation.
+    /// The subscription revision after this update. It increases with each subscribe and
+    /// unsubscribe of one incarnation.
     pub(super) revision: u64,
     pub(super) added: Vec<Wanted>,
     pub(super) removed: Vec<u64>,
@@ -101,7 +102,8 @@ pub(super) struct Content {
     pub(super) format: Format,
     pub(super) subject: Subject,
     pub(super) payload: Bytes,
-    /// The headers are not part of this encoding. They are carried in the envelope of the tick or request, or in the topic record.
+    /// The headers are not part of this encoding. They are carried in the envelope of the tick or
+    /// request, or in the topic record.
     pub(super) headers: Headers,
 }
 
@@ -201,7 +203,8 @@ impl Envelope {
         out.freeze()
     }
 
-    /// Encodes the per-node head of a message. It precedes the [content](Content::encode), which is the same for all nodes.
+    /// Encodes the per-node head of a message. It precedes the [content](Content::encode), which is
+    /// the same for all nodes.
     pub(super) fn head(
         origin: Incarnation,
         targets: &[(u64, Counts)],

@@ -24,7 +24,8 @@ const LEADER: u8 = 0x11;
 const QUORUM: u8 = 0x12;
 const ALL: u8 = 0x13;
 
-/// The result of a command or query. A command is committed and applied, unless its caller requested a lower [level](AckLevel).
+/// The result of a command or query. A command is committed and applied, unless its caller
+/// requested a lower [level](AckLevel).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Applied {
     /// The log index of the command; for a query, the applied index it was answered at.
@@ -136,7 +137,9 @@ impl FromStr for Acks {
 
 /// The durability of an acknowledged write. The discriminants are part of the wire format.
 ///
-/// The `Unsynced` levels count copies that were written but possibly not synced: the write may be lost if all machines with a copy lose power. These levels are reported when replicas are configured not to sync every write.
+/// The `Unsynced` levels count copies that were written but possibly not synced: the write may be
+/// lost if all machines with a copy lose power. These levels are reported when replicas are
+/// configured not to sync every write.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[repr(u8)]

@@ -146,7 +146,8 @@ impl Admin {
         match self.change(Verb::Remove, member, left).await {
             // An earlier attempt removed the member, and its response was lost.
             Err(error) if error.code() == ErrorCode::MemberUnknown => {
-                // The acknowledgement level was in the lost response, so report the lowest possible.
+                // The acknowledgement level was in the lost response, so report the lowest
+                // possible.
                 let level = AckLevel::QuorumUnsynced;
                 let (index, term) = (roster.commit, roster.term);
                 Ok(Applied { index, term, level, response: Bytes::new() })
@@ -172,7 +173,8 @@ impl Admin {
         self.change(Verb::Transfer, member, timeout).await
     }
 
-    /// Appends a mark, a log entry at which the replicas compare their state hashes. Returns its log index.
+    /// Appends a mark, a log entry at which the replicas compare their state hashes. Returns its
+    /// log index.
     ///
     /// # Errors
     ///

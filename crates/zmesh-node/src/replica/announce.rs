@@ -18,7 +18,9 @@ pub(super) fn announce(node: &Node, name: &str, raft_id: u64, cluster: Option<St
     node.set_system_label(&cluster_label(name), cluster);
 }
 
-/// Announces the clusters that this replica's cluster superseded, so that a node connected to both old and new replicas can identify the current cluster. Skipped if the node already uses half of its label limit, because the leader labels take priority.
+/// Announces the clusters that this replica's cluster superseded, so that a node connected to both
+/// old and new replicas can identify the current cluster. Skipped if the node already uses half of
+/// its label limit, because the leader labels take priority.
 pub(super) fn announce_former(node: &Node, name: &str, bootstrap: &Bootstrap) {
     let former: Vec<String> = bootstrap.former().iter().map(ToString::to_string).collect();
     if !former.is_empty() && node.labels().len() < LABELS_MAX / 2 {
@@ -36,7 +38,9 @@ pub(super) fn withdraw(node: &Node, name: &str) {
     announce_applied(node, name, None);
 }
 
-/// Announces that this node's data directory belongs, or once belonged, to a member. If the leader does not list such a directory as a member, the member was removed and the directory cannot be added again.
+/// Announces that this node's data directory belongs, or once belonged, to a member. If the leader
+/// does not list such a directory as a member, the member was removed and the directory cannot be
+/// added again.
 pub(super) fn announce_member(node: &Node, name: &str) {
     node.change_system_label(MEMBERS_LABEL, |all| with_name(all, name, true));
 }

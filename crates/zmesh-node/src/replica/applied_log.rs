@@ -10,7 +10,9 @@ use crate::wal::EntryKind;
 
 /// The applied commands that are still in the log.
 ///
-/// A state machine wrapped in [`Sessions`](super::Sessions) sees its own commands without the session envelopes. This includes commands that were rejected or deduplicated, which are reported to [`Machine::skip`](super::Machine::skip).
+/// A state machine wrapped in [`Sessions`](super::Sessions) sees its own commands without the
+/// session envelopes. This includes commands that were rejected or deduplicated, which are reported
+/// to [`Machine::skip`](super::Machine::skip).
 pub trait AppliedLog {
     /// Returns commands in order, starting at index `from`, up to `bytes_max` bytes. At least one
     /// entry is read if any exists. Entries without a command for this state machine are omitted,
@@ -64,7 +66,8 @@ pub enum AppliedLogError {
     },
 }
 
-/// Maximum number of entries read per call. A byte limit is not enough, because the read blocks other work and most entries may be omitted from the result.
+/// Maximum number of entries read per call. A byte limit is not enough, because the read blocks
+/// other work and most entries may be omitted from the result.
 const ENTRIES_MAX: u64 = 4_096;
 
 /// A view of the Raft log up to the applied index.

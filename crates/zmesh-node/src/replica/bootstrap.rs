@@ -196,7 +196,8 @@ fn required_rejoin(
     Ok(rejoin)
 }
 
-/// Completes a pending rejoin by replacing the old Raft id in the membership. Returns only if that fails.
+/// Completes a pending rejoin by replacing the old Raft id in the membership. Returns only if that
+/// fails.
 pub(super) async fn finish(
     (disk, dir): (Arc<dyn Disk>, PathBuf),
     node: Node,
@@ -268,7 +269,8 @@ async fn fetch_bootstrap(
     found
 }
 
-/// Waits until every initial member has announced its Raft id, or one of them has formed a cluster that includes our Raft id.
+/// Waits until every initial member has announced its Raft id, or one of them has formed a cluster
+/// that includes our Raft id.
 async fn wait_for_initial_members(
     node: &Node,
     name: &str,
@@ -317,10 +319,12 @@ async fn wait_for_initial_members(
     }
 }
 
-/// Whether another initial member has already formed a cluster that differs from the cluster we would form now.
+/// Whether another initial member has already formed a cluster that differs from the cluster we
+/// would form now.
 enum PeerCluster {
     NotYet,
-    /// The cluster includes our Raft id. It differs because another initial member has changed its Raft id since, after losing its directory or acknowledged writes.
+    /// The cluster includes our Raft id. It differs because another initial member has changed its
+    /// Raft id since, after losing its directory or acknowledged writes.
     IncludesUs(Bootstrap),
     ExcludesUs {
         cluster: String,

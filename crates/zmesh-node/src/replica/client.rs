@@ -1,7 +1,12 @@
 //! Shell: A client of a replicated service. It discovers the replicas and makes writes safe to
 //! retry.
 //!
-//! Each write has an id, so the client can resubmit the same bytes when a response is lost and the write is still applied only once. A client's first writes are named commands: each has a random id, called its name, and needs no session. For further writes the client opens a [session](super::sessions), in which each write has a sequence number. Clones of the client share the session. If the session expires or the cluster is replaced, the client opens a new session and resubmits only writes that were definitely not applied.
+//! Each write has an id, so the client can resubmit the same bytes when a response is lost and the
+//! write is still applied only once. A client's first writes are named commands: each has a random
+//! id, called its name, and needs no session. For further writes the client opens a
+//! [session](super::sessions), in which each write has a sequence number. Clones of the client
+//! share the session. If the session expires or the cluster is replaced, the client opens a new
+//! session and resubmits only writes that were definitely not applied.
 //!
 //! Invariants: a command keeps its id unless every earlier submission definitely had no effect, and
 //! an id is only sent to the cluster it belongs to.
@@ -47,7 +52,9 @@ const NUMBERS_KNOWN_MAX: usize = 1_024;
 
 /// A handle to a replicated service of the mesh. Clones are cheap and share a session.
 ///
-/// Each write is one entry in the replicated log. The first eight writes need no session; the ninth opens one, which costs an extra entry. A short-lived program therefore avoids that cost, and a program that keeps writing should reuse its client.
+/// Each write is one entry in the replicated log. The first eight writes need no session; the ninth
+/// opens one, which costs an extra entry. A short-lived program therefore avoids that cost, and a
+/// program that keeps writing should reuse its client.
 ///
 /// The node must run a replica itself ([`local`](Self::local)) or be connected to at least one. Any
 /// replica forwards operations to the leader. Failed operations are retried until the timeout (5 s
@@ -164,7 +171,9 @@ impl Client {
         self.with_timeout(timeout)
     }
 
-    /// Disables sessions for this client, so that a write is retried only if it definitely had no effect. A lost response fails the write immediately, and [`inquire`](Self::inquire) cannot determine the outcome.
+    /// Disables sessions for this client, so that a write is retried only if it definitely had no
+    /// effect. A lost response fails the write immediately, and [`inquire`](Self::inquire) cannot
+    /// determine the outcome.
     pub fn at_most_once(mut self) -> Self {
         self.at_most_once = true;
         self
@@ -240,7 +249,8 @@ impl Client {
             if let Some(known) = self.known() {
                 return Ok(known);
             }
-            // Send an inquiry as a probe: it has no side effects, and its error explains why there is no cluster.
+            // Send an inquiry as a probe: it has no side effects, and its error explains why there
+            // is no cluster.
             let inquiry = encode_id(CommandId::default());
             let asked = self.repeat(Operation::Inquire, inquiry, deadline, &mut attempts).await;
             let answer = asked.map_err(ClientError::without_effect)?;
@@ -280,7 +290,9 @@ impl Client {
         &self.node
     }
 
-    /// Submits a command and waits until it is applied. Returns the responding replica and the result. The result's index is where the command was first applied; its term is the term in which the response was produced.
+    /// Submits a command and waits until it is applied. Returns the responding replica and the
+    /// result. The result's index is where the command was first applied; its term is the term in
+    /// which the response was produced.
     ///
     /// # Errors
     ///
@@ -414,7 +426,9 @@ impl Client {
         self.current_route().map(|route| route.replicas.clone()).unwrap_or_default()
     }
 
-    /// The agreed feature level as last seen by this node; see [`FEATURE_LEVEL`](super::FEATURE_LEVEL). The level never decreases, so all replicas support every feature up to it. Callers must fall back to older commands for features above it.
+    /// The agreed feature level as last seen by this node; see
+    /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). The level never decreases, so all replicas support
+    /// every feature up to it. Callers must fall back to older commands for features above it.
     pub fn agreed_level(&self) -> u32 {
         match &self.local {
             Some(replica) => replica.agreed_level(),
@@ -517,7 +531,9 @@ impl Client {
         Ok((node, applied))
     }
 
-    /// Records which cluster assigned a number, such as a session id. Returns false if this client already holds the same number from another cluster; the number is then ambiguous, and the caller should request a new one.
+    /// Records which cluster assigned a number, such as a session id. Returns false if this client
+    /// already holds the same number from another cluster; the number is then ambiguous, and the
+    /// caller should request a new one.
     pub(crate) fn record_number_if_unambiguous(&self, number: u64, cluster: Uuid) -> bool {
         let mut numbers = self.shared.numbers.lock();
         let is_known_apart = *numbers.entry(number).or_insert(cluster) == cluster;

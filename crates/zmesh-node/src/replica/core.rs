@@ -1,6 +1,9 @@
 //! The I/O-free core of a replica: accepts proposals and reads, and produces their results.
 //!
-//! One turn consumes all pending inputs, proposes all commands in one message, and starts one read round, in which a quorum confirms the leader for all waiting reads. It outputs the frames to send, the writes to persist and the completed operations. The [parent module](super) describes the order in which a driver handles these.
+//! One turn consumes all pending inputs, proposes all commands in one message, and starts one read
+//! round, in which a quorum confirms the leader for all waiting reads. It outputs the frames to
+//! send, the writes to persist and the completed operations. The [parent module](super) describes
+//! the order in which a driver handles these.
 //!
 //! Pure: time enters as `now`, effects leave through the `take` functions. Invariants: every
 //! accepted ticket is answered exactly once; a quorum write succeeds only when its entry is
@@ -287,14 +290,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     ///
     /// [`ProposeError`]: the change was not proposed.
     pub fn change_membership(&mut self, changes: &[Change]) -> Result<(), ProposeError> {
-        // Raft treats an empty change as a request to exit a joint configuration. The consensus layer does that automatically.
+        // Raft treats an empty change as a request to exit a joint configuration. The consensus
+        // layer does that automatically.
         if changes.is_empty() {
             return Ok(());
         }
         self.consensus.propose_changes(changes).map(|_| ())
     }
 
-    /// Sets whether the disk has free space for more entries. While it has none, entries from a leader are dropped, and proposals are rejected unless leadership moves to a member with free space. The remaining space is reserved for writes already in progress, because a write that does not fit would block every later vote.
+    /// Sets whether the disk has free space for more entries. While it has none, entries from a
+    /// leader are dropped, and proposals are rejected unless leadership moves to a member with free
+    /// space. The remaining space is reserved for writes already in progress, because a write that
+    /// does not fit would block every later vote.
     pub fn set_room(&mut self, has_space: bool) {
         if has_space != self.has_space {
             match has_space {
@@ -416,7 +423,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.persists.pop_front()
     }
 
-    /// Whether this replica is about to spend time writing or applying. Outgoing frames should be flushed first, because peers are waiting for them.
+    /// Whether this replica is about to spend time writing or applying. Outgoing frames should be
+    /// flushed first, because peers are waiting for them.
     pub fn is_busy(&self) -> bool {
         !self.persists.is_empty() || (self.may_apply() && !self.is_leader())
     }

@@ -1,6 +1,7 @@
 //! A replica's persistent state: the WAL with its metadata, the snapshots, and small marker files.
 //!
-//! [`Store`](store::Store) owns the data directory. The other modules implement snapshots, marker files, verification, repair and recovery.
+//! [`Store`](store::Store) owns the data directory. The other modules implement snapshots, marker
+//! files, verification, repair and recovery.
 
 mod condemned;
 mod error;

@@ -42,7 +42,8 @@ const FRAME_BYTES: usize = 8 * 1024;
 /// How often a leader checks whether all members announce a newer feature level.
 const LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a replica that is blocked on disk answers status requests, and how often the cached status for these answers is refreshed.
+/// How often a replica that is blocked on disk answers status requests, and how often the cached
+/// status for these answers is refreshed.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -128,7 +129,8 @@ pub(super) async fn run<M: Machine>(
     ended
 }
 
-/// Waits for disk I/O, answering status requests from the cached status meanwhile. A fresh status would need the log, which the writing thread has locked.
+/// Waits for disk I/O, answering status requests from the cached status meanwhile. A fresh status
+/// would need the log, which the writing thread has locked.
 async fn serve_status_during<D>(
     status: &Status,
     shared: &Shared,
@@ -194,7 +196,8 @@ struct Driver<M> {
     waiting: Waiting,
     /// The cached status and the time of its next refresh.
     cached_status: (Status, Time),
-    /// The write that a slow disk is still syncing. It moves to `written` on completion, for the next turn to process.
+    /// The write that a slow disk is still syncing. It moves to `written` on completion, for the
+    /// next turn to process.
     syncing: Option<Syncing>,
     written: Option<Written>,
     /// Snapshot work on another thread, which keeps the directory locked until it finishes.
@@ -257,7 +260,8 @@ impl<M: Machine> Driver<M> {
                     None => std::future::pending().await,
                 }
             };
-            // Finished background work has priority: it is rare, and keeps the directory locked until it is collected. The order is fixed so that simulations are reproducible.
+            // Finished background work has priority: it is rare, and keeps the directory locked
+            // until it is collected. The order is fixed so that simulations are reproducible.
             tokio::select! {
                 biased;
                 read = scrub => {
@@ -318,7 +322,8 @@ impl<M: Machine> Driver<M> {
             self.core.prefer_as_leader(&labels::preferred_leaders(&self.node));
         }
         let mut work = Work::new(self.syncing.is_some());
-        // A long sync leaves a backlog of entries to apply. On a follower no caller waits for them, so yield to other threads while applying.
+        // A long sync leaves a backlog of entries to apply. On a follower no caller waits for them,
+        // so yield to other threads while applying.
         work.pause = self.waiting.is_slow().then_some(std::thread::yield_now);
         if let Some(written) = self.written.take() {
             self.written(&mut work, written);
@@ -425,7 +430,8 @@ impl<M: Machine> Driver<M> {
         if matches!(sent, Some(Ok(()))) {
             return;
         }
-        // The recipient may have joined after the names were loaded. Reload them for the next message.
+        // The recipient may have joined after the names were loaded. Reload them for the next
+        // message.
         if sent.is_none() {
             self.read_members();
         }
@@ -451,7 +457,8 @@ impl<M: Machine> Driver<M> {
         announce::announce_agreed(&self.node, self.name, self.agreed);
     }
 
-    /// Announces the applied index. Clients send it as the start index of their named commands, which are rejected as possibly evicted if that index is too old.
+    /// Announces the applied index. Clients send it as the start index of their named commands,
+    /// which are rejected as possibly evicted if that index is too old.
     fn announce_applied(&self) {
         let applied = self.core.applied();
         self.shared.applied.store(applied, Ordering::Relaxed);
@@ -468,7 +475,8 @@ impl<M: Machine> Driver<M> {
             let job = if files.blocks() { job.with_image(throttled) } else { job };
             self.job = Some(spawn_background(files.blocks(), move || {
                 let done = job.run(&files);
-                // The log handle holds the directory lock, which must be kept until the job has finished.
+                // The log handle holds the directory lock, which must be kept until the job has
+                // finished.
                 drop(log);
                 done
             }));
@@ -495,7 +503,8 @@ impl<M: Machine> Driver<M> {
         let (bytes, log) = (self.scrub_limiter.step_bytes(), self.store.log());
         self.pass = Pass::Reading(spawn_background(self.store.files().blocks(), move || {
             let step = scrubber.step(bytes);
-            // The log handle holds the directory lock, which must be kept until the step has finished.
+            // The log handle holds the directory lock, which must be kept until the step has
+            // finished.
             drop(log);
             (scrubber, step)
         }));

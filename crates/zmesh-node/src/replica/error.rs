@@ -309,7 +309,8 @@ impl ClientError {
         Self::Refused { code: error.code(), message: error.to_string() }
     }
 
-    /// The error for a command whose last submission was rejected, although an earlier submission may have been applied.
+    /// The error for a command whose last submission was rejected, although an earlier submission
+    /// may have been applied.
     pub(super) fn unknown_by_session(error: SessionError, id: CommandId) -> Self {
         let message = match error == SessionError::Expired && id.is_name() {
             true => "the replicas have evicted its result because of later writes".to_owned(),
@@ -396,7 +397,8 @@ pub enum StopCause {
     Configuration,
     /// Files are damaged or missing. Nothing was changed on disk.
     Corrupt,
-    /// The disk or the consensus layer failed. Acknowledged writes are on the disks of a quorum; the state of the local disk is unknown until a restart.
+    /// The disk or the consensus layer failed. Acknowledged writes are on the disks of a quorum;
+    /// the state of the local disk is unknown until a restart.
     Failed,
 }
 

@@ -195,7 +195,8 @@ impl Replica {
                 match (leader, self.is_stopped()) {
                     (Some(leader), false) => return Some(leader),
                     (_, true) => return None,
-                    // The handle owns the sender, so the channel cannot close and this waits for a change.
+                    // The handle owns the sender, so the channel cannot close and this waits for a
+                    // change.
                     (None, false) => drop(leadership.changed().await),
                 }
             }
@@ -380,7 +381,8 @@ impl Replica {
         self.handle.shared.agreed.load(Ordering::Relaxed)
     }
 
-    /// The applied index last announced to clients, who use it as the start index of named commands.
+    /// The applied index last announced to clients, who use it as the start index of named
+    /// commands.
     pub(crate) fn announced_applied(&self) -> u64 {
         self.handle.shared.applied.load(Ordering::Relaxed)
     }
@@ -435,7 +437,8 @@ impl Drop for PanicGuard {
     }
 }
 
-/// Waits until another cluster announces that it superseded `cluster`. Returns the stop reason, which describes how to join the new cluster.
+/// Waits until another cluster announces that it superseded `cluster`. Returns the stop reason,
+/// which describes how to join the new cluster.
 async fn superseded(shared: &Shared, node: &Node, name: &str, cluster: Uuid) -> Stopped {
     let by = successor(node, name, cluster).await;
     // Only one task waits for this, so the cell is still empty.

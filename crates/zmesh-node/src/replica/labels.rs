@@ -8,7 +8,8 @@ use crate::node::Node;
 use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use crate::protocol::system::Labels;
 
-/// The label listing the services in which a node's data directory is, or was, a member. All services share this label, because the number of labels is limited.
+/// The label listing the services in which a node's data directory is, or was, a member. All
+/// services share this label, because the number of labels is limited.
 pub(super) const MEMBERS_LABEL: &str = "_members";
 
 /// The label in which the leader announces its role.

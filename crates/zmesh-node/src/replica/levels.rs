@@ -31,7 +31,8 @@ pub(crate) fn agreed(labels: &Labels, service: &str) -> u32 {
     number(labels, AGREED_LABEL, service).and_then(|it| it.try_into().ok()).unwrap_or(LEVEL_MIN)
 }
 
-/// The applied index that a replica of a service announces. Clients use it as the start index of named commands, so replicas refresh it before it becomes too old to be accepted.
+/// The applied index that a replica of a service announces. Clients use it as the start index of
+/// named commands, so replicas refresh it before it becomes too old to be accepted.
 pub(super) fn applied(labels: &Labels, service: &str) -> u64 {
     number(labels, APPLIED_LABEL, service).unwrap_or(0)
 }

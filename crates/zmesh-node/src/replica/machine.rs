@@ -90,7 +90,9 @@ pub trait Machine {
         None
     }
 
-    /// Whether the applied index announced to clients, `index`, should be refreshed. This is true when the state machine will soon evict its deduplication records for commands after that index.
+    /// Whether the applied index announced to clients, `index`, should be refreshed. This is true
+    /// when the state machine will soon evict its deduplication records for commands after that
+    /// index.
     fn is_long_ago(&self, _index: u64) -> bool {
         false
     }
@@ -135,7 +137,8 @@ pub struct Alarm {
 
 /// The newest feature level that this build supports.
 ///
-/// The members of a cluster [agree](Effects::level) on a level when all of them announce it. Each level adds these features:
+/// The members of a cluster [agree](Effects::level) on a level when all of them announce it. Each
+/// level adds these features:
 ///
 /// | level | |
 /// |---|---|
@@ -193,7 +196,9 @@ impl Effects {
         self.level.min(own_level())
     }
 
-    /// The number that the command at `index` assigns to what it creates, such as a revision. It is higher than the numbers of all earlier commands, even if the state was taken over from another cluster. See [`Submission::Above`](crate::replica::submission::Submission::Above).
+    /// The number that the command at `index` assigns to what it creates, such as a revision. It is
+    /// higher than the numbers of all earlier commands, even if the state was taken over from
+    /// another cluster. See [`Submission::Above`](crate::replica::submission::Submission::Above).
     pub fn number(&self, index: u64) -> u64 {
         index.saturating_add(self.lift)
     }

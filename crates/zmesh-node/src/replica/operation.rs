@@ -108,7 +108,8 @@ pub(super) fn encode_term(raft_id: u64, term: u64) -> [u8; 16] {
     (u128::from(term) << 64 | u128::from(raft_id)).to_le_bytes()
 }
 
-/// Encodes a parallel read as `count u8 | raft id u64 of each follower | query`. Returns `None` if there are too many followers.
+/// Encodes a parallel read as `count u8 | raft id u64 of each follower | query`. Returns `None` if
+/// there are too many followers.
 pub(super) fn with_followers(
     raft_ids: impl ExactSizeIterator<Item = u64>,
     query: &[u8],

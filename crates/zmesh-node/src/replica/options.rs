@@ -28,7 +28,9 @@ pub struct Options {
     /// longer for a slow or dead replica; with smaller values, a short pause drops a replica from
     /// the in-sync set.
     pub in_sync_lag_max: Duration,
-    /// Maximum lag, in entries, at which a learner may be promoted [default: 1,000]. With larger values the quorum may have to wait for the new voter; with smaller values a learner may never get close enough under load.
+    /// Maximum lag, in entries, at which a learner may be promoted [default: 1,000]. With larger
+    /// values the quorum may have to wait for the new voter; with smaller values a learner may
+    /// never get close enough under load.
     pub promote_lag_max: u64,
     /// Maximum command size in bytes [default: 8 MiB + 8 KiB].
     pub command_bytes_max: usize,
@@ -58,11 +60,20 @@ pub struct Options {
     /// The interval between the end of one scrub pass and the start of the next [default: 1 day].
     /// Longer intervals detect corruption later; shorter ones add disk load.
     pub scrub_interval: Duration,
-    /// Whether the leader uses read leases [default: false]. After a quorum has responded, the leader then serves reads locally for a quarter of the minimum election timeout. Without leases, every read is confirmed by a quorum and no clock is trusted.
+    /// Whether the leader uses read leases [default: false]. After a quorum has responded, the
+    /// leader then serves reads locally for a quarter of the minimum election timeout. Without
+    /// leases, every read is confirmed by a quorum and no clock is trusted.
     ///
-    /// Leases rely on clocks: none may run twice as fast as another, or stop while the others keep running, as in a paused virtual machine. If other replicas have a shorter election timeout, the lease is shorter. If they run builds that do not report how long they withhold their votes, every read is confirmed by a quorum.
+    /// Leases rely on clocks: none may run twice as fast as another, or stop while the others keep
+    /// running, as in a paused virtual machine. If other replicas have a shorter election timeout,
+    /// the lease is shorter. If they run builds that do not report how long they withhold their
+    /// votes, every read is confirmed by a quorum.
     pub read_leases: bool,
-    /// The average write latency at or above which the replica sleeps during disk writes [default: 1 ms; zero means always]. On a faster disk, the replica busy-polls for 0.2 ms before it sleeps, and a node that uses busy-polling continues to poll during the write. With larger values a slow disk costs more CPU time; with smaller values a single write takes up to 0.1 ms longer.
+    /// The average write latency at or above which the replica sleeps during disk writes
+    /// [default: 1 ms; zero means always]. On a faster disk, the replica busy-polls for 0.2 ms
+    /// before it sleeps, and a node that uses busy-polling continues to poll during the write. With
+    /// larger values a slow disk costs more CPU time; with smaller values a single write takes up
+    /// to 0.1 ms longer.
     pub write_aside_from: Duration,
     /// How often a leader measures follower lag [default: 2 s]. This only affects the status;
     /// followers catch up regardless.

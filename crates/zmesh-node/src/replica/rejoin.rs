@@ -1,6 +1,10 @@
 //! Shell: Rejoins a replica under a new Raft id after it may have lost acknowledged writes.
 //!
-//! The replica's copies were counted in quorums, so it must not vote with an incomplete log. It waits until the other members have a leader without it, quarantines its files, generates a new Raft id, and requests that the leader replace the old id with the new one, as a learner. Once the learner has caught up, it is promoted if the old id was a voter, and the old files are deleted.
+//! The replica's copies were counted in quorums, so it must not vote with an incomplete log. It
+//! waits until the other members have a leader without it, quarantines its files, generates a new
+//! Raft id, and requests that the leader replace the old id with the new one, as a learner. Once
+//! the learner has caught up, it is promoted if the old id was a voter, and the old files are
+//! deleted.
 //!
 //! Nothing is changed while there is no leader. If all members crashed together, their directories
 //! are the only data left, and an operator must choose one to [recover](super::disk::recover())
@@ -41,7 +45,8 @@ const READ_BYTES: u64 = 1024 * 1024;
 
 /// The file that records the rejoin state.
 const FILE: &str = "rejoin";
-/// The suffix of quarantined files, which are named `NAME.N.aside` if they belonged to the Nth old Raft id.
+/// The suffix of quarantined files, which are named `NAME.N.aside` if they belonged to the Nth old
+/// Raft id.
 const QUARANTINE_SUFFIX: &str = "aside";
 /// Files that are never quarantined, because they do not belong to the old Raft id.
 const KEPT: [&str; 3] = ["lock", FILE, "rejoin.new"];
@@ -53,7 +58,9 @@ const ANY_RAFT_ID: u64 = 0;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Rejoin {
     cluster: String,
-    /// This node's old Raft ids, one of which is still a member. There are several if the power failed again during the rejoin. If an operator requested the rejoin with [`prepare_rejoin`], the list ends with the [wildcard](ANY_RAFT_ID).
+    /// This node's old Raft ids, one of which is still a member. There are several if the power
+    /// failed again during the rejoin. If an operator requested the rejoin with [`prepare_rejoin`],
+    /// the list ends with the [wildcard](ANY_RAFT_ID).
     former: Vec<u64>,
     /// Whether the replica was a voter, according to local knowledge.
     voter: bool,
@@ -134,7 +141,8 @@ fn any_member(
 }
 
 impl Rejoin {
-    /// Returns the rejoin needed for a directory that may have lost writes, or `None` if the replica is the only member. An unfinished earlier rejoin, `before`, is continued.
+    /// Returns the rejoin needed for a directory that may have lost writes, or `None` if the
+    /// replica is the only member. An unfinished earlier rejoin, `before`, is continued.
     pub(super) fn of(store: &Store, before: Option<Self>) -> Result<Option<Self>, LogError> {
         let members = last_members(store)?;
         let former = store.identity().raft_id;
@@ -236,7 +244,8 @@ impl Rejoin {
         }
         loop {
             let replaced = self.replace(&node, name, &shared).await;
-            // A deposed leader may have an outdated membership. Trust the rejection only if it is repeated after a quorum has confirmed the leader.
+            // A deposed leader may have an outdated membership. Trust the rejection only if it is
+            // repeated after a quorum has confirmed the leader.
             if replaced == Err(ErrorCode::DirectoryUnknown)
                 && self.has_confirmed_leader(&node, name).await
                 && self.replace(&node, name, &shared).await == Err(ErrorCode::DirectoryUnknown)
@@ -297,7 +306,8 @@ impl Rejoin {
 
     /// Whether this replica was a voter, given the membership entry of its old Raft id.
     fn voted(&self, member: &RosterMember) -> bool {
-        // An id after the first may be a learner only because its rejoin had not completed. In that case the stored voter status applies.
+        // An id after the first may be a learner only because its rejoin had not completed. In that
+        // case the stored voter status applies.
         let first = self.former.first().map(|former| format!("{former:016x}"));
         member.voter || (self.voter && Some(&member.raft_id) != first.as_ref())
     }
@@ -310,7 +320,8 @@ impl Rejoin {
         serde_json::from_slice(&request.await.ok()?).ok()
     }
 
-    /// Requests the replacement of each old Raft id in turn, until the leader recognizes one as a member.
+    /// Requests the replacement of each old Raft id in turn, until the leader recognizes one as a
+    /// member.
     async fn replace(
         &self,
         node: &Node,

@@ -36,7 +36,8 @@ pub struct RosterMember {
     pub raft_id: String,
     /// Whether the member is a voter rather than a learner.
     pub voter: bool,
-    /// The member's replication progress. Only present for followers, and only in a response from the leader.
+    /// The member's replication progress. Only present for followers, and only in a response from
+    /// the leader.
     #[serde(flatten)]
     pub progress: Option<RosterProgress>,
 }
@@ -65,7 +66,8 @@ pub struct HashReport {
     pub raft_id: String,
     /// The replica's applied index.
     pub applied: u64,
-    /// The hashes at the most recent marks (log entries at which states are compared), oldest first.
+    /// The hashes at the most recent marks (log entries at which states are compared), oldest
+    /// first.
     pub hashes: Vec<HashAt>,
     /// The number of marks skipped because the previous mark's state was still being hashed.
     pub skipped: u64,

@@ -1,6 +1,9 @@
-//! Shell: Exposes a replica as a service of its node. Commands and queries arrive as requests, and messages from other replicas as ticks (one-way messages).
+//! Shell: Exposes a replica as a service of its node. Commands and queries arrive as requests, and
+//! messages from other replicas as ticks (one-way messages).
 //!
-//! A client may contact any replica. A follower forwards the operation to the leader, and waits while there is no leader. An operation is retried only if it definitely had no effect. It is never forwarded to a node that has the leader's name but belongs to another cluster.
+//! A client may contact any replica. A follower forwards the operation to the leader, and waits
+//! while there is no leader. An operation is retried only if it definitely had no effect. It is
+//! never forwarded to a node that has the leader's name but belongs to another cluster.
 //!
 //! | subject | |
 //! |---|---|
@@ -461,7 +464,8 @@ fn is_gone(error: &ReplicaError) -> bool {
     matches!(error, ReplicaError::Stopped | ReplicaError::Superseded { .. })
 }
 
-/// Whether a failed operation may be retried. The error must be transient, and a command must definitely have had no effect.
+/// Whether a failed operation may be retried. The error must be transient, and a command must
+/// definitely have had no effect.
 fn should_retry(operation: Operation, refusal: &HandlerError) -> bool {
     let is_safe = operation != Operation::Command || refusal.code.effect() == Effect::None;
     is_safe

@@ -9,7 +9,9 @@
 //!
 //! A client that writes only once uses a [named command](names) instead of opening a session.
 //!
-//! Pure and deterministic. Invariants: each sequence number of a session is applied at most once; a session's id is the [number](Effects::number) of the command that opened it, and is never reused.
+//! Pure and deterministic. Invariants: each sequence number of a session is applied at most once; a
+//! session's id is the [number](Effects::number) of the command that opened it, and is never
+//! reused.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -38,11 +40,17 @@ const LEAP: u64 = 1 << 40;
 /// all replicas.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct SessionLimits {
-    /// Maximum number of sessions [default: 4,096]. Opening another evicts the longest-idle session. This also sizes the cache of named (sessionless) commands, which holds 16 times as many responses.
+    /// Maximum number of sessions [default: 4,096]. Opening another evicts the longest-idle
+    /// session. This also sizes the cache of named (sessionless) commands, which holds 16 times as
+    /// many responses.
     pub sessions: usize,
-    /// Maximum number of cached responses per session [default: 1,024]. At the limit, the session's new commands are rejected.
+    /// Maximum number of cached responses per session [default: 1,024]. At the limit, the session's
+    /// new commands are rejected.
     pub results: usize,
-    /// Maximum size of the cached responses per session, in bytes [default: 256 KiB]. At the limit, the session's new commands are rejected until the client acknowledges some responses, so the limit is exceeded by at most one response. Responses to named commands share 64 times this budget.
+    /// Maximum size of the cached responses per session, in bytes [default: 256 KiB]. At the limit,
+    /// the session's new commands are rejected until the client acknowledges some responses, so the
+    /// limit is exceeded by at most one response. Responses to named commands share 64 times this
+    /// budget.
     pub result_bytes: usize,
 }
 

@@ -26,7 +26,8 @@ use crate::replica::submission::CommandId;
 use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
 
-/// Maximum number of operations in the inbox. The core has separate limits for operations that it has accepted.
+/// Maximum number of operations in the inbox. The core has separate limits for operations that it
+/// has accepted.
 const INBOX_MAX: usize = 65_536;
 /// Maximum number of frames in the inbox. Excess frames are dropped, which Raft treats like a slow
 /// network.
@@ -117,7 +118,8 @@ pub(super) struct Shared {
     pub(super) applied: AtomicU64,
     /// The Raft id, once the driver runs.
     pub(super) raft_id: OnceLock<u64>,
-    /// An upper bound on the terms in which this replica has sent votes, served to parallel reads. Zero while no driver owns the directory.
+    /// An upper bound on the terms in which this replica has sent votes, served to parallel reads.
+    /// Zero while no driver owns the directory.
     pub(super) term: AtomicU64,
     /// The initial members, once the cluster has formed.
     pub(super) bootstrap: OnceLock<Bytes>,
@@ -264,7 +266,8 @@ impl Shared {
                 }
                 (inbox.frames, inbox.frame_bytes) = (inbox.frames + 1, frame_bytes);
             }
-            // These are exempt from the limit: an overloaded replica must still report its status and shut down.
+            // These are exempt from the limit: an overloaded replica must still report its status
+            // and shut down.
             Input::Resign { .. } | Input::Status { .. } => {}
             Input::Inquire { .. }
             | Input::Member { .. }

@@ -115,7 +115,8 @@ pub struct Hashes {
     /// The newest hashes of this replica, oldest first.
     #[serde(skip)]
     pub own: Vec<StateHash>,
-    /// The number of comparisons in which this replica's hash matched all hashes received from other members.
+    /// The number of comparisons in which this replica's hash matched all hashes received from
+    /// other members.
     pub equal: u64,
     /// The number of marks skipped because the previous mark's state was still being hashed.
     pub skipped: u64,
@@ -134,7 +135,8 @@ pub struct Scrub {
     pub damaged: u64,
     /// Files that could not be read.
     pub failed: u64,
-    /// The first corruption found. A replica with corrupt files gives up leadership when it can, but otherwise participates, because its in-memory state is correct.
+    /// The first corruption found. A replica with corrupt files gives up leadership when it can,
+    /// but otherwise participates, because its in-memory state is correct.
     pub damage: Option<String>,
 }
 

@@ -19,7 +19,9 @@
 //!             5 | index u64                                            names evicted up to index
 //! ```
 //!
-//! A name is a unique command id that needs no session. It occupies the session and serial fields, with the highest bit set to distinguish it from a session id. Builds that predate names find no such session, and reject the command as expired. Newer builds do the same below feature level 3.
+//! A name is a unique command id that needs no session. It occupies the session and serial fields,
+//! with the highest bit set to distinguish it from a session id. Builds that predate names find no
+//! such session, and reject the command as expired. Newer builds do the same below feature level 3.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -129,7 +131,8 @@ impl IdempotencyKey {
         CommandId::named(self.name)
     }
 
-    /// The value sent in the start index field. A write with a key may be retried at any time, so it has no start index and sends its content hash instead.
+    /// The value sent in the start index field. A write with a key may be retried at any time, so
+    /// it has no start index and sends its content hash instead.
     pub(super) const fn began(self) -> u64 {
         CONTENT | self.content & (CONTENT - 1)
     }
@@ -138,9 +141,13 @@ impl IdempotencyKey {
 /// The payload of a proposal: a command with its session, or an operation on a session.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Submission {
-    /// Raises all numbers assigned from now on above `number`: session ids and the [numbers](crate::replica::Effects::number) of the inner state machine. Use it when taking over another cluster's data, so that new numbers cannot collide with those that its clients still hold. Requires feature level 2.
+    /// Raises all numbers assigned from now on above `number`: session ids and the
+    /// [numbers](crate::replica::Effects::number) of the inner state machine. Use it when taking
+    /// over another cluster's data, so that new numbers cannot collide with those that its clients
+    /// still hold. Requires feature level 2.
     Above {
-        /// The number to exceed, at most [`NUMBER_MAX`](crate::replica::submission::NUMBER_MAX). Nothing changes if assigned numbers are already higher.
+        /// The number to exceed, at most [`NUMBER_MAX`](crate::replica::submission::NUMBER_MAX).
+        /// Nothing changes if assigned numbers are already higher.
         number: u64,
     },
     /// Ends a session. Ending an unknown session is not an error.
@@ -152,7 +159,8 @@ pub enum Submission {
     Expire {
         /// The session.
         session: u64,
-        /// The [number](crate::replica::Effects::number) of the session's latest command when the idle timer was set.
+        /// The [number](crate::replica::Effects::number) of the session's latest command when the
+        /// idle timer was set.
         seen: u64,
     },
     /// A no-op that marks the log position at which the replicas compare their states. The leader
@@ -163,7 +171,10 @@ pub enum Submission {
     Numbered {
         /// The session and sequence number (starting at 1), or a name.
         id: CommandId,
-        /// The lowest sequence number whose outcome the client still needs; results below it are dropped. For a named command, this is the start index: a log index that was applied before the first submission. If any name after that index has been evicted, an unknown command is rejected, because it may have been applied and evicted too.
+        /// The lowest sequence number whose outcome the client still needs; results below it are
+        /// dropped. For a named command, this is the start index: a log index that was applied
+        /// before the first submission. If any name after that index has been evicted, an unknown
+        /// command is rejected, because it may have been applied and evicted too.
         lowest: u64,
         /// The command for the machine.
         command: Bytes,
@@ -187,7 +198,8 @@ pub enum Submission {
 pub enum Outcome {
     /// The command was applied, by this submission or by an earlier submission.
     Done {
-        /// The log index at which the command was first applied or, for a newly opened session, the session id.
+        /// The log index at which the command was first applied or, for a newly opened session, the
+        /// session id.
         index: u64,
         /// The machine's response at that time.
         response: Bytes,

@@ -1,4 +1,6 @@
-//! Detects that another cluster has superseded this replica's cluster. This happens when an operator force-recovers from one member's data while the other members are down, and those members later return.
+//! Detects that another cluster has superseded this replica's cluster. This happens when an
+//! operator force-recovers from one member's data while the other members are down, and those
+//! members later return.
 //!
 //! The new cluster announces this in a label. A replica that kept serving the old cluster would
 //! diverge from the new one, so it stops.
@@ -14,7 +16,8 @@ pub(super) fn clusters(label: &str) -> Vec<Uuid> {
     label.split(' ').filter_map(|id| id.parse().ok()).collect()
 }
 
-/// Waits until a peer announces that its cluster has superseded `cluster`, and returns the new cluster's id.
+/// Waits until a peer announces that its cluster has superseded `cluster`, and returns the new
+/// cluster's id.
 ///
 /// Cancel safe.
 pub(super) async fn successor(node: &Node, name: &str, cluster: Uuid) -> Uuid {

@@ -121,7 +121,8 @@ impl Work {
     /// Performs the next step, or returns it as a task if it uses the disk. The core's frames and
     /// replies should be sent before each call and at the end.
     ///
-    /// A leader applies before it writes, because its clients are waiting for their results. A follower writes first, because the leader is waiting for its acknowledgement.
+    /// A leader applies before it writes, because its clients are waiting for their results. A
+    /// follower writes first, because the leader is waiting for its acknowledgement.
     pub(super) fn next<M: Machine, T>(
         &mut self,
         core: &mut Core<M, T>,

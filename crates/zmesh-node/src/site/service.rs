@@ -43,7 +43,9 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent polls served.
 const POLLS_MAX: usize = 8_192;
-/// Each step scans all links. With at least `MANY_LINKS` links, the task pauses this long per link to batch changes. Otherwise the time for nodes to join would grow with the square of their number.
+/// Each step scans all links. With at least `MANY_LINKS` links, the task pauses this long per link
+/// to batch changes. Otherwise the time for nodes to join would grow with the square of their
+/// number.
 const PAUSE_PER_LINK: Duration = Duration::from_micros(50);
 const MANY_LINKS: u32 = 100;
 
@@ -331,7 +333,8 @@ impl Service {
             Candidate { node: requester, labels: &labels, up: false, down: true, in_flight: 0 };
         let is_new =
             state.joined.get(requester).is_none_or(|behind| behind.incarnation != incarnation);
-        // A node that has already joined is not checked. If a second route appeared concurrently, the nodes with the uplinks detect it and one of them disconnects.
+        // A node that has already joined is not checked. If a second route appeared concurrently,
+        // the nodes with the uplinks detect it and one of them disconnects.
         let other_route =
             if is_new { state.table.other_route(requester, incarnation) } else { None };
         let refusal = if let Some(route) = other_route {
@@ -417,7 +420,8 @@ impl State {
         self.linked = linked;
     }
 
-    /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other as a hub but has not been admitted yet.
+    /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other
+    /// as a hub but has not been admitted yet.
     fn side(&self, link: &Link) -> Option<Side> {
         let hub = self.uplinks.as_ref().and_then(Uplinks::hub);
         let is_joined =
@@ -453,7 +457,8 @@ impl State {
         to_poll.into_iter().filter(|one| self.polled.insert(one.clone())).collect()
     }
 
-    /// Hubs that could replace this node: first the other nodes of its site, then the nodes that use it as their hub.
+    /// Hubs that could replace this node: first the other nodes of its site, then the nodes that
+    /// use it as their hub.
     fn other_hubs(&self) -> Vec<Address> {
         let is_hub = |link: &&Link| !link.is_no_hub && self.side(link) == Some(Side::Inside);
         let of_site = self.linked.iter().filter(is_hub);

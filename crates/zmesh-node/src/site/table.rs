@@ -26,7 +26,8 @@ use crate::protocol::system::Labels;
 
 /// Maximum number of nodes that one neighbour may offer.
 pub(crate) const OFFERS_MAX: usize = 10_000;
-/// Maximum number of tombstones of removed nodes. A requester that has not seen an evicted tombstone gets a full list.
+/// Maximum number of tombstones of removed nodes. A requester that has not seen an evicted
+/// tombstone gets a full list.
 const TOMBSTONES_MAX: usize = 1_000;
 /// Maximum number of nodes in one response, and its approximate maximum size.
 const PAGE_NODES_MAX: usize = 1_000;
@@ -259,7 +260,8 @@ impl Table {
             && !offer.path.contains(via)
     }
 
-    /// Recomputes the route to a node. A direct link always wins. Otherwise the name stays with its current incarnation while that incarnation is reachable, and the shortest route is chosen.
+    /// Recomputes the route to a node. A direct link always wins. Otherwise the name stays with its
+    /// current incarnation while that incarnation is reachable, and the shortest route is chosen.
     fn choose(&mut self, node: &NodeId) {
         if *node == self.own {
             return;
@@ -372,7 +374,8 @@ impl Table {
     /// The response to a neighbour's poll from `seen`; `None` if it is not linked.
     pub(crate) fn page(&self, requester: &NodeId, seen: Seen) -> Option<Page> {
         let side = self.neighbours.get(requester)?.neighbour.side;
-        // Tombstones from before the current full list started are not needed, because that list already omits their nodes.
+        // Tombstones from before the current full list started are not needed, because that list
+        // already omits their nodes.
         let has_missed = seen.revision.max(seen.began) < self.forgotten;
         let is_full = seen.revision == 0 || seen.revision > self.revision || has_missed;
         let since = if is_full { 0 } else { seen.revision };

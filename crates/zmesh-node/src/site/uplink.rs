@@ -88,7 +88,8 @@ pub(super) struct Uplinks {
     configured: Vec<Address>,
     /// Alternative hubs advertised by the last hub.
     advertised: Vec<Address>,
-    /// This node's address. If failover reaches this address in the hub list, this node becomes the hub of the nodes listed after it.
+    /// This node's address. If failover reaches this address in the hub list, this node becomes the
+    /// hub of the nodes listed after it.
     own: Option<Address>,
     /// The index of the current hub in the concatenation of `configured` and `advertised`.
     at: usize,
@@ -114,7 +115,8 @@ enum State {
     Resting {
         until: Time,
     },
-    /// The hub is reachable by another route. Once `until` has passed, that route is rechecked on every change.
+    /// The hub is reachable by another route. Once `until` has passed, that route is rechecked on
+    /// every change.
     StandingBy {
         hub: NodeId,
         until: Option<Time>,
@@ -219,7 +221,8 @@ impl Uplinks {
         let (hub, address) = (hub.clone(), self.address().clone());
         let was_joined = matches!(self.state, State::Joined { .. });
         let Some(Joined { refusal, hubs }) = answer else {
-            // A hub that we have already joined may just be slow. If the hub is really lost, its link goes down, which triggers failover.
+            // A hub that we have already joined may just be slow. If the hub is really lost, its
+            // link goes down, which triggers failover.
             return if was_joined { Vec::new() } else { self.refused(now, address) };
         };
         self.set_advertised(&address, hubs);
@@ -271,7 +274,8 @@ impl Uplinks {
         let former = self.address().clone();
         self.at = (self.at + 1) % self.hubs().count();
         if self.own.as_ref() == Some(self.address()) {
-            // All hubs listed before this node are lost. The nodes listed after it will join this node, while this node keeps retrying the earlier hubs.
+            // All hubs listed before this node are lost. The nodes listed after it will join this
+            // node, while this node keeps retrying the earlier hubs.
             self.at = 0;
         }
         if *self.address() == former {

@@ -13,7 +13,8 @@ use crate::transport::Kind;
 
 /// Maximum number of concurrent status requests.
 pub(super) const ANSWERS_MAX: usize = 64;
-/// The default handler's pattern. It is less specific than [`SUBJECT`], so that a program's own, more detailed handler takes precedence.
+/// The default handler's pattern. It is less specific than [`SUBJECT`], so that a program's own,
+/// more detailed handler takes precedence.
 const PATTERN: &str = "_mesh.*";
 
 /// Registers the default `_mesh.status` handler on a new node.

@@ -10,7 +10,8 @@ use crate::keys;
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
 
-/// Registers a `_mesh.status` handler on `node`. The handler holds only weak references, so it keeps neither the node nor the replicas running.
+/// Registers a `_mesh.status` handler on `node`. The handler holds only weak references, so it
+/// keeps neither the node nor the replicas running.
 ///
 /// # Errors
 ///

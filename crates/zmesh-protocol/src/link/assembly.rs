@@ -66,7 +66,8 @@ impl Assembly {
         }
     }
 
-    /// Whether at least `after` has passed since the last heartbeat to the sender. If so, restarts the interval.
+    /// Whether at least `after` has passed since the last heartbeat to the sender. If so, restarts
+    /// the interval.
     pub(crate) fn is_due(&mut self, now: Time, after: Duration) -> bool {
         let is_due = now.saturating_since(self.heartbeat_at) >= after;
         if is_due {

@@ -65,7 +65,8 @@ impl Dialer {
 
     /// Handles one input; its effects are read with [`Self::poll_output`].
     ///
-    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received messages first; otherwise a pause of this process is mistaken for a silent peer.
+    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received
+    /// messages first; otherwise a pause of this process is mistaken for a silent peer.
     pub fn handle(&mut self, now: Time, input: Input) {
         match (&self.phase, input) {
             (Phase::Ended, _) => {}
@@ -114,7 +115,8 @@ impl Dialer {
         }
     }
 
-    /// The listener, while it is joined. An envelope with a different incarnation is not from this listener.
+    /// The listener, while it is joined. An envelope with a different incarnation is not from this
+    /// listener.
     pub fn listener(&self) -> Option<&PeerInfo> {
         match &self.phase {
             Phase::Joined(joined) => Some(&joined.listener),
@@ -163,7 +165,8 @@ impl Dialer {
 
     fn welcome(&mut self, now: Time, greeting: Greeting) {
         if let Err(reason) = self.identity.admits(&greeting) {
-            // The listener considers us joined. Send a goodbye so that it need not wait for the ghost timeout.
+            // The listener considers us joined. Send a goodbye so that it need not wait for the
+            // ghost timeout.
             self.send(System::Goodbye);
             self.refused(now, reason);
             return;
@@ -227,7 +230,9 @@ impl Dialer {
         }
     }
 
-    /// Repeats the handshake because one side lost track of the other. The link stays joined, because the listener is assumed to be unchanged until its `Welcome` shows otherwise. This does not count as activity, so a listener that never sends `Welcome` still times out.
+    /// Repeats the handshake because one side lost track of the other. The link stays joined,
+    /// because the listener is assumed to be unchanged until its `Welcome` shows otherwise. This
+    /// does not count as activity, so a listener that never sends `Welcome` still times out.
     fn hello_again(&mut self, now: Time) {
         let recently = |at: Time| now.saturating_since(at) < self.heartbeat.ping_interval / 2;
         if self.listener().is_some()
@@ -265,7 +270,9 @@ impl Dialer {
         self.event(DialerEvent::ServerLabels { node });
     }
 
-    /// Sends a joined listener the changes to our identity since it was last announced. An address change needs a new `Hello`, the only message that carries the address. Repeating a `Hello` is harmless.
+    /// Sends a joined listener the changes to our identity since it was last announced. An address
+    /// change needs a new `Hello`, the only message that carries the address. Repeating a `Hello`
+    /// is harmless.
     fn announce_changes(&mut self, now: Time) {
         let Phase::Joined(_) = self.phase else { return };
         let Some((_, announced)) = &mut self.last_hello else { return };
@@ -314,7 +321,8 @@ impl Dialer {
         let Phase::Joined(joined) = &mut self.phase else { return };
         let due = joined.ping_at.min(joined.ghost_at);
         if now.saturating_since(due) > self.heartbeat.ping_interval {
-            // This process was paused, so the listener may only seem silent. Ping once more before timing out.
+            // This process was paused, so the listener may only seem silent. Ping once more before
+            // timing out.
             joined.ghost_at = joined.ghost_at.max(now + self.heartbeat.ping_interval);
         }
         if now >= joined.ghost_at {
@@ -329,7 +337,8 @@ impl Dialer {
         }
     }
 
-    /// Returns a time one ping interval from now, rounded down to a slot. The pings of all links share a few slots, so a node with many links does not wake up separately for each link.
+    /// Returns a time one ping interval from now, rounded down to a slot. The pings of all links
+    /// share a few slots, so a node with many links does not wake up separately for each link.
     fn next_ping(&self, now: Time) -> Time {
         let slot = self.heartbeat.ping_interval / PING_SLOTS;
         let at = (now + self.heartbeat.ping_interval).since_start();
@@ -479,7 +488,8 @@ fn same_incarnation(a: &PeerInfo, b: &PeerInfo) -> bool {
 /// The delay before retrying the handshake after a refusal; `None` if the refusal is final.
 fn retry_wait(reason: RefuseReason, heartbeat: &Heartbeat) -> Option<Duration> {
     match reason {
-        // The name is usually held by our previous incarnation, and is free after 1.5 ping intervals.
+        // The name is usually held by our previous incarnation, and is free after 1.5 ping
+        // intervals.
         RefuseReason::DuplicateId => Some(heartbeat.ping_interval.min(REFUSED_WAIT)),
         RefuseReason::Application
         | RefuseReason::Capacity

@@ -1,8 +1,13 @@
 //! Peer discovery: which addresses a node dials, and which peers it gossips about.
 //!
-//! One address is enough to find the whole mesh: peers gossip the nodes they are linked to, and every node dials every address that it learns. Addresses from the application (seeds) are dialed forever. Any other address is dropped once it has been both unreachable and absent from gossip for [`FORGET_AFTER`].
+//! One address is enough to find the whole mesh: peers gossip the nodes they are linked to, and
+//! every node dials every address that it learns. Addresses from the application (seeds) are dialed
+//! forever. Any other address is dropped once it has been both unreachable and absent from gossip
+//! for [`FORGET_AFTER`].
 //!
-//! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip after the ghost timeout (the timeout for a silent peer), and stale entries cannot circulate forever.
+//! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip
+//! after the ghost timeout (the timeout for a silent peer), and stale entries cannot circulate
+//! forever.
 //!
 //! Pure: time enters as `now`, effects leave through [`Discovery::poll_output`]. Invariants: an
 //! address is dialed at most once between its `Dial` and its `HangUp`; we dial neither our own
@@ -24,13 +29,16 @@ pub const TARGETS_MAX: usize = 1_024;
 pub const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// The time between two gossip messages when nothing has changed.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
-/// With many peers, the peers are split into at most this many parts, and each periodic gossip round goes to one part. This limits the traffic, which grows with the square of the number of peers. Each peer still gets gossip within [`FORGET_AFTER`].
+/// With many peers, the peers are split into at most this many parts, and each periodic gossip
+/// round goes to one part. This limits the traffic, which grows with the square of the number of
+/// peers. Each peer still gets gossip within [`FORGET_AFTER`].
 const PARTS_MAX: usize = 4;
 /// Minimum number of peers in one gossip round.
 const PART_PEERS: usize = 16;
 /// How long changes are batched into one gossip message.
 const GOSSIP_DEBOUNCE: Duration = Duration::from_millis(100);
-/// Maximum random delay before a gossiped address is dialed, so that the nodes that learn it do not all dial simultaneously.
+/// Maximum random delay before a gossiped address is dialed, so that the nodes that learn it do not
+/// all dial simultaneously.
 const DIAL_JITTER: Duration = Duration::from_millis(200);
 /// How long to wait for a lost node to return at the same address before trying another address.
 const RETURN_WAIT: Duration = Duration::from_secs(5);
@@ -54,10 +62,12 @@ pub struct Discovery {
     /// Peers we are linked to, in either direction or both.
     linked: BTreeMap<NodeId, Linked>,
     gossip_at: Option<Time>,
-    /// Whether anything changed since gossip was last sent to all peers. If not, `turn` selects which part of the peers gets the next round.
+    /// Whether anything changed since gossip was last sent to all peers. If not, `turn` selects
+    /// which part of the peers gets the next round.
     has_changes: bool,
     turn: usize,
-    /// The earliest time at which work is due. It is computed once per input, because the driver polls it in every loop iteration.
+    /// The earliest time at which work is due. It is computed once per input, because the driver
+    /// polls it in every loop iteration.
     wake_at: Option<Time>,
     outputs: VecDeque<Output>,
 }
@@ -181,7 +191,8 @@ impl Discovery {
         }
     }
 
-    /// Whether an address is known to be our own. An alias of our address is detected only by dialing it.
+    /// Whether an address is known to be our own. An alias of our address is detected only by
+    /// dialing it.
     pub fn is_ours(&self, address: &Address) -> bool {
         leads_to(self.address.as_ref(), address)
     }
@@ -268,7 +279,8 @@ impl Discovery {
             None => self.linked.entry(peer.node.clone()).or_default().down = true,
         }
         self.changed(now, peer);
-        // Gossip even if the new peer cannot be dialed, because it needs to learn about the other nodes.
+        // Gossip even if the new peer cannot be dialed, because it needs to learn about the other
+        // nodes.
         self.gossip_soon(now);
     }
 
@@ -277,7 +289,8 @@ impl Discovery {
         self.gossip_at = earliest(self.gossip_at, Some(now + GOSSIP_DEBOUNCE));
     }
 
-    /// Closes all links to `node` except the newest, at `address`. The node's listener has already switched to the newest link.
+    /// Closes all links to `node` except the newest, at `address`. The node's listener has already
+    /// switched to the newest link.
     fn hang_up_duplicates(&mut self, now: Time, address: &Address, node: &NodeId) {
         for (duplicate, target) in &mut self.targets {
             let same = target.node.as_ref() == Some(node) && duplicate != address;
@@ -334,7 +347,8 @@ impl Discovery {
         }
     }
 
-    /// Delays dialing the other addresses of a node that just left, because it usually returns at the same address.
+    /// Delays dialing the other addresses of a node that just left, because it usually returns at
+    /// the same address.
     fn hold_back(&mut self, now: Time, node: &NodeId) {
         for target in self.targets.values_mut() {
             if let (State::Waiting { dial_at }, Some(there)) = (&mut target.state, &target.node)
@@ -350,7 +364,8 @@ impl Discovery {
         if reason == Some(RefuseReason::Itself) {
             target.state = State::Ourselves;
         } else if target.state.is_dialed() {
-            // If the transport closed the link, retry sooner: one side may be about to add the other's key to its allow-list.
+            // If the transport closed the link, retry sooner: one side may be about to add the
+            // other's key to its allow-list.
             let wait = if reason.is_some() { REDIAL_WAIT } else { RETURN_WAIT };
             target.state = State::Waiting { dial_at: now + wait };
         }
@@ -412,7 +427,8 @@ impl Discovery {
             return;
         }
         self.gossip_at = Some(now + GOSSIP_INTERVAL.mul_f64(0.75 + self.rng.f64() / 2.0));
-        // Not all peers fit in one message. A new random sample each round eventually covers them all.
+        // Not all peers fit in one message. A new random sample each round eventually covers them
+        // all.
         if peers.len() > KNOWN_PEERS_MAX {
             self.rng.shuffle(&mut peers);
             peers.truncate(KNOWN_PEERS_MAX);
@@ -482,7 +498,8 @@ pub enum Input {
         /// The peer.
         peer: PeerInfo,
     },
-    /// A link failed permanently: the dialer returned [`super::dialer::Output::GiveUp`], or the transport closed the link.
+    /// A link failed permanently: the dialer returned [`super::dialer::Output::GiveUp`], or the
+    /// transport closed the link.
     GaveUp {
         /// The address that was dialed.
         address: Address,
@@ -563,7 +580,8 @@ enum State {
     Linked,
     /// The address leads back to this node. It is remembered so that it is not dialed again.
     Ourselves,
-    /// There is no link. The address is dialed at `dial_at`, unless its node is linked by another address.
+    /// There is no link. The address is dialed at `dial_at`, unless its node is linked by another
+    /// address.
     Waiting { dial_at: Time },
 }
 

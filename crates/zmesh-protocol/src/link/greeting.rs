@@ -51,7 +51,8 @@ impl Identity {
             cluster: self.cluster.clone(),
             node: self.node.clone(),
             incarnation: self.incarnation,
-            // Omit an address with an IPv6 zone: on another host the zone would name a different network, and the released build cannot parse it.
+            // Omit an address with an IPv6 zone: on another host the zone would name a different
+            // network, and the released build cannot parse it.
             address: self.address.clone().filter(|address| !address.has_zone()),
             labels: self.labels.clone(),
             revision: self.revision,

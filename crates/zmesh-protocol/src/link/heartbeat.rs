@@ -11,15 +11,19 @@ const PINGS_MISSED_MIN: u32 = 2;
 
 /// How often nodes send heartbeats, and how long a peer may be silent before it is considered dead.
 ///
-/// All nodes of a mesh should use the same settings, because a listener applies its own timeouts to the pings of its dialers.
+/// All nodes of a mesh should use the same settings, because a listener applies its own timeouts to
+/// the pings of its dialers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Heartbeat {
     /// Time between two pings of a dialer [default: 2 s]. Larger: less traffic. Smaller: a
     /// restarted node takes over its id sooner.
     pub ping_interval: Duration,
-    /// Maximum time between a listener's checks for silent dialers [default: 2 s]. A check also runs at the earliest time a dialer can expire, so this does not delay failure detection.
+    /// Maximum time between a listener's checks for silent dialers [default: 2 s]. A check also
+    /// runs at the earliest time a dialer can expire, so this does not delay failure detection.
     pub health_check_interval: Duration,
-    /// How long a peer may be silent [default: 10 s]. The peer is removed exactly this long after its last activity. Larger: dead peers are detected later. Smaller: busy or paused peers are declared dead.
+    /// How long a peer may be silent [default: 10 s]. The peer is removed exactly this long after
+    /// its last activity. Larger: dead peers are detected later. Smaller: busy or paused peers are
+    /// declared dead.
     pub ghost_timeout: Duration,
     /// Time a listener has to answer a handshake before the dialer reports a timeout
     /// [default: 10 s].
@@ -65,7 +69,8 @@ impl Heartbeat {
         }
     }
 
-    /// How long a peer must be silent before another incarnation may take over its id. This is 1.5 ping intervals, so that a live node does not lose its id because one ping is late.
+    /// How long a peer must be silent before another incarnation may take over its id. This is 1.5
+    /// ping intervals, so that a live node does not lose its id because one ping is late.
     pub(crate) fn takeover_after(&self) -> Duration {
         self.ping_interval.saturating_add(self.ping_interval / 2)
     }

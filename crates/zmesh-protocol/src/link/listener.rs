@@ -66,10 +66,12 @@ pub struct Listener {
     identity: Arc<Identity>,
     heartbeat: Heartbeat,
     options: Options,
-    /// The joined peers, looked up on every message. A hash map would need a DoS-resistant hash, because unauthenticated peers choose the routing ids; a tree is faster than that.
+    /// The joined peers, looked up on every message. A hash map would need a DoS-resistant hash,
+    /// because unauthenticated peers choose the routing ids; a tree is faster than that.
     peers: BTreeMap<RoutingId, Peer>,
     routes: BTreeMap<NodeId, RoutingId>,
-    /// The expiry queue, with one entry per peer. An entry's time may be earlier than the peer's actual expiry, because it is updated only when it comes due, not on every message.
+    /// The expiry queue, with one entry per peer. An entry's time may be earlier than the peer's
+    /// actual expiry, because it is updated only when it comes due, not on every message.
     expiries: BTreeSet<(Time, RoutingId)>,
     checked: Time,
     /// Whether the last check was deferred because this process had been paused.
@@ -105,7 +107,8 @@ impl Listener {
 
     /// Handles one input; its effects are read with [`Self::poll_output`].
     ///
-    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received messages first; otherwise a pause of this process is mistaken for silent peers.
+    /// [`Input::Timeout`] may be passed at any time and only does what is due. Pass received
+    /// messages first; otherwise a pause of this process is mistaken for silent peers.
     pub fn handle(&mut self, now: Time, input: Input) {
         match input {
             Input::Alive { route } => self.record_activity(now, route),
@@ -154,19 +157,22 @@ impl Listener {
         self.peers.get(&route).map(|peer| (route, &peer.info))
     }
 
-    /// The peer on a route, if it is joined. An envelope with a different incarnation is not from this peer.
+    /// The peer on a route, if it is joined. An envelope with a different incarnation is not from
+    /// this peer.
     pub fn peer_at(&self, route: RoutingId) -> Option<&PeerInfo> {
         self.peers.get(&route).map(|peer| &peer.info)
     }
 
-    /// Whether the peer on this route has been silent long enough for another process to take over its name.
+    /// Whether the peer on this route has been silent long enough for another process to take over
+    /// its name.
     pub fn is_silent(&self, now: Time, route: RoutingId) -> bool {
         self.peers.get(&route).is_none_or(|peer| {
             now.saturating_since(peer.last_seen) >= self.heartbeat.takeover_after()
         })
     }
 
-    /// Records `incarnation` as the current holder of the name `node`, even if we only dialed that node. The previous holder cannot reclaim the name.
+    /// Records `incarnation` as the current holder of the name `node`, even if we only dialed that
+    /// node. The previous holder cannot reclaim the name.
     pub fn began(&mut self, node: &NodeId, incarnation: Incarnation) {
         self.incarnations.record(node, incarnation);
     }
@@ -297,7 +303,8 @@ impl Listener {
         self.event(ListenerEvent::ClientJoined { node });
     }
 
-    /// Handles a repeated handshake from the peer that is joined on this route. Returns `false` if `info` does not describe that peer.
+    /// Handles a repeated handshake from the peer that is joined on this route. Returns `false` if
+    /// `info` does not describe that peer.
     fn refresh(&mut self, now: Time, route: RoutingId, info: &PeerInfo, revision: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&route) else { return false };
         if (&peer.info.node, peer.info.incarnation) != (&info.node, info.incarnation) {
@@ -388,7 +395,8 @@ impl Listener {
         }
     }
 
-    /// Runs the health check. For each expiry entry that is due, removes the peer if it has timed out, or else reschedules the entry.
+    /// Runs the health check. For each expiry entry that is due, removes the peer if it has timed
+    /// out, or else reschedules the entry.
     fn check(&mut self, now: Time) {
         let Some(due) = self.poll_timeout().filter(|due| now >= *due) else { return };
         self.checked = now;

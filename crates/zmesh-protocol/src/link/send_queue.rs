@@ -71,7 +71,8 @@ impl Outbound {
 #[derive(Clone, Debug)]
 pub struct Queued {
     pub message: Bytes,
-    /// The id of the request that the message carries, so that its caller can be notified immediately if the message cannot be sent.
+    /// The id of the request that the message carries, so that its caller can be notified
+    /// immediately if the message cannot be sent.
     pub request: RequestId,
     pub kind: Kind,
 }
@@ -151,13 +152,16 @@ impl SendQueue {
 
     /// Whether another message of `bytes` fits into the queue.
     pub(crate) fn has_capacity(&self, bytes: usize, limits: QueueLimits) -> bool {
-        // An empty queue accepts any message; otherwise a message larger than the byte limit could never be sent.
+        // An empty queue accepts any message; otherwise a message larger than the byte limit could
+        // never be sent.
         self.queue.is_empty()
             || (self.queue.len() < limits.messages_max
                 && self.queued_bytes + bytes <= limits.bytes_max)
     }
 
-    /// Whether another system message fits. System messages have a separate budget, so that a full queue does not block them. The budget is bounded; otherwise a peer that pings and never reads would exhaust our memory with pongs.
+    /// Whether another system message fits. System messages have a separate budget, so that a full
+    /// queue does not block them. The budget is bounded; otherwise a peer that pings and never
+    /// reads would exhaust our memory with pongs.
     pub fn has_system_capacity(&self) -> bool {
         self.queued_system < SYSTEM_MESSAGES_MAX
     }
@@ -235,7 +239,8 @@ impl SendQueue {
 /// The send queues of a node, served round-robin.
 #[derive(Debug, Default)]
 pub struct SendQueues {
-    // Looked up several times per message. A hash map would need a DoS-resistant hash, because unauthenticated peers choose the routing ids; a tree is faster than that.
+    // Looked up several times per message. A hash map would need a DoS-resistant hash, because
+    // unauthenticated peers choose the routing ids; a tree is faster than that.
     queues: BTreeMap<Route, SendQueue>,
     ready: VecDeque<Route>,
     /// Total bytes in all queues.
@@ -277,7 +282,8 @@ impl SendQueues {
         added
     }
 
-    /// Whether a heartbeat should be sent to a peer that is sending a large message. Returns `true` at most once per `after`.
+    /// Whether a heartbeat should be sent to a peer that is sending a large message. Returns `true`
+    /// at most once per `after`.
     pub fn is_answer_due(&mut self, now: Time, route: Route, after: Duration) -> bool {
         self.queues.get_mut(&route).is_some_and(|link| link.assembly.is_due(now, after))
     }
@@ -428,7 +434,11 @@ impl SendQueues {
 
 /// Estimates how long envelopes of one link were in transit, without a common clock.
 ///
-/// Each envelope gives a sample: our receive time minus the peer's send time. The smallest sample is treated as zero delay. Any excess is time spent in queues, in the network, or while one side was paused. To follow clock drift between the machines, the minimum is taken over only the last two one-minute windows. So up to two minutes of drift count as lateness, which is 24 ms at 200 ppm.
+/// Each envelope gives a sample: our receive time minus the peer's send time. The smallest sample
+/// is treated as zero delay. Any excess is time spent in queues, in the network, or while one side
+/// was paused. To follow clock drift between the machines, the minimum is taken over only the last
+/// two one-minute windows. So up to two minutes of drift count as lateness, which is 24 ms at 200
+/// ppm.
 #[derive(Debug, Default)]
 struct Lateness {
     window_end: Option<Time>,

@@ -1,6 +1,10 @@
-//! Counts the ticks (one-way messages) that two node incarnations have sent each other, over all connections between them.
+//! Counts the ticks (one-way messages) that two node incarnations have sent each other, over all
+//! connections between them.
 //!
-//! When a connection breaks, the messages in transit are lost without a gap in the sequence numbers. To detect this, both ends count ticks, and every ping and pong carries the number of ticks its sender has sent so far. Messages on one connection stay in order, so a tick that has not arrived before the ping is lost.
+//! When a connection breaks, the messages in transit are lost without a gap in the sequence
+//! numbers. To detect this, both ends count ticks, and every ping and pong carries the number of
+//! ticks its sender has sent so far. Messages on one connection stay in order, so a tick that has
+//! not arrived before the ping is lost.
 //!
 //! Pure.
 
@@ -9,7 +13,8 @@ use std::collections::BTreeMap;
 use super::Direction;
 use crate::id::{Incarnation, NodeId};
 
-/// How many departed peers are remembered in case they return. This is twice the default peer limit, because all peers leave and return when the network fails.
+/// How many departed peers are remembered in case they return. This is twice the default peer
+/// limit, because all peers leave and return when the network fails.
 const REMEMBERED_MAX: usize = 8_192;
 
 /// The tick counts of one link.
@@ -24,7 +29,8 @@ pub struct TickCount {
 }
 
 impl TickCount {
-    /// Records the number of ticks that the peer reports having sent. Returns the previous and the new total of lost ticks.
+    /// Records the number of ticks that the peer reports having sent. Returns the previous and the
+    /// new total of lost ticks.
     pub fn record_report(&mut self, sent: u64) -> (u64, u64) {
         let lost = sent.saturating_sub(self.received);
         (std::mem::replace(&mut self.lost, lost), lost)

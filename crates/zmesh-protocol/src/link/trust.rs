@@ -18,7 +18,8 @@ pub enum Trust {
     },
     /// The node trusts the keys on its allow-list.
     Listed(Arc<AllowList>),
-    /// The node trusts its configured addresses, and the addresses that those nodes gossip. It has keys but no allow-list, and accepts no connections.
+    /// The node trusts its configured addresses, and the addresses that those nodes gossip. It has
+    /// keys but no allow-list, and accepts no connections.
     Told,
 }
 

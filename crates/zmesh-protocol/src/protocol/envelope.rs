@@ -224,7 +224,9 @@ impl Envelope {
         Self::decode_owned(frame.clone(), limits)
     }
 
-    /// Decodes a received frame without copying: subject and payload are slices that keep the frame alive. If there is no subject, the payload takes ownership of the frame, which avoids allocating a reference count.
+    /// Decodes a received frame without copying: subject and payload are slices that keep the frame
+    /// alive. If there is no subject, the payload takes ownership of the frame, which avoids
+    /// allocating a reference count.
     ///
     /// # Errors
     ///
@@ -551,7 +553,8 @@ impl Header {
         debug_assert_eq!(frame.len(), HEADER_BYTES);
     }
 
-    /// Checks the payload limit, then the frame length. In this order, an oversized payload is reported as too large, not as a length mismatch.
+    /// Checks the payload limit, then the frame length. In this order, an oversized payload is
+    /// reported as too large, not as a length mismatch.
     fn check_lengths(&self, got: usize, limits: &Limits) -> Result<(), EnvelopeError> {
         let max = limits.payload_bytes_max;
         if usize::try_from(self.payload_bytes).map_or(true, |bytes| bytes > max) {

@@ -1,6 +1,8 @@
 //! Frames: one ZeroMQ message each, containing one envelope or a batch of small ones.
 //!
-//! Sending one libzmq message costs more than all of zmesh's work on a small envelope, so small envelopes that are queued for the same peer share a frame. No envelope is delayed to form a batch. Envelopes contain their length, so a shared frame is simply their concatenation.
+//! Sending one libzmq message costs more than all of zmesh's work on a small envelope, so small
+//! envelopes that are queued for the same peer share a frame. No envelope is delayed to form a
+//! batch. Envelopes contain their length, so a shared frame is simply their concatenation.
 //!
 //! Pure.
 //! Invariant: the envelopes of a frame are read in the order in which they were written.
@@ -9,10 +11,12 @@ use bytes::Bytes;
 
 use super::envelope::Envelope;
 
-/// Maximum size of a frame with several envelopes. The limit is small because each payload is a slice of its frame and keeps the whole frame in memory.
+/// Maximum size of a frame with several envelopes. The limit is small because each payload is a
+/// slice of its frame and keeps the whole frame in memory.
 pub const SHARED_BYTES_MAX: usize = 8 * 1024;
 
-/// Whether an envelope of size `bytes` may be appended to a frame that already holds `present` bytes.
+/// Whether an envelope of size `bytes` may be appended to a frame that already holds `present`
+/// bytes.
 pub const fn may_share(present: usize, bytes: usize) -> bool {
     present + bytes <= SHARED_BYTES_MAX
 }

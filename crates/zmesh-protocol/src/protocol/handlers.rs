@@ -266,7 +266,8 @@ impl<H> Table<H> {
         Self { exact: BTreeMap::new(), patterns: Vec::new() }
     }
 
-    /// Adds an entry. A wildcard or regex entry is inserted at `position` in `patterns`; an exact entry ignores `position`.
+    /// Adds an entry. A wildcard or regex entry is inserted at `position` in `patterns`; an exact
+    /// entry ignores `position`.
     fn insert(&mut self, position: usize, entry: Entry<H>) {
         match entry.pattern.is_exact() {
             true => self.exact.entry(entry.pattern.text.clone()).or_default().push(entry),

@@ -1,6 +1,9 @@
 //! Parts: one large envelope fragmented across several frames.
 //!
-//! On a slow connection, a large envelope can take longer to arrive than a peer's idle timeout. Some transports report activity only when a whole frame has arrived. A node with such a transport advertises a label and then receives large envelopes in parts, each of which counts as activity. `docs/internals/wire.md` documents the layout.
+//! On a slow connection, a large envelope can take longer to arrive than a peer's idle timeout.
+//! Some transports report activity only when a whole frame has arrived. A node with such a
+//! transport advertises a label and then receives large envelopes in parts, each of which counts as
+//! activity. `docs/internals/wire.md` documents the layout.
 //!
 //! ```text
 //!  0 magic "ZP"   2 version   3 zero

@@ -63,7 +63,8 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, PayloadError>
 ///
 /// # Errors
 ///
-/// The errors of [`check`], and [`PayloadError::Decode`] when the bytes are well-formed but are not a value of this type.
+/// The errors of [`check`], and [`PayloadError::Decode`] when the bytes are well-formed but are not
+/// a value of this type.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, PayloadError> {
     check(bytes)?;
     rmp_serde::from_slice(bytes).map_err(|error| PayloadError::Decode(error.to_string()))
@@ -205,7 +206,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Counts the value just read against its container, and closes every container that is now complete. Returns whether a container is still open.
+    /// Counts the value just read against its container, and closes every container that is now
+    /// complete. Returns whether a container is still open.
     fn close(&mut self) -> bool {
         while self.depth > 0 {
             let wanted = &mut self.open[self.depth - 1];

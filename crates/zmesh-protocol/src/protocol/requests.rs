@@ -4,7 +4,10 @@
 //! comparison, and a late or duplicate reply finds a newer generation. A ticket is the caller's
 //! per-request data: a channel in the node, a number in a test.
 //!
-//! Deadlines are kept in a heap. Completed requests are removed from the heap lazily: when they reach the top, or in bulk when they outnumber the live ones two to one. The requests of a lost link are found by scanning the slots. An index by link would slow down every request, and lost links are rare.
+//! Deadlines are kept in a heap. Completed requests are removed from the heap lazily: when they
+//! reach the top, or in bulk when they outnumber the live ones two to one. The requests of a lost
+//! link are found by scanning the slots. An index by link would slow down every request, and lost
+//! links are rare.
 //!
 //! Pure: time is passed in as `now`, and output order depends only on the calls. Invariants: the
 //! top of the heap, if any, is an in-flight request; every ticket is returned exactly once.
@@ -18,7 +21,8 @@ use crate::id::RequestId;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// The number of completed requests that the heap always tolerates, so that a small heap is not swept constantly.
+/// The number of completed requests that the heap always tolerates, so that a small heap is not
+/// swept constantly.
 const STALE_MIN: usize = 64;
 
 /// The table of in-flight requests. The [module documentation](self) describes its design.
@@ -240,7 +244,8 @@ fn parts(id: RequestId) -> (u32, u32) {
     (u32::from_be_bytes([a, b, c, d]), u32::from_be_bytes([e, f, g, h]))
 }
 
-/// Whether the request `id` is in flight. Comparing generations is enough, because a free slot already has its next generation, which no issued id uses.
+/// Whether the request `id` is in flight. Comparing generations is enough, because a free slot
+/// already has its next generation, which no issued id uses.
 fn is_in_flight<T>(slots: &[Slot<T>], id: RequestId) -> bool {
     let (generation, index) = parts(id);
     slots.get(index as usize).is_some_and(|slot| slot.generation == generation)

@@ -240,7 +240,8 @@ impl Greeting {
     }
 }
 
-/// Labels that changed at run time. An update is stale if its revision is lower than the last one received.
+/// Labels that changed at run time. An update is stale if its revision is lower than the last one
+/// received.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LabelsUpdate {
     /// The number of label changes in this incarnation, starting at 1.
@@ -344,7 +345,8 @@ fn check_labels(labels: &Labels) -> Result<(), SystemError> {
     }
 }
 
-/// Decodes the leading array elements that this build knows and skips the rest. Newer builds may append elements, and old and new builds share a mesh during a rolling upgrade.
+/// Decodes the leading array elements that this build knows and skips the rest. Newer builds may
+/// append elements, and old and new builds share a mesh during a rolling upgrade.
 fn decode_known<T: DeserializeOwned>(payload: &[u8]) -> Result<T, PayloadError> {
     payload::decode(payload).map(|Known(message)| message)
 }

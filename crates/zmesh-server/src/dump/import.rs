@@ -4,7 +4,8 @@
 //! compared with the dump and the rest are appended, each at the offset given by its position in
 //! the dump.
 //!
-//! Invariant: until a topic has all of the dump's records, its options accept any record and drop none. The options from the dump are applied last, because they might reject some of the records.
+//! Invariant: until a topic has all of the dump's records, its options accept any record and drop
+//! none. The options from the dump are applied last, because they might reject some of the records.
 
 use std::collections::VecDeque;
 use std::io::BufRead;
@@ -30,7 +31,8 @@ const OPERATION_MAX: Duration = Duration::from_secs(30);
 /// An upper bound on how far the source cluster's revisions and ids may have advanced after the
 /// dump.
 const NUMBERS_AFTER_DUMP: u64 = 1 << 40;
-/// The maximum number of retries while the members of a new cluster agree on their feature level. Retries are [`ASK_AGAIN`] apart.
+/// The maximum number of retries while the members of a new cluster agree on their feature level.
+/// Retries are [`ASK_AGAIN`] apart.
 const ASKS_MAX: u32 = 50;
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -159,7 +161,8 @@ impl Import {
         written
     }
 
-    /// Makes the cluster assign revisions, session ids and fencing tokens above `number`, so that they cannot be confused with those of the source cluster.
+    /// Makes the cluster assign revisions, session ids and fencing tokens above `number`, so that
+    /// they cannot be confused with those of the source cluster.
     async fn number_above(&self, number: u64) -> Result<(), ImportError> {
         let mut clients = vec![self.kv.client().clone()];
         let peers = self.node.peers();
@@ -310,7 +313,8 @@ struct Restored {
     /// The options from the dump. `present` holds the topic's current options.
     options: TopicOptions,
     present: TopicOptions,
-    /// The next record's position in the dump, which is also its offset. `end` is the topic's end offset before the import.
+    /// The next record's position in the dump, which is also its offset. `end` is the topic's end
+    /// offset before the import.
     place: u64,
     end: u64,
     /// Existing records that were read ahead, from offset `place` up to `found_to`.
@@ -321,7 +325,9 @@ struct Restored {
 }
 
 impl Restored {
-    /// Compares a record with the topic's existing record at the same offset, or adds it to the batch if it lies beyond the existing records. Returns how many more records are now known to be in the topic.
+    /// Compares a record with the topic's existing record at the same offset, or adds it to the
+    /// batch if it lies beyond the existing records. Returns how many more records are now known to
+    /// be in the topic.
     async fn add(&mut self, record: WithHeaders) -> Result<u64, ImportError> {
         if self.place < self.end {
             self.compare(&record).await?;
@@ -371,13 +377,15 @@ impl Restored {
         if self.present != any_record() {
             self.present = self.topic.configure(any_record()).await?.options;
         }
-        // The expected offset ensures that a retry after a lost response does not append the records twice.
+        // The expected offset ensures that a retry after a lost response does not append the
+        // records twice.
         let count = self.topic.append_at(self.place, &records).await?.count;
         self.place += count;
         Ok(count)
     }
 
-    /// Writes the remaining records and applies the options from the dump. The options are left unchanged if the topic already had more records than the dump.
+    /// Writes the remaining records and applies the options from the dump. The options are left
+    /// unchanged if the topic already had more records than the dump.
     async fn finish(mut self) -> Result<u64, ImportError> {
         let appended = self.flush().await?;
         if self.place >= self.end && self.present != self.options {

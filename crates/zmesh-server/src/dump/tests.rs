@@ -127,7 +127,8 @@ fn packed_dump_is_not_called_damaged() {
     }
 }
 
-/// Control characters take six bytes each in JSON. A value full of them is written as base64 if its line would exceed the limit of the earliest readers. Both forms can be read.
+/// Control characters take six bytes each in JSON. A value full of them is written as base64 if its
+/// line would exceed the limit of the earliest readers. Both forms can be read.
 #[test]
 fn line_has_room_for_any_value() {
     const FIRST_LINE_BYTES_MAX: usize = 16 << 20;

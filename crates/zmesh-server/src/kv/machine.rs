@@ -52,7 +52,8 @@ pub struct KvMachine {
     inner_keys: usize,
 }
 
-/// The offset `by` that is added to a log index to get a revision, and the log index `from` at which that offset took effect.
+/// The offset `by` that is added to a log index to get a revision, and the log index `from` at
+/// which that offset took effect.
 #[derive(Clone, Copy, Debug, Default)]
 struct RevisionOffset {
     by: u64,

@@ -5,7 +5,8 @@
 /// The prefix of mirror marks. The rest of each key is the mirrored prefix.
 pub(crate) const MARKS: &[u8] = b"_mirror/keys/";
 
-/// The prefix of the keys that store each mirrored key's revision in the source cluster. The mirrored key follows the prefix.
+/// The prefix of the keys that store each mirrored key's revision in the source cluster. The
+/// mirrored key follows the prefix.
 pub(crate) const REVISIONS: &[u8] = b"_mirror-revision/";
 
 /// Whether a key holds mirror metadata.

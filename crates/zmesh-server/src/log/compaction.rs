@@ -1,15 +1,24 @@
 //! Key compaction: drops records that are superseded by a later record with the same key.
 //!
-//! A compaction round sweeps a topic from its oldest record, one index point (a small run of records, see [`Point`]) after another. It rewrites the surviving records of each point at the end of the Raft log. The leader selects the survivors ([`Latest`](crate::log::index::key_offsets::Latest)) and proposes them in steps. Each step lists the points that it replaces, called its sources. A replica accepts a step only if the sources match by index and checksum, and the step does nothing but drop records.
+//! A compaction round sweeps a topic from its oldest record, one index point (a small run of
+//! records, see [`Point`]) after another. It rewrites the surviving records of each point at the
+//! end of the Raft log. The leader selects the survivors
+//! ([`Latest`](crate::log::index::key_offsets::Latest)) and proposes them in steps. Each step lists
+//! the points that it replaces, called its sources. A replica accepts a step only if the sources
+//! match by index and checksum, and the step does nothing but drop records.
 //!
 //! ```text
 //! compact   topic | id u64 | round u64 | until u64 | sources u32 | source... | batch...
 //! source    index u64 | checksum u32
 //! ```
 //!
-//! A command with `round` 0 starts a round and has no sources. Later steps use the log index of that command as their `round`. A round ends when it reaches `until`. It is aborted if one of its points is relocated in the meantime, because that point has then been swept without being compacted.
+//! A command with `round` 0 starts a round and has no sources. Later steps use the log index of
+//! that command as their `round`. A round ends when it reaches `until`. It is aborted if one of its
+//! points is relocated in the meantime, because that point has then been swept without being
+//! compacted.
 //!
-//! Numbers are little endian; batches are encoded as in responses. Pure; decoding never panics and copies nothing.
+//! Numbers are little endian; batches are encoded as in responses. Pure; decoding never panics and
+//! copies nothing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -40,7 +49,8 @@ pub(crate) struct Compact {
     /// The round id, or 0 to start a round.
     pub(crate) round: u64,
     pub(crate) until: u64,
-    /// The log index and checksum of each point to replace. These must be the next points in the sweep.
+    /// The log index and checksum of each point to replace. These must be the next points in the
+    /// sweep.
     pub(crate) sources: Vec<(u64, u32)>,
     /// The surviving records of those points.
     pub(crate) batches: Bytes,
@@ -52,7 +62,8 @@ pub(crate) struct Source {
     pub(crate) point: Point,
     /// The offset at which the point ends.
     pub(crate) end: u64,
-    /// Upper bounds on the [`timestamp`](Point::timestamp) and [`stamp`](Point::stamp) of the point's newest record.
+    /// Upper bounds on the [`timestamp`](Point::timestamp) and [`stamp`](Point::stamp) of the
+    /// point's newest record.
     pub(crate) newest: (u64, u32),
 }
 
@@ -135,7 +146,8 @@ impl Source {
     }
 }
 
-/// A command that stores records at explicit offsets. Relocation and compaction keep the records' original offsets, and a mirror keeps the offsets from the source cluster.
+/// A command that stores records at explicit offsets. Relocation and compaction keep the records'
+/// original offsets, and a mirror keeps the offsets from the source cluster.
 #[derive(Clone, Debug)]
 pub(super) enum Moved {
     /// The body of a relocation.

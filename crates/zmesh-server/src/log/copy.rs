@@ -4,7 +4,10 @@
 //! copy      topic | id u64 | next u64 | batch...        follows the command number
 //! ```
 //!
-//! `next` is the offset that an ordinary append would get. There may be gaps before and between the batches, because the source may have dropped records. A topic is a mirror while it has the cursor [`MARK`]. A mirror accepts records only through this command, and all other topics reject the command. Numbers are little endian; batches are encoded as in responses.
+//! `next` is the offset that an ordinary append would get. There may be gaps before and between the
+//! batches, because the source may have dropped records. A topic is a mirror while it has the
+//! cursor [`MARK`]. A mirror accepts records only through this command, and all other topics reject
+//! the command. Numbers are little endian; batches are encoded as in responses.
 //!
 //! Pure; decoding never panics and copies nothing.
 

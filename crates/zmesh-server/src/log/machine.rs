@@ -226,7 +226,8 @@ impl LogMachine {
         if self.topics.len() >= TOPICS_MAX {
             return Err(Refusal::TopicsFull { limit: TOPICS_MAX as u64 });
         }
-        // Copy the name: it is a slice of the received frame, which would otherwise stay in memory as long as the topic exists.
+        // Copy the name: it is a slice of the received frame, which would otherwise stay in memory
+        // as long as the topic exists.
         let name = Bytes::copy_from_slice(name);
         self.topics.insert(name, Arc::new(Topic::new(index, options)));
         Ok(())
@@ -452,7 +453,8 @@ impl LogMachine {
         Answer::Done
     }
 
-    /// Collects the records to relocate: those whose old entries keep the Raft log from being truncated to its target size.
+    /// Collects the records to relocate: those whose old entries keep the Raft log from being
+    /// truncated to its target size.
     fn spare(&self, slack: u64, past: &dyn AppliedLog) -> Changed {
         let wanted = self.bytes.saturating_mul(2).saturating_add(slack);
         let mut carry = Relocation::new(past);
@@ -470,7 +472,8 @@ impl LogMachine {
         Ok(Answer::Spare(carry.finish()))
     }
 
-    /// Closes the topic's last index point after an append that is in the Raft log but was not applied, so that reads do not include its records.
+    /// Closes the topic's last index point after an append that is in the Raft log but was not
+    /// applied, so that reads do not include its records.
     fn skip_append(&mut self, append: &Append) {
         if let Some(topic) = self.topics.get_mut(&append.topic)
             && topic.open.is_some()
@@ -544,7 +547,9 @@ impl LogMachine {
             Some(topic) if read.id == 0 || read.id == topic.id => read.from >= topic.next,
             // A lagging replica may not have applied the topic's recreation yet.
             Some(topic) => topic.id < read.id,
-            // The topic is unknown. A read without a topic id waits for its creation. A read with an id fails, and the reader then asks the leader whether the topic was deleted or this replica is lagging.
+            // The topic is unknown. A read without a topic id waits for its creation. A read with
+            // an id fails, and the reader then asks the leader whether the topic was deleted or
+            // this replica is lagging.
             None => read.id == 0,
         }
     }

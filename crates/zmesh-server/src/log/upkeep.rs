@@ -93,7 +93,8 @@ pub fn try_start_on(
 }
 
 /// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is
-/// dropped. The task compacts topics, and relocates old retained records that keep the Raft log from being truncated; see [`Command::Carry`]. [`start`] already calls this function.
+/// dropped. The task compacts topics, and relocates old retained records that keep the Raft log
+/// from being truncated; see [`Command::Carry`]. [`start`] already calls this function.
 ///
 /// # Panics
 ///
@@ -135,7 +136,8 @@ async fn compact(replica: &WeakReplica) -> Result<(), ReplicaError> {
                 let (before, left) = cleaner.bytes;
                 tracing::debug!(topic, before, left, "topic compacted");
             }
-            // This usually means that the topic was trimmed or deleted, or that leadership changed. If the topic is still due, the next pass retries.
+            // This usually means that the topic was trimmed or deleted, or that leadership changed.
+            // If the topic is still due, the next pass retries.
             Err(error) => tracing::info!(topic, %error, "topic compaction aborted"),
         }
     }

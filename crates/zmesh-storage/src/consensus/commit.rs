@@ -1,6 +1,8 @@
 //! Broadcasts the commit index to followers when no append is about to carry it.
 //!
-//! Under load, the next append carries the commit index and nothing extra is sent. On an idle cluster without this broadcast, a client that reads from or watches a follower would wait for the next tick.
+//! Under load, the next append carries the commit index and nothing extra is sent. On an idle
+//! cluster without this broadcast, a client that reads from or watches a follower would wait for
+//! the next tick.
 //!
 //! Pure.
 
@@ -9,13 +11,15 @@ use std::time::Duration;
 use super::{Consensus, Log, Role};
 use crate::time::Time;
 
-/// How long to wait for an append that would carry the commit index anyway. A client that writes sequentially sends its next write within this time. Readers would notice a much longer delay.
+/// How long to wait for an append that would carry the commit index anyway. A client that writes
+/// sequentially sends its next write within this time. Readers would notice a much longer delay.
 const BROADCAST_DELAY: Duration = Duration::from_millis(1);
 
 /// The last commit index broadcast without an append, and when the next broadcast is due.
 #[derive(Debug, Default)]
 pub(super) struct CommitBroadcast {
-    /// The last commit index that was broadcast. Each index is broadcast once; if the message is lost, the next tick resends it.
+    /// The last commit index that was broadcast. Each index is broadcast once; if the message is
+    /// lost, the next tick resends it.
     broadcast: u64,
     pub(super) due: Option<Time>,
 }

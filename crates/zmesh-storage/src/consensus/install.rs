@@ -20,7 +20,8 @@ impl<L: Log> Consensus<L> {
         self.node.store().take_snapshot_wanted()
     }
 
-    /// Takes the followers that were offered a snapshot. The caller must report each outcome with [`Self::report_snapshot`]; until then, nothing more is sent to that follower.
+    /// Takes the followers that were offered a snapshot. The caller must report each outcome with
+    /// [`Self::report_snapshot`]; until then, nothing more is sent to that follower.
     pub fn take_offered(&mut self) -> Vec<(u64, Snapshot)> {
         std::mem::take(&mut self.offered)
     }
@@ -43,9 +44,12 @@ impl<L: Log> Consensus<L> {
         self.writing.is_empty()
     }
 
-    /// Installs a snapshot whose body is on disk, if it is still needed. Returns whether it was installed.
+    /// Installs a snapshot whose body is on disk, if it is still needed. Returns whether it was
+    /// installed.
     ///
-    /// Accepting and applying the snapshot happen in a single call, because the `raft` crate must not be used in between: starting a campaign before the snapshot is applied would be fatal. `write` must durably reset the log to start after the snapshot, and store the hard state.
+    /// Accepting and applying the snapshot happen in a single call, because the `raft` crate must
+    /// not be used in between: starting a campaign before the snapshot is applied would be fatal.
+    /// `write` must durably reset the log to start after the snapshot, and store the hard state.
     ///
     /// # Errors
     ///
@@ -89,7 +93,10 @@ impl<L: Log> Consensus<L> {
         Ok(true)
     }
 
-    /// Adds this replica to the snapshot's configuration as a learner, because the `raft` crate rejects a snapshot that omits the receiver. Raft ids are never reused, so a replica missing from the snapshot joined later. As a learner it affects no quorum, and it gets its real role when it applies the entry that added it.
+    /// Adds this replica to the snapshot's configuration as a learner, because the `raft` crate
+    /// rejects a snapshot that omits the receiver. Raft ids are never reused, so a replica missing
+    /// from the snapshot joined later. As a learner it affects no quorum, and it gets its real role
+    /// when it applies the entry that added it.
     pub(super) fn add_self_as_learner(&self, message: &mut Message) {
         let Some(snapshot) = Snapshot::from_raft(message.get_snapshot()) else { return };
         if !snapshot.membership.contains(self.raft_id) {

@@ -1,7 +1,12 @@
 //! Read leases: the time during which no other replica can become leader, and the promises that
 //! guarantee it.
 //!
-//! A replica that responds to a leader promises not to vote for another candidate for half an election timeout, and includes that duration in the response. Once a quorum has responded to a read round, no other leader can be elected until the shortest promise has elapsed, counted from the start of the round. The lease lasts half as long as that promise, which is safe as long as no clock runs twice as fast as another. See leases (Gray and Cheriton, 1989) and section 6.4.1 of the Raft dissertation.
+//! A replica that responds to a leader promises not to vote for another candidate for half an
+//! election timeout, and includes that duration in the response. Once a quorum has responded to a
+//! read round, no other leader can be elected until the shortest promise has elapsed, counted from
+//! the start of the round. The lease lasts half as long as that promise, which is safe as long as
+//! no clock runs twice as fast as another. See leases (Gray and Cheriton, 1989) and section 6.4.1
+//! of the Raft dissertation.
 //!
 //! A replica always keeps its promise, because it cannot know whether the leader relies on it. A
 //! round grants no lease if any member responded without a promise.
@@ -21,7 +26,8 @@ pub(super) struct Promise {
     length: Duration,
     /// The duration reported to the leader.
     advertised: Duration,
-    /// The duration of a promise that may have been made before the restart. Cleared once it is included in `until`.
+    /// The duration of a promise that may have been made before the restart. Cleared once it is
+    /// included in `until`.
     former: Duration,
     /// Whether a promise was made since the clock was last read.
     is_new: bool,
@@ -39,7 +45,9 @@ impl Promise {
         self.advertised
     }
 
-    /// Honors a promise of duration `former` that may have been made before the restart. `None` means that promises are not stored. The current promise would then be forgotten in a restart too, so a duration of zero is advertised.
+    /// Honors a promise of duration `former` that may have been made before the restart. `None`
+    /// means that promises are not stored. The current promise would then be forgotten in a restart
+    /// too, so a duration of zero is advertised.
     pub(super) fn recall(&mut self, former: Option<Duration>) {
         self.former = former.unwrap_or_default();
         self.advertised = if former.is_some() { self.length } else { Duration::ZERO };
@@ -50,7 +58,8 @@ impl Promise {
         self.is_new = true;
     }
 
-    /// Starts the timer of a new promise. The timer starts at the first clock reading after the promise was made, because the process may have been paused since the previous reading.
+    /// Starts the timer of a new promise. The timer starts at the first clock reading after the
+    /// promise was made, because the process may have been paused since the previous reading.
     pub(super) fn tick(&mut self, now: Time) {
         if std::mem::take(&mut self.is_new) {
             let former = std::mem::take(&mut self.former);

@@ -126,7 +126,8 @@ impl Bootstrap {
         self
     }
 
-    /// The ids of the clusters that this cluster replaced, most recent first. A replica of one of those clusters has outdated state.
+    /// The ids of the clusters that this cluster replaced, most recent first. A replica of one of
+    /// those clusters has outdated state.
     pub fn former(&self) -> &[Uuid] {
         &self.former
     }

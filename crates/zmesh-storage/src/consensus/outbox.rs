@@ -1,6 +1,10 @@
 //! Queues outgoing messages, and delays those that the quorum does not need.
 //!
-//! A write or read needs only a quorum, so a busy leader sends immediately only to the followers that formed the last quorum. The others receive one batch per [`INTERVAL`], which costs them one wake-up and one sync instead of many. Whichever followers respond first form the next quorum. So if a follower in the quorum stalls or dies, operations are delayed by only one interval. Paxos calls this "thrifty" (Moraru et al., 2013).
+//! A write or read needs only a quorum, so a busy leader sends immediately only to the followers
+//! that formed the last quorum. The others receive one batch per [`INTERVAL`], which costs them one
+//! wake-up and one sync instead of many. Whichever followers respond first form the next quorum. So
+//! if a follower in the quorum stalls or dies, operations are delayed by only one interval. Paxos
+//! calls this "thrifty" (Moraru et al., 2013).
 //!
 //! To Raft this is just network delay, so safety does not depend on it.
 //!
@@ -17,7 +21,8 @@ use super::wire::{self, Envelope};
 use super::{Consensus, Log, Role};
 use crate::time::Time;
 
-/// How often followers outside the quorum receive messages. If the leader sends less often than this, no message is delayed.
+/// How often followers outside the quorum receive messages. If the leader sends less often than
+/// this, no message is delayed.
 const INTERVAL: Duration = Duration::from_millis(2);
 /// A queue with this many command bytes justifies a separate sync and is sent immediately.
 const BYTES_MAX: usize = 128 * 1024;
@@ -44,7 +49,8 @@ struct Queue {
     bytes: usize,
     /// The latest read round that the replica responded to.
     round: u64,
-    /// Whether the last commit reached a quorum without this replica. `missed_round` is the same for the last read round.
+    /// Whether the last commit reached a quorum without this replica. `missed_round` is the same
+    /// for the last read round.
     missed_commit: bool,
     missed_round: bool,
 }

@@ -4,7 +4,8 @@
 
 use crate::wal;
 
-/// A pending disk write. All of it must be on disk before [`Consensus::persisted`](super::Consensus::persisted) is called.
+/// A pending disk write. All of it must be on disk before
+/// [`Consensus::persisted`](super::Consensus::persisted) is called.
 ///
 /// Order on disk: hard state first, then the entries, then one sync.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -19,7 +19,8 @@ pub(super) struct Report {
     pub(super) has_room: bool,
 }
 
-/// Flags in the `log term` field: `REPORTS` means that a report is present, and `IS_FULL` that the sender's disk is full.
+/// Flags in the `log term` field: `REPORTS` means that a report is present, and `IS_FULL` that the
+/// sender's disk is full.
 const REPORTS: u64 = 1;
 const IS_FULL: u64 = 2;
 
@@ -46,7 +47,9 @@ impl<L: Log> Consensus<L> {
         self.reports.get(&raft_id).map(|report| report.has_room)
     }
 
-    /// Honors the promise not to vote that this replica may have made before its restart; `former` is its duration. Pass `None` if the duration is unknown and the current promise will not be stored either.
+    /// Honors the promise not to vote that this replica may have made before its restart; `former`
+    /// is its duration. Pass `None` if the duration is unknown and the current promise will not be
+    /// stored either.
     pub fn recall_promise(&mut self, former: Option<Duration>) {
         self.promise.recall(former);
     }
@@ -56,7 +59,8 @@ impl<L: Log> Consensus<L> {
         self.reports.values().any(|report| !report.has_room)
     }
 
-    /// Drops all stored reports. If this replica is the leader, it sends a heartbeat immediately to get new ones.
+    /// Drops all stored reports. If this replica is the leader, it sends a heartbeat immediately to
+    /// get new ones.
     pub fn ask_for_reports(&mut self) {
         self.reports.clear();
         self.node.ping();

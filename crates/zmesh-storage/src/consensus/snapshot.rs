@@ -44,7 +44,8 @@ impl Offer {
 }
 
 impl Snapshot {
-    /// Whether `self` and `other` describe the same file. Two snapshots at the same point may differ, because each replica writes its own.
+    /// Whether `self` and `other` describe the same file. Two snapshots at the same point may
+    /// differ, because each replica writes its own.
     pub fn is_same_file(&self, other: &Self) -> bool {
         let of = |it: &Self| (it.point, it.bytes, it.checksum);
         of(self) == of(other)

@@ -116,7 +116,8 @@ impl<L: Log> Window<L> {
         self.unconfirmed_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
     }
 
-    /// Drops the entries up to and including `index`, which are now on disk. Does nothing if the entry with this index and term has been replaced.
+    /// Drops the entries up to and including `index`, which are now on disk. Does nothing if the
+    /// entry with this index and term has been replaced.
     pub(super) fn confirm(&mut self, index: u64, term: u64) {
         let confirmed = self.unconfirmed.iter().any(|e| e.index == index && e.term == term);
         while confirmed && self.unconfirmed.front().is_some_and(|first| first.index <= index) {
@@ -237,7 +238,8 @@ impl<L: Log> Storage for Window<L> {
         Ok(self.unconfirmed.back().map_or_else(|| self.log.last_index(), |last| last.index))
     }
 
-    /// The configured snapshot, if the log continues from it. The follower need not be among the snapshot's members: if it joined later, it will find the entry that added it in the log.
+    /// The configured snapshot, if the log continues from it. The follower need not be among the
+    /// snapshot's members: if it joined later, it will find the entry that added it in the log.
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<RaftSnapshot> {
         let useful = |snapshot: &&Snapshot| {
             let index = snapshot.point.index;

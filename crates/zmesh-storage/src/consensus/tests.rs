@@ -409,7 +409,8 @@ fn proposals_are_committed_in_order_with_one_append() {
     }
 }
 
-/// Idle followers learn of a commit without waiting for the next tick. The commit index is broadcast only once; if that message is lost, the next tick resends it.
+/// Idle followers learn of a commit without waiting for the next tick. The commit index is
+/// broadcast only once; if that message is lost, the next tick resends it.
 #[test]
 fn commit_is_broadcast_to_idle_followers_once_and_promptly() {
     let mut group = Group::new(3, 3);
@@ -487,7 +488,8 @@ fn vote_is_sent_only_after_it_is_persisted() {
     assert_eq!(voter.consensus.take_frames().len(), 1);
 }
 
-/// A voter may learn of a term without voting in it. If it votes later in that term, the vote must still be persisted.
+/// A voter may learn of a term without voting in it. If it votes later in that term, the vote must
+/// still be persisted.
 #[test]
 fn vote_in_a_known_term_is_persisted_too() {
     let mut voter = free_voter();

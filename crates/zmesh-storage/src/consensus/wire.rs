@@ -36,7 +36,9 @@ const FRAME_HEADER_BYTES: usize = 1 + 1 + 2 + 16 + 8 + 8;
 const MESSAGE_HEADER_BYTES: usize = 1 + 1 + 2 + 4 + 6 * 8;
 /// Bytes of an entry without its data.
 const ENTRY_HEADER_BYTES: usize = 8 + 4 + 1 + 3;
-/// The wire kind of a feature level entry. In the log it is a membership entry. On the wire it has a separate kind, so that a build without feature levels rejects the entry instead of skipping it.
+/// The wire kind of a feature level entry. In the log it is a membership entry. On the wire it has
+/// a separate kind, so that a build without feature levels rejects the entry instead of skipping
+/// it.
 const ENTRY_LEVEL: u8 = 2;
 /// The version of this format.
 const VERSION: u8 = 1;
@@ -47,7 +49,8 @@ const FRAME_BYTES_SOFT_MAX: usize = 2 * 1024 * 1024;
 
 /// The position of the sender's raft id in a frame.
 const SENDER_AT: usize = 20;
-/// Frame flag: the sender does not sync every write, so it may lose entries that it has acknowledged.
+/// Frame flag: the sender does not sync every write, so it may lose entries that it has
+/// acknowledged.
 const FRAME_UNSYNCED: u8 = 1;
 const FLAG_REJECT: u8 = 1;
 /// Message flag: the vote request is part of a leadership transfer, which may depose a live leader.
@@ -284,7 +287,8 @@ fn encode_message(frame: &mut BytesMut, message: &Message) {
     }
 }
 
-/// The values for the wire fields `index` and `log term`. A snapshot message uses the snapshot's index and term.
+/// The values for the wire fields `index` and `log term`. A snapshot message uses the snapshot's
+/// index and term.
 fn point_of(message: &Message) -> wal::Point {
     if message.get_msg_type() == MessageType::MsgSnapshot {
         let metadata = message.get_snapshot().get_metadata();

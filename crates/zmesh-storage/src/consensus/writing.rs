@@ -63,7 +63,10 @@ impl<L: Log> Consensus<L> {
         self.writing.front().is_none_or(|(number, _)| *number > self.durable_with)
     }
 
-    /// Lets a leader apply committed entries before its own write completes. The `raft` crate returns only committed entries that it considers persisted locally, so this advances its `persisted` index. The leader's contribution to the quorum uses a separate index, which is not changed.
+    /// Lets a leader apply committed entries before its own write completes. The `raft` crate
+    /// returns only committed entries that it considers persisted locally, so this advances its
+    /// `persisted` index. The leader's contribution to the quorum uses a separate index, which is
+    /// not changed.
     pub(super) fn expose_committed(&mut self) {
         if self.role() == Role::Leader {
             let log = &mut self.node.raft.raft_log;

@@ -1,6 +1,9 @@
 //! A sorted map whose clones share nodes: a B+ tree with path copying.
 //!
-//! Pure. Invariants: all leaves have the same depth. A node has fewer than [`FULL`] entries and, unless it is the root, at least [`LEAST`]. A child's separator key is greater than all keys in the preceding children and no greater than any key in that child. On the left edge of the tree, separator keys are unused.
+//! Pure. Invariants: all leaves have the same depth. A node has fewer than [`FULL`] entries and,
+//! unless it is the root, at least [`LEAST`]. A child's separator key is greater than all keys in
+//! the preceding children and no greater than any key in that child. On the left edge of the tree,
+//! separator keys are unused.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -248,7 +251,8 @@ impl<K: Clone + Ord, V: Clone> Node<K, V> {
 
     fn split<T>(entries: &mut Vec<(K, T)>, node: fn(Vec<(K, T)>) -> Self) -> Child<K, V> {
         let right = entries.split_off(entries.len() / 2);
-        // Free the spare capacity: if keys are inserted in ascending order, the left half never grows again.
+        // Free the spare capacity: if keys are inserted in ascending order, the left half never
+        // grows again.
         entries.shrink_to_fit();
         (right[0].0.clone(), Arc::new(node(right)))
     }
@@ -278,7 +282,8 @@ fn search<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> Resu
 /// An ordered iterator over a [`Map`]. It finds each next leaf from the root, so it needs no stack.
 pub struct Range<'a, K, V> {
     root: &'a Node<K, V>,
-    /// The entries of the current leaf, starting with the next one to return; empty when the iterator is exhausted.
+    /// The entries of the current leaf, starting with the next one to return; empty when the
+    /// iterator is exhausted.
     front: &'a [(K, V)],
     /// The entries of the last leaf, up to and including the last one in the range.
     back: &'a [(K, V)],

@@ -40,7 +40,8 @@ impl<'a> Chunks<'a> {
         let (offset, seed) = (self.offset(), self.segment.seed);
         self.fill(HEADER_BYTES)?;
         let rest = &self.bytes[self.at..];
-        // Verifying a header costs as much as parsing a small record, so verify it here only if the record extends past the buffer.
+        // Verifying a header costs as much as parsing a small record, so verify it here only if the
+        // record extends past the buffer.
         if record::declared_bytes(rest) > rest.len()
             && let Some(padded_bytes) = record::padded_bytes(rest, seed)
         {

@@ -3,7 +3,8 @@
 //! The WAL uses only [`Disk`], never `std::fs`. A simulation can therefore crash, tear and fill a
 //! [`MemoryDisk`](super::MemoryDisk) while running the production code.
 //!
-//! Shell: [`RealDisk`] is the only part of `wal` that makes system calls. Both implementations pass one conformance suite (`tests/api/storage/conformance.rs`).
+//! Shell: [`RealDisk`] is the only part of `wal` that makes system calls. Both implementations pass
+//! one conformance suite (`tests/api/storage/conformance.rs`).
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -83,7 +84,8 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
     /// Any I/O error.
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>>;
 
-    /// The boot id of the system that holds this disk, or `None` if unknown. While the id is unchanged, every written byte is still present, synced or not.
+    /// The boot id of the system that holds this disk, or `None` if unknown. While the id is
+    /// unchanged, every written byte is still present, synced or not.
     fn boot(&self) -> Option<String> {
         None
     }
@@ -103,7 +105,8 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
         Ok(None)
     }
 
-    /// Whether operations on this disk can block for so long that they should run separately from other work.
+    /// Whether operations on this disk can block for so long that they should run separately from
+    /// other work.
     fn blocks(&self) -> bool {
         true
     }
@@ -269,7 +272,9 @@ impl Disk for RealDisk {
     }
 }
 
-/// Disables copy-on-write (btrfs) for the files of a new directory. Otherwise preallocation would cover only the first write to each block, and an overwrite could run out of space. The files lose the file system's checksums but keep the WAL's.
+/// Disables copy-on-write (btrfs) for the files of a new directory. Otherwise preallocation would
+/// cover only the first write to each block, and an overwrite could run out of space. The files
+/// lose the file system's checksums but keep the WAL's.
 fn disable_cow(dir: &Path) {
     // Other file systems reject the flag or do not need it.
     if let Err(error) = retry_on_intr(|| platform::fs::disable_copy_on_write(dir)) {

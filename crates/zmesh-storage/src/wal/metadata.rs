@@ -1,6 +1,10 @@
 //! WAL metadata: the owner's identity, Raft's persistent state, and where the log starts and ends.
 //!
-//! The file `meta` has two slots that are written alternately. Each has a generation and a checksum; the valid slot with the higher generation wins. A torn write leaves one bad slot and the valid slot of the previous generation. That write was never acknowledged, so the older slot is correct. Corruption of the newer slot looks like a torn write. It is detected, and the WAL rejected, only if the log continues in a segment that the older slot does not record.
+//! The file `meta` has two slots that are written alternately. Each has a generation and a
+//! checksum; the valid slot with the higher generation wins. A torn write leaves one bad slot and
+//! the valid slot of the previous generation. That write was never acknowledged, so the older slot
+//! is correct. Corruption of the newer slot looks like a torn write. It is detected, and the WAL
+//! rejected, only if the log continues in a segment that the older slot does not record.
 //!
 //! ```text
 //!   0 magic      "zmeshmta"               72 commit      u64
@@ -66,7 +70,8 @@ pub(super) struct Contents {
     pub(super) compaction: Point,
     /// The first segment in use; older ones are leftovers.
     pub(super) first_sequence: u32,
-    /// The synced end of the WAL when this slot was stored. A segment with a higher sequence number was never fully created.
+    /// The synced end of the WAL when this slot was stored. A segment with a higher sequence number
+    /// was never fully created.
     pub(super) tail: Tail,
     pub(super) bootstrap: Bytes,
 }
@@ -212,7 +217,9 @@ impl Metadata {
         &self.path
     }
 
-    /// Makes the loaded metadata durable: after a killed process or a failed sync, it may exist only in the page cache. A sync alone is not enough, because the OS marks pages clean after a failed sync, so the slot is rewritten first.
+    /// Makes the loaded metadata durable: after a killed process or a failed sync, it may exist
+    /// only in the page cache. A sync alone is not enough, because the OS marks pages clean after a
+    /// failed sync, so the slot is rewritten first.
     pub(super) fn make_durable(&self) -> Result<(), WalError> {
         self.write(self.generation, &self.contents)
     }

@@ -58,7 +58,8 @@ impl Disk for ReadOnlyDisk {
         Err(read_only())
     }
 
-    /// Takes a shared lock instead of an exclusive one, so that several readers can run concurrently.
+    /// Takes a shared lock instead of an exclusive one, so that several readers can run
+    /// concurrently.
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>> {
         self.0.try_lock_shared(path)
     }

@@ -18,7 +18,8 @@
 //! - `seed` is derived from the segment's identity, so a record from another segment (copied by a
 //!   misdirected write, or embedded in a payload) is not valid in this one.
 //! - `check` makes the length trustworthy even if the payload is torn.
-//! - `synced` distinguishes a torn write from corruption. If a later record's `synced` offset is beyond the damage, the damaged bytes were already durable, so they are corrupt.
+//! - `synced` distinguishes a torn write from corruption. If a later record's `synced` offset is
+//!   beyond the damage, the damaged bytes were already durable, so they are corrupt.
 //!
 //! Pure. Invariant: no input makes the parser panic, read out of bounds or allocate more than the
 //! input size.
@@ -242,7 +243,9 @@ pub(super) enum Cause {
 
 /// Classifies the damage at `offset` of a segment.
 ///
-/// A record is torn only if two conditions hold: no following record shows that it was synced, and some of its bytes are missing (whole sectors, or a suffix). Missing bytes read as zero, because segments start zeroed and records are written once.
+/// A record is torn only if two conditions hold: no following record shows that it was synced, and
+/// some of its bytes are missing (whole sectors, or a suffix). Missing bytes read as zero, because
+/// segments start zeroed and records are written once.
 pub(super) fn classify(segment: &[u8], seed: u32, offset: usize) -> Cause {
     let Some(damaged) = segment.get(offset..) else {
         return Cause::Torn;

@@ -108,7 +108,9 @@ fn load_or_create(
     files: &[PathBuf],
 ) -> Result<(Metadata, bool), WalError> {
     match Metadata::load(disk, dir)? {
-        // Creation of this WAL never completed, so no caller has used it. Recreate its files, because after a failed directory sync the OS may wrongly consider their directory entries durable.
+        // Creation of this WAL never completed, so no caller has used it. Recreate its files,
+        // because after a failed directory sync the OS may wrongly consider their directory entries
+        // durable.
         Some(unfinished) if !unfinished.contents().is_finished() => {
             let leftovers = survey(disk, dir, files, unfinished.contents())?.leftovers;
             delete(disk, dir, &leftovers)?;
@@ -182,7 +184,9 @@ fn has_duplicate(files: &[PathBuf], path: &Path) -> bool {
     others.any(|other| Name::is_same_sequence(other, path))
 }
 
-/// Removes deleted segments that have reappeared from the segment list. If a directory sync failed, a crash can undo the deletion of a leftover segment whose sequence number has since been reused. The leftover is recognizable because it has no records.
+/// Removes deleted segments that have reappeared from the segment list. If a directory sync failed,
+/// a crash can undo the deletion of a leftover segment whose sequence number has since been reused.
+/// The leftover is recognizable because it has no records.
 fn remove_resurrected(survey: &mut Survey) -> Result<(), WalError> {
     let mut place: Vec<Segment> = Vec::new();
     for segment in std::mem::take(&mut survey.segments) {
@@ -367,7 +371,9 @@ impl Replay {
         }
         let Point { index: base, .. } = self.table.base();
         if record.index <= base {
-            // This entry replaced entries in segments that have since been deleted, so restart the table here. The term of the preceding entry is unknown, but not needed: that entry is compacted.
+            // This entry replaced entries in segments that have since been deleted, so restart the
+            // table here. The term of the preceding entry is unknown, but not needed: that entry is
+            // compacted.
             self.table = Table::new(Point { index: record.index - 1, term: 0 });
         }
         let last = self.table.last();

@@ -1,6 +1,8 @@
 //! One WAL file: a header record, entry records, then zeros.
 //!
-//! Files are named `<sequence>-<first index>.wal`. Segments are ordered by sequence number, not by index. Entries are replaced by appending, so a later segment may start at an index that an earlier one already reached. A gap in the sequence means a lost file.
+//! Files are named `<sequence>-<first index>.wal`. Segments are ordered by sequence number, not by
+//! index. Entries are replaced by appending, so a later segment may start at an index that an
+//! earlier one already reached. A gap in the sequence means a lost file.
 //!
 //! The header identifies the segment and its directory and records the last entry before it, so
 //! truncation of a sealed segment is detected. Its position and layout are the same in every format
@@ -22,7 +24,8 @@ use super::{Identity, Point};
 const SEGMENT_VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"zmeshwal";
 const PAYLOAD_BYTES: usize = 48;
-/// glibc always returns freed blocks of at least `RETURNED_TO_OS_BYTES` to the OS. It may retain smaller blocks of at least `RETAINED_BYTES_MIN`.
+/// glibc always returns freed blocks of at least `RETURNED_TO_OS_BYTES` to the OS. It may retain
+/// smaller blocks of at least `RETAINED_BYTES_MIN`.
 const RETURNED_TO_OS_BYTES: usize = 33 << 20;
 const RETAINED_BYTES_MIN: usize = 128 << 10;
 
@@ -30,7 +33,8 @@ const RETAINED_BYTES_MIN: usize = 128 << 10;
 /// requires a file system journal commit, which takes as long as the sync itself and is serialized
 /// across files. Syncing an already written block avoids both costs.
 static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
-/// The largest write that is followed by a zero fill. For a larger write, the cost of the journal commit is amortized.
+/// The largest write that is followed by a zero fill. For a larger write, the cost of the journal
+/// commit is amortized.
 const ZERO_FILL_WRITE_BYTES_MAX: usize = ZEROS.len() / 4;
 
 /// Offset of the first entry in a segment.
@@ -194,7 +198,9 @@ impl Segment {
         self.file.read_at(&mut torn, start).map_err(WalError::io("read", &self.path))?;
         let cut = self.zero(header_end, end).and_then(|()| self.zero(start, header_end));
         if cut.is_err() {
-            // Restore the torn bytes. Zeros that exist only in the page cache would hide the data still on disk: the next start would not erase it, and it would reappear after a machine crash.
+            // Restore the torn bytes. Zeros that exist only in the page cache would hide the data
+            // still on disk: the next start would not erase it, and it would reappear after a
+            // machine crash.
             match self.file.write_at(&torn, start) {
                 Err(error) if !is_full(&error) => {
                     tracing::error!(file = %self.path.display(), %error, "cannot undo a failed truncation");
@@ -221,7 +227,8 @@ impl Segment {
     /// All bytes of the segment.
     pub(super) fn read(&self) -> Result<Vec<u8>, WalError> {
         let length = usize::try_from(self.allocated).unwrap_or(usize::MAX);
-        // Round the allocation up to a size that glibc returns to the OS. A retained block would cost one segment's worth of memory for each Raft group of the log service.
+        // Round the allocation up to a size that glibc returns to the OS. A retained block would
+        // cost one segment's worth of memory for each Raft group of the log service.
         let capacity =
             if length < RETAINED_BYTES_MIN { length } else { length.max(RETURNED_TO_OS_BYTES) };
         let mut bytes = Vec::with_capacity(capacity);

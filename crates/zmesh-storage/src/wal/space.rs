@@ -16,7 +16,8 @@ use super::recovery;
 use super::segment::{START, Segment};
 use super::{Point, Wal};
 
-/// A segment is nearly full when its free space is below its size divided by this. That remainder is kept for pending writes when the disk is full.
+/// A segment is nearly full when its free space is below its size divided by this. That remainder
+/// is kept for pending writes when the disk is full.
 const LOW_WATER_SHARE: u64 = 8;
 /// The minimum segment size is the configured size divided by this.
 const SMALLEST_SHARE: u64 = 8;

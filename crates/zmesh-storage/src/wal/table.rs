@@ -1,6 +1,9 @@
 //! The position and the term of each entry.
 //!
-//! The table is dense: twelve bytes per entry and sixteen per run of equal terms. A sparse index would be smaller, but an entry may be replaced by a later record in the same segment. A scan from a sparse index point would therefore have to replay those replacements. Compaction bounds the table: a million entries take 12 MB.
+//! The table is dense: twelve bytes per entry and sixteen per run of equal terms. A sparse index
+//! would be smaller, but an entry may be replaced by a later record in the same segment. A scan
+//! from a sparse index point would therefore have to replay those replacements. Compaction bounds
+//! the table: a million entries take 12 MB.
 //!
 //! Pure. Invariant: positions cover `base.index + 1 ..= last().index` without gaps; runs of terms
 //! start within that range, in order.

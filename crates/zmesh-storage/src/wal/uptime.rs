@@ -1,6 +1,8 @@
 //! Shell: Detects whether unsynced writes are still in the page cache.
 //!
-//! Written bytes stay in the page cache until they reach the disk, so they outlive any process as long as the kernel runs and the file system stays mounted. Neither the kernel nor the mount has one id that every process can see, so several sources are combined:
+//! Written bytes stay in the page cache until they reach the disk, so they outlive any process as
+//! long as the kernel runs and the file system stays mounted. Neither the kernel nor the mount has
+//! one id that every process can see, so several sources are combined:
 //!
 //! - The kernel: its boot id and, because a container may get a new id on each start, the boot
 //!   time. The boot time is the difference between two kernel clocks, and changes only on a reboot
@@ -29,7 +31,8 @@ pub struct Uptime {
     pub boot: Option<String>,
     /// The boot time according to the system clocks, in µs since the Unix epoch.
     pub booted_micros: Option<i64>,
-    /// The scope in which the mount number is unique, and the number that identifies this mount of the file system.
+    /// The scope in which the mount number is unique, and the number that identifies this mount of
+    /// the file system.
     pub mount: Option<(String, u64)>,
 }
 

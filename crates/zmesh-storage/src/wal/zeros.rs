@@ -1,6 +1,7 @@
 //! Scans and fills long runs of zeros, such as the preallocated part of a segment.
 //!
-//! The functions work a block at a time, with `memcmp` and `memcpy`. Loops over single bytes would dominate the startup time of an unoptimized build.
+//! The functions work a block at a time, with `memcmp` and `memcpy`. Loops over single bytes would
+//! dominate the startup time of an unoptimized build.
 
 static BLOCK: [u8; 4_096] = [0; 4_096];
 

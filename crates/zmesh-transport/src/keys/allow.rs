@@ -83,7 +83,9 @@ impl Allowed {
 /// `b peer 8f…  2027-01-31T00:00:00Z`. Empty lines and comments starting with `#` are ignored. A
 /// key may appear on several lines if they agree.
 ///
-/// A line `NAME speaks-for NAMES` allows the node `NAME`, typically a [site](crate::site) node or a hub, to relay messages from the nodes in `NAMES`, which this node does not see directly. The names are separated by spaces, and a trailing `*` is a wildcard.
+/// A line `NAME speaks-for NAMES` allows the node `NAME`, typically a [site](crate::site) node or a
+/// hub, to relay messages from the nodes in `NAMES`, which this node does not see directly. The
+/// names are separated by spaces, and a trailing `*` is a wildcard.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct AllowList {
     keys: BTreeMap<PublicKey, Allowed>,
@@ -119,7 +121,8 @@ impl AllowList {
         }
     }
 
-    /// Allows `node` to relay messages from the nodes that match `names`: either one exact name, or a prefix followed by `*`.
+    /// Allows `node` to relay messages from the nodes that match `names`: either one exact name, or
+    /// a prefix followed by `*`.
     ///
     /// # Errors
     ///
@@ -155,9 +158,12 @@ impl AllowList {
         Self { keys, speakers: self.speakers.clone() }
     }
 
-    /// Parses a list that may contain invalid lines. Returns the list and an error for each invalid line.
+    /// Parses a list that may contain invalid lines. Returns the list and an error for each invalid
+    /// line.
     ///
-    /// Valid lines take effect. A key that appears on an invalid line is revoked regardless of other lines, because that line may have been meant to revoke it. A key with two conflicting lines is also revoked.
+    /// Valid lines take effect. A key that appears on an invalid line is revoked regardless of
+    /// other lines, because that line may have been meant to revoke it. A key with two conflicting
+    /// lines is also revoked.
     #[expect(clippy::missing_panics_doc, reason = "the literal is a valid name")]
     pub fn read_sound(text: &str) -> (Self, Vec<InvalidAllowList>) {
         let (mut list, mut wrong, mut revoked) = (Self::default(), Vec::new(), Vec::new());

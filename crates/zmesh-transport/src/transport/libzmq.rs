@@ -1,8 +1,12 @@
 //! Shell: The libzmq transport: one listening ROUTER, and one DEALER per dialed link.
 //!
-//! There is no polling thread, because waking another thread costs more than the rest of a message's path. The task that polls the transport uses the sockets directly, and the runtime watches their descriptors. The descriptors are edge-triggered, and any call on a socket may consume the edge: see `readiness` for the order of calls that avoids lost wake-ups.
+//! There is no polling thread, because waking another thread costs more than the rest of a
+//! message's path. The task that polls the transport uses the sockets directly, and the runtime
+//! watches their descriptors. The descriptors are edge-triggered, and any call on a socket may
+//! consume the edge: see `readiness` for the order of calls that avoids lost wake-ups.
 //!
-//! Shell: uses sockets and the clock. The clock rate-limits log output and determines when to recheck a socket monitor.
+//! Shell: uses sockets and the clock. The clock rate-limits log output and determines when to
+//! recheck a socket monitor.
 //!
 //! Invariants: a link or listener that may have work is queued or has its waker registered; the
 //! cost of a turn depends on the pending work, not on the number of sockets; sockets are closed

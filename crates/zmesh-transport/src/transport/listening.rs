@@ -1,4 +1,5 @@
-//! Shell: Creates OS listening sockets. The native transport listens on them; the libzmq transport uses them only to check that an address is free.
+//! Shell: Creates OS listening sockets. The native transport listens on them; the libzmq transport
+//! uses them only to check that an address is free.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};

@@ -1,6 +1,9 @@
 //! Shell: An in-process network for simulations and for users' tests.
 //!
-//! Each [`Network`] is independent, and an [`Address`] is only a name within it. A network can delay and drop messages and partition its transports, called stations. All random choices derive from the network's seed. Delays use tokio's clock, so a test with paused time does not wait. A simulation with several runtimes can set the time manually instead.
+//! Each [`Network`] is independent, and an [`Address`] is only a name within it. A network can
+//! delay and drop messages and partition its transports, called stations. All random choices derive
+//! from the network's seed. Delays use tokio's clock, so a test with paused time does not wait. A
+//! simulation with several runtimes can set the time manually instead.
 //!
 //! This file is the I/O shell; the logic is in `core`, which is pure.
 
@@ -92,7 +95,8 @@ impl Network {
         Self { hub: Arc::new(Mutex::new(hub)) }
     }
 
-    /// Sets the [manual clock](Self::by_hand) to `to`, and wakes the transports that have received something. Has no effect on a network that uses the runtime's clock.
+    /// Sets the [manual clock](Self::by_hand) to `to`, and wakes the transports that have received
+    /// something. Has no effect on a network that uses the runtime's clock.
     pub fn advance(&self, to: Time) {
         if let TimeSource::Manual(now) = &mut self.hub.lock().time_source {
             *now = to;

@@ -9,7 +9,8 @@
 //! 0.7 has no message size limit, `rzmq` 0.5 sends through async calls to internal tasks, and
 //! `celerity` 0.1 supports neither ROUTER nor DEALER.
 //!
-//! With keys, this transport uses the same CURVE encryption as libzmq, so either end may be libzmq. It supports TCP and Unix sockets, and rejects `inproc` addresses.
+//! With keys, this transport uses the same CURVE encryption as libzmq, so either end may be libzmq.
+//! It supports TCP and Unix sockets, and rejects `inproc` addresses.
 //!
 //! Bytes move only while the transport is polled, so a stalled node sends no heartbeats. Unlike
 //! with libzmq, its peers then close the connection after ten seconds.
@@ -161,7 +162,8 @@ impl NativeTransport {
                 let has_capacity = listener.routes.len() + listener.half_open.len() < ACCEPTED_MAX;
                 let keys = listener.keys.clone();
                 let may_try = |from| listener.failures.may_try(now(), from);
-                // Rate-limit failed handshakes only when there are keys, because only then does a handshake cost cryptographic work.
+                // Rate-limit failed handshakes only when there are keys, because only then does a
+                // handshake cost cryptographic work.
                 let is_accepted =
                     has_capacity && (keys.is_none() || stream.ip().is_none_or(may_try));
                 match is_accepted.then(|| keys.map(Curve::server).transpose()) {
@@ -338,7 +340,8 @@ impl NativeTransport {
             known.lost(now().duration_since(connection.since) >= STABLE);
             return Step::Event(Event::NotReady { link });
         }
-        // A listener that rejects our key has already proved its own key, so it is the intended node and other addresses need not be tried.
+        // A listener that rejects our key has already proved its own key, so it is the intended
+        // node and other addresses need not be tried.
         let is_known = connection.is_encrypted() && matches!(loss, Loss::Wire(WireError::Refused));
         if known.has_untried_address() && !is_known {
             known.try_another();
@@ -438,7 +441,8 @@ fn permanent_failure(loss: &Loss, encrypted: bool, handshake_closes: u32) -> Opt
     match loss {
         Loss::Wire(WireError::Refused) if encrypted => Some("the peer does not allow our key"),
         Loss::Wire(_) => Some(wrong_peer),
-        // A peer that cannot read our first message sends its ZMTP greeting and disconnects. A single disconnect is not conclusive, because the peer may have crashed.
+        // A peer that cannot read our first message sends its ZMTP greeting and disconnects. A
+        // single disconnect is not conclusive, because the peer may have crashed.
         Loss::Closed | Loss::Io(_) => {
             (handshake_closes >= HANDSHAKE_CLOSES_MAX).then_some(wrong_peer)
         }

@@ -1,6 +1,7 @@
 //! The poll loop of the socket transports: a round-robin queue of the sockets that may have work.
 //!
-//! A *key* identifies a socket or a timer. Invariant: a key that may have work is queued or has its waker registered.
+//! A *key* identifies a socket or a timer. Invariant: a key that may have work is queued or has its
+//! waker registered.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,8 +1,12 @@
 //! Wakers that record which socket became ready.
 //!
-//! Checking every socket would cost one system call per socket per poll. With a list of woken sockets, the cost depends only on how many are ready. Each socket has a [`KeyWaker`], which is given to tokio instead of the caller's waker. It adds itself to the list and wakes the caller.
+//! Checking every socket would cost one system call per socket per poll. With a list of woken
+//! sockets, the cost depends only on how many are ready. Each socket has a [`KeyWaker`], which is
+//! given to tokio instead of the caller's waker. It adds itself to the list and wakes the caller.
 //!
-//! Shell only in that wakers are called from other threads. Invariant: between two calls to `collect`, each woken key is on the list exactly once, and the first key to be added wakes the parked caller.
+//! Shell only in that wakers are called from other threads. Invariant: between two calls to
+//! `collect`, each woken key is on the list exactly once, and the first key to be added wakes the
+//! parked caller.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,7 +43,8 @@ impl<K: Copy> Woken<K> {
         }
     }
 
-    /// Registers `caller` to be woken when a key is added, and returns `true`. Returns `false` if the list is not empty, in which case the caller must not sleep.
+    /// Registers `caller` to be woken when a key is added, and returns `true`. Returns `false` if
+    /// the list is not empty, in which case the caller must not sleep.
     pub(super) fn park(&self, caller: &Waker) -> bool {
         let mut inner = self.0.lock();
         if !inner.wakers.is_empty() {

@@ -28,12 +28,14 @@ pub fn boot_time_micros() -> Option<i64> {
     (0..8).map(sample).min()
 }
 
-/// Identifies the current mount of the file system that contains `dir`. Returns a scope and an id that is unique within that scope.
+/// Identifies the current mount of the file system that contains `dir`. Returns a scope and an id
+/// that is unique within that scope.
 pub fn mount_id(dir: &Path) -> Option<(String, u64)> {
     volume_inode(dir).or_else(|| namespace_mount_id(dir))
 }
 
-/// Identifies a mount by the inode of its directory under `/sys/fs`. Requires a file system that is backed by a block device.
+/// Identifies a mount by the inode of its directory under `/sys/fs`. Requires a file system that is
+/// backed by a block device.
 fn volume_inode(dir: &Path) -> Option<(String, u64)> {
     let device = fs::metadata(dir).ok()?.dev();
     let link = format!("/sys/dev/block/{}:{}", major(device), minor(device));

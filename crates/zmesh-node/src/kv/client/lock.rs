@@ -1,10 +1,19 @@
 //! Shell: Locks and elections.
 //!
-//! To acquire a lock, a client creates a key under the lock's name, attached to its own lease. These keys form the lock's queue, and the client with the oldest key holds the lock. Every other client watches only its immediate predecessor, so a release wakes one waiter. This is etcd's recipe.
+//! To acquire a lock, a client creates a key under the lock's name, attached to its own lease.
+//! These keys form the lock's queue, and the client with the oldest key holds the lock. Every other
+//! client watches only its immediate predecessor, so a release wakes one waiter. This is etcd's
+//! recipe.
 //!
-//! In addition, the store checks the fencing token, which is the key's creation revision, atomically with each fenced write. A former holder's writes are therefore rejected even if it has not yet noticed the loss. Keys end in a random number, so that no client of a recreated store gets the same key and token as an earlier holder.
+//! In addition, the store checks the fencing token, which is the key's creation revision,
+//! atomically with each fenced write. A former holder's writes are therefore rejected even if it
+//! has not yet noticed the loss. Keys end in a random number, so that no client of a recreated
+//! store gets the same key and token as an earlier holder.
 //!
-//! A holder considers the lock lost one TTL after it sent the last renewal that was acknowledged. The leader starts its own timer only after receiving that renewal, so no other client can acquire the lock before the holder considers it lost. The [keeper] also watches the key, so a manually broken lock is detected immediately.
+//! A holder considers the lock lost one TTL after it sent the last renewal that was acknowledged.
+//! The leader starts its own timer only after receiving that renewal, so no other client can
+//! acquire the lock before the holder considers it lost. The [keeper] also watches the key, so a
+//! manually broken lock is detected immediately.
 
 use std::time::Duration;
 
@@ -67,7 +76,9 @@ impl Kv {
     /// Acquires a lock, in FIFO order. The lock is renewed in the background and expires `ttl`
     /// after the last renewal.
     ///
-    /// Waits indefinitely, even while the cluster has no leader. If the caller loses its queue position, because its key was deleted or this process was paused, it rejoins at the end of the queue.
+    /// Waits indefinitely, even while the cluster has no leader. If the caller loses its queue
+    /// position, because its key was deleted or this process was paused, it rejoins at the end of
+    /// the queue.
     ///
     /// # Errors
     ///
@@ -176,7 +187,8 @@ impl Kv {
                     waited = guard.wait_until_first() => waited.map(|()| guard),
                     () = guard.lost() => Err(guard.loss()),
                     () = &mut give_up => {
-                        // If the release times out, the queue position is freed when its lease expires.
+                        // If the release times out, the queue position is freed when its lease
+                        // expires.
                         let _late = tokio::time::timeout(LEAVE_QUEUE_TIMEOUT, guard.release()).await;
                         return Ok(None);
                     }
@@ -264,7 +276,8 @@ impl Guard {
         self.fence.token
     }
 
-    /// The id of the cluster that granted the lock. The fence is valid only in that cluster, so a process that writes on the holder's behalf must pass this id to [`Kv::of_cluster`].
+    /// The id of the cluster that granted the lock. The fence is valid only in that cluster, so a
+    /// process that writes on the holder's behalf must pass this id to [`Kv::of_cluster`].
     pub fn cluster(&self) -> Option<Uuid> {
         self.kv.client.cluster()
     }
@@ -335,7 +348,8 @@ impl Guard {
         }
     }
 
-    /// Starts watching the key once the lock is acquired. A waiter need not watch its own key, because it rereads the queue.
+    /// Starts watching the key once the lock is acquired. A waiter need not watch its own key,
+    /// because it rereads the queue.
     fn elected(mut self) -> Self {
         self.keeper.watch(&self.fence);
         self
@@ -365,7 +379,8 @@ impl Guard {
         }
     }
 
-    /// Returns the key immediately before this guard's key in the queue, if any, and the revision at which the queue was read.
+    /// Returns the key immediately before this guard's key in the queue, if any, and the revision
+    /// at which the queue was read.
     async fn predecessor(&self) -> Result<Option<(Bytes, u64)>, Error> {
         let (queue, revision) = self.kv.waiting(&self.name).await?;
         let is_own = |entry: &Entry| entry.key == self.fence.key;

@@ -12,7 +12,9 @@ use crate::replica::Applied;
 ///
 /// # Errors
 ///
-/// [`Error`]; a read has no side effects. [`Failure::Compacted`](super::super::Failure::Compacted) if the revision was compacted; [`Failure::Behind`](super::super::Failure::Behind) if the store has not reached the revision, or the replica does not reach it within the timeout.
+/// [`Error`]; a read has no side effects. [`Failure::Compacted`](super::super::Failure::Compacted)
+/// if the revision was compacted; [`Failure::Behind`](super::super::Failure::Behind) if the store
+/// has not reached the revision, or the replica does not reach it within the timeout.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read unless it is awaited"]
 pub struct Get {

@@ -23,7 +23,8 @@ use crate::kv::error::Error;
 use crate::pending::Pending;
 use crate::replica::Applied;
 
-/// How long a replica holds a long poll open if nothing changes. This also bounds how long a watch waits on a partitioned replica before it switches to another.
+/// How long a replica holds a long poll open if nothing changes. This also bounds how long a watch
+/// waits on a partitioned replica before it switches to another.
 const WAIT: Duration = Duration::from_secs(5);
 
 /// Consecutive failed queries before a watch reports an error.
@@ -226,7 +227,8 @@ impl Watch {
     }
 }
 
-/// The result of one long poll: the handle, which is pinned once its cluster is known, and the replica's response.
+/// The result of one long poll: the handle, which is pinned once its cluster is known, and the
+/// replica's response.
 type PollResult = (Kv, Result<(NodeId, Applied), Error>);
 
 async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {

@@ -44,7 +44,8 @@ const COUNT_ONLY: u8 = 4;
 /// A read-only query.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Query {
-    /// Runs a query on any replica that has reached this revision. Sent as a waiting query (a long poll), it completes once the replica catches up.
+    /// Runs a query on any replica that has reached this revision. Sent as a waiting query (a long
+    /// poll), it completes once the replica catches up.
     AtLeast {
         /// The minimum revision.
         revision: u64,
@@ -58,7 +59,8 @@ pub enum Query {
         /// The revision, or 0 for the current one.
         revision: u64,
     },
-    /// Gets changes in order. Sent as a waiting query (a long poll), it completes once a matching change exists.
+    /// Gets changes in order. Sent as a waiting query (a long poll), it completes once a matching
+    /// change exists.
     Events(EventQuery),
     /// Gets a key's value.
     Get {

@@ -48,7 +48,9 @@ const LEASES: u8 = 8;
 const STATE: u8 = 9;
 const FAILED: u8 = 10;
 
-/// Marks a failure as `Mirrored` rather than `Fenced`, with which it shares a failure number. It is sent as the operation index, which never gets this high in a real transaction. Clients that predate mirrors decode the failure as `Fenced`.
+/// Marks a failure as `Mirrored` rather than `Fenced`, with which it shares a failure number. It is
+/// sent as the operation index, which never gets this high in a real transaction. Clients that
+/// predate mirrors decode the failure as `Fenced`.
 const MIRRORED: u8 = u8::MAX;
 
 /// A response from the store.
@@ -61,7 +63,8 @@ pub enum Response {
     },
     /// The command was applied. This includes deleting a key that did not exist.
     Done {
-        /// The store's latest revision. If the command changed anything, this is the revision of the command.
+        /// The store's latest revision. If the command changed anything, this is the revision of
+        /// the command.
         revision: u64,
     },
     /// A key with its metadata.
@@ -75,7 +78,8 @@ pub enum Response {
     Events(Events),
     /// The operation failed, and nothing was changed.
     Failed {
-        /// The zero-based index of the failed operation in a transaction. For [`Failure::Fenced`], it is the index of the failed condition.
+        /// The zero-based index of the failed operation in a transaction. For [`Failure::Fenced`],
+        /// it is the index of the failed condition.
         operation: u8,
         /// The reason.
         failure: Failure,
@@ -107,7 +111,8 @@ pub enum Response {
 /// The result of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Settled {
-    /// The store's latest revision. If the transaction changed anything, this is the revision of the transaction.
+    /// The store's latest revision. If the transaction changed anything, this is the revision of
+    /// the transaction.
     pub revision: u64,
     /// The first condition that failed, if any. In that case the `otherwise` operations were
     /// applied.

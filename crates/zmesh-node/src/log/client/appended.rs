@@ -20,11 +20,13 @@ pub struct Appended {
 /// The result of an append. Which fields are set depends on the requested acknowledgement level.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Accepted {
-    /// The offset of the first record. It is `None` below acknowledgement level `quorum`, because the append returns before offsets are assigned.
+    /// The offset of the first record. It is `None` below acknowledgement level `quorum`, because
+    /// the append returns before offsets are assigned.
     pub first: Option<u64>,
     /// The number of records.
     pub count: u64,
-    /// The index of the command in the Raft log of the topic's Raft group. It is `None` at acknowledgement level `none`, which waits for no response.
+    /// The index of the command in the Raft log of the topic's Raft group. It is `None` at
+    /// acknowledgement level `none`, which waits for no response.
     pub index: Option<u64>,
     /// The term of the responding leader, or `None` at acknowledgement level `none`.
     pub term: Option<u64>,

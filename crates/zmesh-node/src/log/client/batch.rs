@@ -1,6 +1,8 @@
 //! Shell: Coalesces concurrent appends into batches.
 //!
-//! While one batch is in flight, further appends queue up and form the next batch. A single append is sent immediately, and concurrent appends share one Raft entry, one disk sync and one round trip. Nothing is delayed to fill a batch.
+//! While one batch is in flight, further appends queue up and form the next batch. A single append
+//! is sent immediately, and concurrent appends share one Raft entry, one disk sync and one round
+//! trip. Nothing is delayed to fill a batch.
 //!
 //! Invariant: a handle has at most one batch in flight, so records keep their append order, even
 //! across retries.
@@ -121,7 +123,8 @@ impl Waiting {
     }
 }
 
-/// Appends a batch and replies to each append in it. If a record is rejected, only its own append fails, and the other appends are retried without it.
+/// Appends a batch and replies to each append in it. If a record is rejected, only its own append
+/// fails, and the other appends are retried without it.
 async fn send(topic: &impl Appender, mut batch: Vec<Waiting>) {
     while !batch.is_empty() {
         let result = append(topic, &batch).await;

@@ -68,7 +68,8 @@ impl Cursor {
         Self { topic, name: name.into(), known_topic: KnownTopic::default() }
     }
 
-    /// Returns the stored offset, or `None` if the cursor was never stored or was cleared. Reflects every [`store`](Self::store) that was acknowledged before the call.
+    /// Returns the stored offset, or `None` if the cursor was never stored or was cleared. Reflects
+    /// every [`store`](Self::store) that was acknowledged before the call.
     ///
     /// # Errors
     ///
@@ -81,7 +82,9 @@ impl Cursor {
     pub async fn load(&self) -> Result<Option<u64>, Error> {
         let query = Query::Cursor { topic: self.topic.name_bytes(), cursor: self.name.clone() };
         let query = query.encode()?;
-        // Look up the topic's incarnation first, because the response does not include it. If the topic is recreated between the two queries, the handle is bound to the old incarnation, so later stores are rejected.
+        // Look up the topic's incarnation first, because the response does not include it. If the
+        // topic is recreated between the two queries, the handle is bound to the old incarnation,
+        // so later stores are rejected.
         let began = self.topic.clock().now();
         let (origin, _) = self.topic.lookup(began).await?;
         match decode_answer(self.topic.client_of(Some(origin), began).await?.query(query).await?)? {
@@ -151,7 +154,9 @@ impl Cursor {
         }
     }
 
-    /// Resets the cursor to 0 if the topic was recreated, so that no record of the new topic is skipped. This is needed because replicas of the first zmesh release store an offset without checking the topic id.
+    /// Resets the cursor to 0 if the topic was recreated, so that no record of the new topic is
+    /// skipped. This is needed because replicas of the first zmesh release store an offset without
+    /// checking the topic id.
     async fn undo_if_recreated(&self, origin: Origin, offset: u64) -> Result<(), Error> {
         let checked = self.topic.check(origin, self.topic.clock().now()).await;
         let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
@@ -172,7 +177,8 @@ impl Cursor {
         }
     }
 
-    /// The topic incarnation that the cursor is bound to. A cursor that is not yet bound adopts the incarnation that the topic handle last saw, or else the current one.
+    /// The topic incarnation that the cursor is bound to. A cursor that is not yet bound adopts the
+    /// incarnation that the topic handle last saw, or else the current one.
     async fn origin(&self) -> Result<Origin, Error> {
         let origin = match self.known_topic.get().or_else(|| self.topic.known_topic().get()) {
             Some(origin) => origin,

@@ -19,7 +19,8 @@ impl KnownTopic {
         *self.0.lock()
     }
 
-    /// The incarnation that `offset` refers to. Returns `None` for offset 0, which is valid in every incarnation.
+    /// The incarnation that `offset` refers to. Returns `None` for offset 0, which is valid in
+    /// every incarnation.
     pub(super) fn of(&self, offset: u64) -> Option<Origin> {
         self.get().filter(|_| offset > 0)
     }

@@ -12,7 +12,8 @@ pub enum OnLag {
     /// until retention removes them.
     #[default]
     Block,
-    /// Skips the oldest records until the reader is within the limits, and [counts](super::Tail::skipped) them.
+    /// Skips the oldest records until the reader is within the limits, and
+    /// [counts](super::Tail::skipped) them.
     DropOldest(Lag),
     /// Fails with [`TooSlow`](crate::log::Error::TooSlow).
     Fail(Lag),
@@ -23,7 +24,8 @@ pub enum OnLag {
 pub struct Lag {
     /// The maximum number of unread records.
     pub records: Option<u64>,
-    /// The maximum age of the oldest unread record: the reader's wall clock minus the producer's timestamp. Clock skew between the two hosts directly affects the result.
+    /// The maximum age of the oldest unread record: the reader's wall clock minus the producer's
+    /// timestamp. Clock skew between the two hosts directly affects the result.
     pub age: Option<Duration>,
 }
 

@@ -35,7 +35,9 @@ impl Topic {
         Ok(Cow::Owned(client.clone().timeout(self.log.timeout.saturating_sub(waited))))
     }
 
-    /// Returns a client pinned to the cluster of the incarnation `of`, or to the current cluster if `of` is `None`. The client's timeout is the time remaining for an operation that started at `began`.
+    /// Returns a client pinned to the cluster of the incarnation `of`, or to the current cluster if
+    /// `of` is `None`. The client's timeout is the time remaining for an operation that started at
+    /// `began`.
     pub(super) async fn client_of(&self, of: Option<Origin>, began: Time) -> Result<Client, Error> {
         let client = self.client().await?;
         let client = match of {
@@ -51,7 +53,8 @@ impl Topic {
         self.pinned_to(None).await
     }
 
-    /// Returns a handle pinned to the cluster of the incarnation `of`, or to the current cluster if `of` is `None`.
+    /// Returns a handle pinned to the cluster of the incarnation `of`, or to the current cluster if
+    /// `of` is `None`.
     pub(super) async fn pinned_to(&self, of: Option<Origin>) -> Result<Self, Error> {
         let client = self.client_of(of, self.clock().now()).await?.timeout(self.log.timeout);
         let mut pinned = self.clone();
@@ -82,7 +85,8 @@ impl Topic {
         }
     }
 
-    /// Reads records from the incarnation `of`, or from the current incarnation if `of` is `None`. Also returns the incarnation that was read.
+    /// Reads records from the incarnation `of`, or from the current incarnation if `of` is `None`.
+    /// Also returns the incarnation that was read.
     pub(in crate::log) async fn read_of(
         &self,
         of: Option<Origin>,
@@ -134,7 +138,8 @@ impl Topic {
         if client.agreed_level() >= TOPIC_ID_LEVEL {
             return Ok(client.command(command.encode_with_id(origin.id)?).await?);
         }
-        // Below feature level 2, a command cannot include the topic id. This separate check is best effort: the topic may be recreated between the check and the command.
+        // Below feature level 2, a command cannot include the topic id. This separate check is best
+        // effort: the topic may be recreated between the check and the command.
         self.check(origin, began).await?;
         Ok(self.client_of(of, began).await?.command(command.encode()?).await?)
     }
@@ -164,7 +169,8 @@ pub(super) fn origin(client: &Client, id: u64) -> Origin {
     Origin { cluster: client.cluster().unwrap_or_default(), id }
 }
 
-/// Tries the read on each replica in turn. This is the fallback when the leader started from a snapshot and lacks old records. Committed records are identical on all replicas.
+/// Tries the read on each replica in turn. This is the fallback when the leader started from a
+/// snapshot and lacks old records. Committed records are identical on all replicas.
 async fn read_elsewhere(client: &Client, read: &Bytes) -> Result<Page, Error> {
     let mut last = ClientError::NoReplica.into();
     for replica in client.replicas() {

@@ -2,7 +2,8 @@
 //!
 //! While the reader consumes one page, exactly one further page is prefetched.
 //!
-//! Invariant: records are returned once each, in offset order, and only those counted by [`Tail::skipped`] are omitted.
+//! Invariant: records are returned once each, in offset order, and only those counted by
+//! [`Tail::skipped`] are omitted.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -105,7 +106,8 @@ struct Fetched {
     source: Source,
     /// The start offset, if it was resolved. Valid even if `result` is an error.
     begin: Option<u64>,
-    /// On success, at least one record and the topic's end offset. The records may start after `begin` if retention removed the earlier ones.
+    /// On success, at least one record and the topic's end offset. The records may start after
+    /// `begin` if retention removed the earlier ones.
     result: Result<Found, Error>,
 }
 
@@ -144,7 +146,8 @@ impl Tail {
         }
     }
 
-    /// Sets the slow-reader policy [default: [`OnLag::Block`]]. The tail learns the topic's end offset once per page, so lag is detected at most one page late.
+    /// Sets the slow-reader policy [default: [`OnLag::Block`]]. The tail learns the topic's end
+    /// offset once per page, so lag is detected at most one page late.
     pub fn on_lag(mut self, on_lag: OnLag) -> Self {
         self.on_lag = on_lag;
         self
@@ -336,7 +339,8 @@ impl Source {
             self.origin = Some(origin);
             return Ok(offset);
         }
-        // Look up the topic even if the start offset is known, so that the tail notices if the topic is recreated while it waits for records.
+        // Look up the topic even if the start offset is known, so that the tail notices if the
+        // topic is recreated while it waits for records.
         let begin = match self.topic.lookup(self.clock.now()).await {
             Ok((origin, view)) => {
                 self.found(origin);
@@ -414,7 +418,8 @@ impl Source {
             Some(replica) if !client.is_local() || !self.turn.is_multiple_of(2) => {
                 client.wait_on(replica, query).await?
             }
-            // Either the local replica is selected or no replica is linked. In the second case, the client determines the cause: the cluster may have been replaced.
+            // Either the local replica is selected or no replica is linked. In the second case, the
+            // client determines the cause: the cluster may have been replaced.
             Some(_) | None => client.wait(query).await?,
         };
         let page = page(answer)?;

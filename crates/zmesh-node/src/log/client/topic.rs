@@ -69,7 +69,8 @@ pub struct Stored {
 pub struct Records {
     /// The records in offset order, without gaps unless `gaps` is set.
     pub records: Vec<Stored>,
-    /// Whether the topic was [compacted](crate::log::Compaction), so that records superseded by a later record with the same key may be missing.
+    /// Whether the topic was [compacted](crate::log::Compaction), so that records superseded by a
+    /// later record with the same key may be missing.
     pub gaps: bool,
     /// The oldest retained offset.
     pub first: u64,
@@ -177,7 +178,9 @@ impl Topic {
         }
     }
 
-    /// Appends records only if the first one gets the offset `expected`. A caller that has read up to that offset thus knows that no other record was appended in the meantime. Does not wait for the handle's other appends.
+    /// Appends records only if the first one gets the offset `expected`. A caller that has read up
+    /// to that offset thus knows that no other record was appended in the meantime. Does not wait
+    /// for the handle's other appends.
     ///
     /// # Errors
     ///
@@ -227,7 +230,9 @@ impl Topic {
         self.appended(node, applied, count)
     }
 
-    /// Appends records at consecutive offsets and returns once the acknowledgement level `acks` is reached. That level may be weaker or stronger than the quorum that [`append_batch`](Self::append_batch) waits for.
+    /// Appends records at consecutive offsets and returns once the acknowledgement level `acks` is
+    /// reached. That level may be weaker or stronger than the quorum that
+    /// [`append_batch`](Self::append_batch) waits for.
     ///
     /// Below quorum level the records are appended at most once: any failure may lose them, and a
     /// rejection by the topic is not reported. The call is not ordered relative to the handle's
@@ -383,7 +388,10 @@ impl Topic {
         Ok((records, headers))
     }
 
-    /// Returns the offset of the first record whose timestamp is at least `timestamp` (milliseconds since the Unix epoch), or the topic's end offset if there is no such record. Timestamps come from the producers' clocks and may go backwards, so the search treats each record as having the highest timestamp seen up to it.
+    /// Returns the offset of the first record whose timestamp is at least `timestamp` (milliseconds
+    /// since the Unix epoch), or the topic's end offset if there is no such record. Timestamps come
+    /// from the producers' clocks and may go backwards, so the search treats each record as having
+    /// the highest timestamp seen up to it.
     ///
     /// # Errors
     ///

@@ -116,7 +116,8 @@ pub struct Page {
     pub first: u64,
     /// The offset of the next record, according to the responding replica's applied state.
     pub next: u64,
-    /// Whether compaction may have removed records that a later record with the same key superseded.
+    /// Whether compaction may have removed records that a later record with the same key
+    /// superseded.
     pub gaps: bool,
     /// The records. The first batch may begin before the requested offset.
     pub batches: Vec<Batch>,
@@ -125,7 +126,8 @@ pub struct Page {
 /// The options and current state of a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct TopicView {
-    /// The Raft log index of the entry that created the topic. It distinguishes the topic from a deleted one of the same name.
+    /// The Raft log index of the entry that created the topic. It distinguishes the topic from a
+    /// deleted one of the same name.
     pub id: u64,
     /// The topic options.
     pub options: TopicOptions,
@@ -133,7 +135,8 @@ pub struct TopicView {
     pub first: u64,
     /// The offset that the next record will have.
     pub next: u64,
-    /// Bytes of retained records, rounded to whole index intervals (a few KiB, or one larger batch).
+    /// Bytes of retained records, rounded to whole index intervals (a few KiB, or one larger
+    /// batch).
     pub bytes: u64,
     /// The highest producer timestamp so far, in milliseconds since the Unix epoch, or 0 if nothing
     /// was appended.

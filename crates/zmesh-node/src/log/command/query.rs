@@ -79,7 +79,8 @@ pub enum Query {
         /// A [`GroupQuery`](crate::log::consumers::GroupQuery), which is not decoded here.
         query: Bytes,
     },
-    /// Reads records starting at an offset. Sent as a waiting query (a long poll), it completes once such records exist.
+    /// Reads records starting at an offset. Sent as a waiting query (a long poll), it completes
+    /// once such records exist.
     Read(Read),
     /// Finds the records to relocate so that the Raft log holds at most twice the retained bytes
     /// plus `slack`.
@@ -87,13 +88,16 @@ pub enum Query {
         /// The additional allowance, in bytes.
         slack: u64,
     },
-    /// Reads the next records of a topic's sweep, the oldest-first pass that rewrites the topic at the end of the Raft log. Returns the body of a relocation command, with as many index points (small runs of records) as fit in one command.
+    /// Reads the next records of a topic's sweep, the oldest-first pass that rewrites the topic at
+    /// the end of the Raft log. Returns the body of a relocation command, with as many index points
+    /// (small runs of records) as fit in one command.
     Sweep {
         /// The topic.
         topic: Bytes,
         /// The topic's id.
         id: u64,
-        /// Selects only index points that end at or before this offset. 0 selects all remaining points of the sweep in progress.
+        /// Selects only index points that end at or before this offset. 0 selects all remaining
+        /// points of the sweep in progress.
         until: u64,
     },
     /// Gets the options and state of a topic.

@@ -10,7 +10,8 @@ use super::InvalidCommand;
 use crate::codec::Reader;
 use crate::log::record::InvalidRecord;
 
-/// The detail value that distinguishes `Mirror` from `TopicExists`. Both are encoded with the same refusal number.
+/// The detail value that distinguishes `Mirror` from `TopicExists`. Both are encoded with the same
+/// refusal number.
 const MIRROR: u64 = 1;
 
 /// Why a command or query was rejected. It had no effect.

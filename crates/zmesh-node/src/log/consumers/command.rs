@@ -110,7 +110,8 @@ pub enum GroupCommand {
         /// The deliveries, at most [`BATCH_MAX`].
         deliveries: Vec<Settlement>,
     },
-    /// Ends a round of a timer wheel, the replicated counter that measures a consumer group's timeouts. The leader proposes this when the wheel's timer fires.
+    /// Ends a round of a timer wheel, the replicated counter that measures a consumer group's
+    /// timeouts. The leader proposes this when the wheel's timer fires.
     Tick {
         /// Name of the consumer group.
         group: String,
@@ -151,7 +152,8 @@ pub enum GroupQuery {
         /// The maximum number of rows, capped at [`BATCH_MAX`].
         max: u32,
     },
-    /// Checks whether records are available for a consumer. Sent as a waiting query (a long poll), it completes once records are available.
+    /// Checks whether records are available for a consumer. Sent as a waiting query (a long poll),
+    /// it completes once records are available.
     Ready {
         /// Name of the consumer group.
         group: String,

@@ -18,7 +18,8 @@ pub(super) fn put_millis(out: &mut BytesMut, time: Duration) {
     out.put_u64_le(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
 }
 
-/// Writes a length-prefixed name. An overlong name is written as empty, so that the decoder rejects it.
+/// Writes a length-prefixed name. An overlong name is written as empty, so that the decoder rejects
+/// it.
 pub fn put_text(out: &mut BytesMut, text: &str) {
     let fits = text.len() <= NAME_BYTES_MAX;
     out.put_name(if fits { text.as_bytes() } else { b"" });

@@ -57,7 +57,8 @@ pub enum Start {
     /// The oldest retained record.
     #[default]
     First,
-    /// The record at this offset. A consumer group starts at the oldest record if the offset is no longer retained, and at the end of the topic if the offset does not exist yet.
+    /// The record at this offset. A consumer group starts at the oldest record if the offset is no
+    /// longer retained, and at the end of the topic if the offset does not exist yet.
     Offset(u64),
 }
 

@@ -1,4 +1,5 @@
-//! Timer wheels, which measure a consumer group's timeouts. A wheel counts fixed-length rounds, and a replicated command (a tick) ends each round.
+//! Timer wheels, which measure a consumer group's timeouts. A wheel counts fixed-length rounds, and
+//! a replicated command (a tick) ends each round.
 //!
 //! The leader's timer only proposes the end of a round; the consequences are decided when the
 //! command is applied. A wheel runs only while it has something to time, so an idle consumer group
@@ -46,7 +47,9 @@ impl WheelKind {
         timeout / self.steps()
     }
 
-    /// Whether the full timeout has passed since an event in `round`. That round is not counted, because it started before the event. Expiry is therefore up to one round late, but never early.
+    /// Whether the full timeout has passed since an event in `round`. That round is not counted,
+    /// because it started before the event. Expiry is therefore up to one round late, but never
+    /// early.
     #[doc(hidden)]
     pub fn has_expired(self, round: u64, wheel: Wheel) -> bool {
         wheel.round.saturating_sub(round) > u64::from(self.steps())
@@ -87,7 +90,8 @@ impl Wheel {
         is_current
     }
 
-    /// The first round by whose start the delay `after` is certain to have passed. Applies to the [`WheelKind::Deliveries`] wheel, and starts it if it is stopped.
+    /// The first round by whose start the delay `after` is certain to have passed. Applies to the
+    /// [`WheelKind::Deliveries`] wheel, and starts it if it is stopped.
     #[doc(hidden)]
     pub fn round_after(&mut self, after: Duration, timeout: Duration) -> u64 {
         let step = WheelKind::Deliveries.step(timeout).as_millis().max(1);

@@ -97,7 +97,8 @@ impl<T> Core<T> {
             return Ok(());
         };
         let key = sender.ok_or(ForeignKey)?;
-        // Dialers choose their own routing ids, so a key must not gain access by reusing another key's routing id.
+        // Dialers choose their own routing ids, so a key must not gain access by reusing another
+        // key's routing id.
         let joined = self.keys.get(&route);
         let known = joined.is_some_and(|joined| *joined == key);
         match known || joined.is_none() && list.role(&key) > Role::Revoked {

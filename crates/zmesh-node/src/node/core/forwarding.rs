@@ -1,6 +1,8 @@
 //! Messages to and from remote nodes, and messages that this node forwards for others.
 //!
-//! The `site` module chooses the routes and sets them with [`Core::set_remote`]. A relay tracks a forwarded request like one of its own: the request fails on its deadline, a lost link or a full queue, and the caller learns whether it may have had an effect.
+//! The `site` module chooses the routes and sets them with [`Core::set_remote`]. A relay tracks a
+//! forwarded request like one of its own: the request fails on its deadline, a lost link or a full
+//! queue, and the caller learns whether it may have had an effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -244,7 +246,9 @@ impl<T> Core<T> {
         }
     }
 
-    /// Sends a system tick to several nodes. Each payload is a per-node head followed by the shared `tail`. Nodes behind the same neighbour share one message. Returns the nodes whose queue is full.
+    /// Sends a system tick to several nodes. Each payload is a per-node head followed by the shared
+    /// `tail`. Nodes behind the same neighbour share one message. Returns the nodes whose queue is
+    /// full.
     pub(crate) fn spread(
         &mut self,
         now: Time,
@@ -418,13 +422,15 @@ impl<T> Core<T> {
         neighbour == from || self.settings.trust.may_speak_for(neighbour, from)
     }
 
-    /// Whether `node` is linked directly, or the current allow-list still permits its relay to forward for it.
+    /// Whether `node` is linked directly, or the current allow-list still permits its relay to
+    /// forward for it.
     fn leads_to(&self, node: &NodeId) -> bool {
         self.peers.route(node.as_str()).is_some()
             || self.peers.via(node).is_some_and(|via| self.may_speak_for(via, node))
     }
 
-    /// The role of a remote node. Only other nodes have verified its key, so with an allow-list it is treated as a client.
+    /// The role of a remote node. Only other nodes have verified its key, so with an allow-list it
+    /// is treated as a client.
     fn role_of_remote(&self) -> Role {
         match &self.settings.trust {
             Trust::Open { .. } | Trust::Told => Role::Peer,

@@ -62,7 +62,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles one part of a large envelope, and returns the envelope once it is complete. Each part counts as activity of the peer.
+    /// Handles one part of a large envelope, and returns the envelope once it is complete. Each
+    /// part counts as activity of the peer.
     fn accept_part(&mut self, now: Time, route: Route, part: &Part) -> Option<Bytes> {
         if self.joined_as(route).is_none() {
             self.counters.reject("not_joined");
@@ -177,14 +178,16 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles a peer's report of how many ticks it has sent. Ticks that were not received are counted as lost.
+    /// Handles a peer's report of how many ticks it has sent. Ticks that were not received are
+    /// counted as lost.
     fn record_tick_report(&mut self, route: Route, from: Incarnation, ticks: u64) {
         if self.joined_as(route) != Some(from) {
             return;
         }
         if let Some(link) = self.queues.link(route) {
             let (before, lost) = link.tick_count.record_report(ticks);
-            // The peer repeats its total with every ping, so replace its previous share of the counter. The total is untrusted, hence the wrapping arithmetic.
+            // The peer repeats its total with every ping, so replace its previous share of the
+            // counter. The total is untrusted, hence the wrapping arithmetic.
             let count = &mut self.counters.ticks_lost;
             *count = count.wrapping_add(lost).wrapping_sub(before);
         }
@@ -198,7 +201,8 @@ impl<T> Core<T> {
             System::Hello(greeting) => from_client && greeting.incarnation == envelope.from,
             System::Welcome(greeting) => !from_client && greeting.incarnation == envelope.from,
             System::HelloAgain | System::Refuse(_) => !from_client,
-            // A ping from a peer that has not joined triggers a new handshake. A joined peer's ping must carry the incarnation that joined.
+            // A ping from a peer that has not joined triggers a new handshake. A joined peer's ping
+            // must carry the incarnation that joined.
             System::Ping(_) => from_client && joined.is_none_or(|joined| joined == envelope.from),
             System::Pong(_) => !from_client && joined == Some(envelope.from),
             System::Goodbye | System::Labels(_) | System::Peers(_) => joined == Some(envelope.from),
@@ -287,7 +291,8 @@ impl<T> Core<T> {
         }));
     }
 
-    /// Whether the rate limit lets a peer send this message now. Messages between members of replicated services are exempt, because they also carry other nodes' traffic.
+    /// Whether the rate limit lets a peer send this message now. Messages between members of
+    /// replicated services are exempt, because they also carry other nodes' traffic.
     fn is_within_rate(&mut self, now: Time, route: Route, envelope: &Envelope) -> bool {
         let Some(per_second) = self.settings.peer_rate else { return true };
         let subject = &envelope.subject;
@@ -360,7 +365,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles progress of a slowly arriving message. The sender's pings are queued behind that message and go unanswered, so we send an unsolicited pong.
+    /// Handles progress of a slowly arriving message. The sender's pings are queued behind that
+    /// message and go unanswered, so we send an unsolicited pong.
     pub(super) fn arriving(&mut self, now: Time, route: Route) {
         if self.joined_as(route).is_none() {
             return;
@@ -419,7 +425,8 @@ impl<T> Core<T> {
         self.queues.has_capacity(route, bytes, self.settings.queue)
     }
 
-    /// Whether a linked peer has queue capacity for a tick of `bytes` bytes, if `ticks` ticks of that size are queued together.
+    /// Whether a linked peer has queue capacity for a tick of `bytes` bytes, if `ticks` ticks of
+    /// that size are queued together.
     pub(crate) fn has_capacity_for_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
         let Ok(Some(first_hop)) = self.first_hop(to, Message::of_system("_", &[])) else {
             return false;
@@ -567,7 +574,8 @@ impl<T> Core<T> {
     }
 }
 
-/// How often a heartbeat is sent to the sender of a message that arrives in parts. Transports report the progress of an unsplit message at the same interval.
+/// How often a heartbeat is sent to the sender of a message that arrives in parts. Transports
+/// report the progress of an unsplit message at the same interval.
 const ARRIVING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Milliseconds on our clock. The value wraps after 49 days, like the 32-bit field on the wire.

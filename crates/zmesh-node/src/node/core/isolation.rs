@@ -1,4 +1,5 @@
-//! Logs a warning when a message finds no receiver because of how this node is connected. The program also gets an error, but often does not report it.
+//! Logs a warning when a message finds no receiver because of how this node is connected. The
+//! program also gets an error, but often does not report it.
 
 use std::time::Duration;
 

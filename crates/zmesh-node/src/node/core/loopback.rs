@@ -20,7 +20,8 @@ pub(super) const LOOPBACK: Route = Route::Upstream(LinkId(0));
 pub(super) struct Loopback {
     /// Loopback requests in flight.
     pub(super) in_flight: usize,
-    /// Bytes delivered since the output queue was last empty. This estimates what the shell has not taken yet.
+    /// Bytes delivered since the output queue was last empty. This estimates what the shell has not
+    /// taken yet.
     waiting_bytes: usize,
 }
 

@@ -1,6 +1,10 @@
 //! Name conflicts: decides which process owns a node name that two processes use.
 //!
-//! Both ends of a link run this check before they join, so that a node is linked to only one process per name. The node keeps the process that it already knows, as long as that process is active. A replaced process cannot rejoin. Nodes that are linked to different processes detect this by gossip, and the process with the greater incarnation then owns the name everywhere. The rule is arbitrary, but each node can apply it without coordination.
+//! Both ends of a link run this check before they join, so that a node is linked to only one
+//! process per name. The node keeps the process that it already knows, as long as that process is
+//! active. A replaced process cannot rejoin. Nodes that are linked to different processes detect
+//! this by gossip, and the process with the greater incarnation then owns the name everywhere. The
+//! rule is arbitrary, but each node can apply it without coordination.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +47,8 @@ impl NameConflicts {
 }
 
 impl<T> Core<T> {
-    /// Checks a handshake for a name conflict, and returns `None` if the handshake is refused. Other messages are returned unchanged.
+    /// Checks a handshake for a name conflict, and returns `None` if the handshake is refused.
+    /// Other messages are returned unchanged.
     pub(super) fn check_name_conflict(
         &mut self,
         now: Time,
@@ -91,7 +96,9 @@ impl<T> Core<T> {
         None
     }
 
-    /// Whether the process on `route` still holds the name that `greeting` claims. If the new process listens at the same address, the old process must be gone, and no longer holds the name.
+    /// Whether the process on `route` still holds the name that `greeting` claims. If the new
+    /// process listens at the same address, the old process must be gone, and no longer holds the
+    /// name.
     fn is_held(&self, now: Time, route: Route, greeting: &Greeting) -> bool {
         let address = self.peers.address(&greeting.node);
         if address.is_some() && address == greeting.address.as_ref() {
@@ -117,7 +124,8 @@ impl<T> Core<T> {
         if matches!(route, Route::Downstream(_)) {
             return self.refuse(now, route, node.clone(), reason);
         }
-        // We dialed this link, and the listener has accepted us. A dialer cannot refuse a handshake, but it can report which process holds the name.
+        // We dialed this link, and the listener has accepted us. A dialer cannot refuse a
+        // handshake, but it can report which process holds the name.
         if let Some(holder) = holder {
             self.send_system(now, route, &System::Peers(KnownPeers { peers: vec![holder] }));
         }
@@ -145,7 +153,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles gossip about another process with our node id. Repeated reports mean a conflict, not our previous incarnation.
+    /// Handles gossip about another process with our node id. Repeated reports mean a conflict, not
+    /// our previous incarnation.
     fn own_name(&mut self, now: Time, peer: &KnownPeer) {
         let is_other = peer.incarnation != self.settings.identity.incarnation
             && !self.discovery.is_ours(&peer.address);

@@ -1,4 +1,5 @@
-//! Links to other sites. Such a link is the only connection between two sites: neither site dials the other's nodes or learns their addresses, since most would be unreachable.
+//! Links to other sites. Such a link is the only connection between two sites: neither site dials
+//! the other's nodes or learns their addresses, since most would be unreachable.
 
 use std::sync::Arc;
 
@@ -65,7 +66,8 @@ impl<T> Core<T> {
         Arc::new(identity)
     }
 
-    /// Filters what a dialed peer announces. If the peer is a hub in another site, its address and site-local labels are dropped.
+    /// Filters what a dialed peer announces. If the peer is a hub in another site, its address and
+    /// site-local labels are dropped.
     pub(super) fn seen_by(&self, link: LinkId, mut info: PeerInfo) -> PeerInfo {
         if self.leads_outside(link) {
             info.address = None;

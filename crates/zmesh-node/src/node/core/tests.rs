@@ -346,7 +346,8 @@ fn wall_clock_steps_change_nothing() {
     assert!(!times_out(true), "the test misses a node that uses the wall clock");
 }
 
-/// A node that is dialed at two of its addresses ends up with one link. The node stays routable throughout, and the older link leaves before the newer one joins.
+/// A node that is dialed at two of its addresses ends up with one link. The node stays routable
+/// throughout, and the older link leaves before the newer one joins.
 #[test]
 fn second_address_of_a_peer_takes_over_the_link() {
     let mut world = World::pair();

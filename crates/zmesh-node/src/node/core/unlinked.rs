@@ -1,4 +1,5 @@
-//! Records why links are missing, and reports the causes in log output, events and the node's status.
+//! Records why links are missing, and reports the causes in log output, events and the node's
+//! status.
 
 use super::Core;
 use crate::id::NodeId;

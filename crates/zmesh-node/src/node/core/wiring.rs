@@ -41,7 +41,8 @@ impl<T> Core<T> {
         self.drain_client(now, link);
     }
 
-    /// Redials with a new routing id. A listener that has not noticed the end of the previous connection may accept a new connection with the same id and never read from it.
+    /// Redials with a new routing id. A listener that has not noticed the end of the previous
+    /// connection may accept a new connection with the same id and never read from it.
     fn redial(&mut self, now: Time, link: LinkId) {
         let Some(entry) = self.dialers.get(&link) else { return };
         let address = entry.address.clone();
@@ -111,7 +112,8 @@ impl<T> Core<T> {
 
     fn drain_client(&mut self, now: Time, link: LinkId) {
         while let Some(output) = self.poll_dialer(link) {
-            // Events are reported from the lowest layer up. The dialer emits its own event after a join or leave, so handle that event first, before the node's.
+            // Events are reported from the lowest layer up. The dialer emits its own event after a
+            // join or leave, so handle that event first, before the node's.
             if matches!(output, dialer::Output::Joined(_) | dialer::Output::Left(_))
                 && let Some(report) = self.poll_dialer(link)
             {
@@ -217,7 +219,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Handles an inbound route that has lost its connection: the peer that dialed us is gone, or about to reconnect. Outbound links report their own disconnects.
+    /// Handles an inbound route that has lost its connection: the peer that dialed us is gone, or
+    /// about to reconnect. Outbound links report their own disconnects.
     pub(super) fn unreachable(&mut self, now: Time, route: Route) {
         if let Route::Downstream(route) = route {
             self.listener.handle(now, listener::Input::Unreachable { route });
@@ -266,7 +269,8 @@ impl<T> Core<T> {
         self.discovery.handle(now, discovery::Input::Joined { dialed, peer: info.clone() });
         self.linked(self.dialed_address(route).as_ref(), &info.node);
         let effects: Vec<_> = std::iter::from_fn(|| self.discovery.poll_output()).collect();
-        // If we dialed the same node twice, the new link replaces the old one. Hang up first, so that the old link leaves before the new one joins.
+        // If we dialed the same node twice, the new link replaces the old one. Hang up first, so
+        // that the old link leaves before the new one joins.
         let is_hang_up = |effect: &_| matches!(effect, discovery::Output::HangUp { .. });
         let (hang_ups, others): (Vec<_>, Vec<_>) = effects.into_iter().partition(is_hang_up);
         hang_ups.into_iter().for_each(|effect| self.discovery_output(now, effect));
@@ -311,7 +315,8 @@ impl<T> Core<T> {
         self.tick_counts.keep((peer.clone(), direction), incarnation, tick_count);
         tracing::info!(%peer, ?direction, %reason, "peer left");
         let waiting = match (reason, route) {
-            // On a local stop, keep the queue: messages that were already accepted are still sent, followed by the goodbye.
+            // On a local stop, keep the queue: messages that were already accepted are still sent,
+            // followed by the goodbye.
             (LeaveReason::Stopped, _) => VecDeque::new(),
             (_, Route::Downstream(_)) => self.queues.close(route),
             (_, Route::Upstream(_)) => self.queues.reset(route),
@@ -322,7 +327,8 @@ impl<T> Core<T> {
                 false => self.unsent(&queued),
             }
         }
-        // Requests that were still queued have failed above without effect. The rest were sent, so their effect is unknown.
+        // Requests that were still queued have failed above without effect. The rest were sent, so
+        // their effect is unknown.
         self.lose_requests(route, &peer);
         self.cancel_forwarded_from(now, route);
         self.event(Event::PeerLeft { peer: peer.clone(), incarnation, direction, reason });

@@ -81,7 +81,8 @@ fn publisher_drops_are_reported_immediately() {
     send(&mut inbox, 0, 2, 5);
     inbox.record_counts(secs(0), INCARNATION, &node("p"), Counts { sent: 2, dropped: 9 });
     assert_eq!(drain(&mut inbox), "1 -5 2 -4");
-    // New counts show one more drop and a message that never arrived. Both are reported after the reorder timeout.
+    // New counts show one more drop and a message that never arrived. Both are reported after the
+    // reorder timeout.
     inbox.record_counts(secs(0), INCARNATION, &node("p"), Counts { sent: 3, dropped: 10 });
     assert_eq!(drain(&mut inbox), "");
     inbox.handle_timeout(secs(1));
@@ -103,7 +104,8 @@ fn slow_subscriber_gets_what_it_has_chosen() {
     }
 }
 
-/// Publishers are expected to wait for a blocking subscriber. Even a publisher that does not wait cannot exhaust the subscriber's memory.
+/// Publishers are expected to wait for a blocking subscriber. Even a publisher that does not wait
+/// cannot exhaust the subscriber's memory.
 #[test]
 fn subscriber_that_blocks_has_a_limit_too() {
     let mut inbox = inbox(OnSlow::Block(Duration::from_secs(1)));
@@ -111,7 +113,8 @@ fn subscriber_that_blocks_has_a_limit_too() {
     assert_eq!(drain(&mut inbox), "-2 3 4 5 6 7 8");
 }
 
-/// A subject's latest message takes the queue position of the message that it replaces, so that no subject starves.
+/// A subject's latest message takes the queue position of the message that it replaces, so that no
+/// subject starves.
 #[test]
 fn latest_message_replaces_its_predecessor() {
     let mut inbox = inbox(OnSlow::KeepLatest);

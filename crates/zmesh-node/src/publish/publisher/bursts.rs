@@ -40,7 +40,9 @@ impl Audience {
 }
 
 impl Publisher {
-    /// Returns the recipients of a burst that starts with this message. Returns `None` unless `batches` covers all subscribers with one batch per node, no queue group is involved, and every linked recipient supports bursts.
+    /// Returns the recipients of a burst that starts with this message. Returns `None` unless
+    /// `batches` covers all subscribers with one batch per node, no queue group is involved, and
+    /// every linked recipient supports bursts.
     pub(in crate::publish) fn audience(
         &self,
         from: &NodeId,

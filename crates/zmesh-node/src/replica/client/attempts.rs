@@ -44,17 +44,20 @@ impl Attempts {
         }
     }
 
-    /// Attempts for a read-only operation. Each gets all the remaining time, because a replica that cannot serve the operation returns an error.
+    /// Attempts for a read-only operation. Each gets all the remaining time, because a replica that
+    /// cannot serve the operation returns an error.
     pub(super) fn read_only() -> Self {
         Self { is_repeatable: true, ..Self::once() }
     }
 
-    /// Attempts for a deduplicated command. The first attempts have short timeouts, so that a paused or isolated replica does not consume the whole budget.
+    /// Attempts for a deduplicated command. The first attempts have short timeouts, so that a
+    /// paused or isolated replica does not consume the whole budget.
     pub(super) fn numbered() -> Self {
         Self { limit: Some(SUBMISSION_MIN), ..Self::read_only() }
     }
 
-    /// Attempts for a membership query or an idempotent membership change, which may have to wait for an election.
+    /// Attempts for a membership query or an idempotent membership change, which may have to wait
+    /// for an election.
     pub(in crate::replica) fn of_members() -> Self {
         Self { limit: Some(CHANGE_MIN), ..Self::read_only() }
     }
@@ -93,7 +96,8 @@ impl Attempts {
         error.is_retryable() || error.code() == ErrorCode::NoReplica
     }
 
-    /// Chooses the error to report after the last attempt. The outcome is unknown if any attempt may have had an effect, but a cluster change takes precedence.
+    /// Chooses the error to report after the last attempt. The outcome is unknown if any attempt
+    /// may have had an effect, but a cluster change takes precedence.
     pub(super) fn conclude(&self, last: ClientError) -> ClientError {
         match (&self.uncertain, last) {
             (None, last) | (Some(_), last @ ClientError::OtherCluster { .. }) => last,

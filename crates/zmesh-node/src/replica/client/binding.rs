@@ -6,8 +6,10 @@
 //!
 //! - It stays bound as long as one of these replicas is connected, regardless of what other
 //!   replicas announce.
-//! - If another cluster announces that it superseded the bound cluster, the client switches immediately.
-//! - If only replicas of another cluster are connected, the client switches once that cluster runs on every node that hosted the old cluster, or else after a grace period.
+//! - If another cluster announces that it superseded the bound cluster, the client switches
+//!   immediately.
+//! - If only replicas of another cluster are connected, the client switches once that cluster runs
+//!   on every node that hosted the old cluster, or else after a grace period.
 //! - It never returns to a cluster that it has left.
 //!
 //! Pure: time enters as `now`, and the linked peers are passed in.
@@ -64,7 +66,8 @@ pub(super) struct ReplicaInfo {
 pub(super) struct ClusterBinding {
     current: Option<Current>,
     left: Vec<Uuid>,
-    /// The first and latest times at which cluster selection was inconclusive, for the grace period.
+    /// The first and latest times at which cluster selection was inconclusive, for the grace
+    /// period.
     undecided: Option<(Time, Time)>,
     /// The cached route, with the peer table revision it is valid for.
     route: Option<(u64, Arc<Route>)>,
@@ -80,13 +83,15 @@ struct Current {
 /// The replicas that requests may be sent to.
 #[derive(Debug)]
 pub(super) struct Route {
-    /// The replicas' cluster. `None` if it has not formed, in which case they respond with an error.
+    /// The replicas' cluster. `None` if it has not formed, in which case they respond with an
+    /// error.
     pub(super) cluster: Option<Uuid>,
     /// The label that a replica must have to receive a request.
     pub(super) announced: Option<RequiredLabel>,
     /// The highest agreed feature level that any of the replicas announces.
     pub(super) level: u32,
-    /// The newest feature level that all of these replicas support. Disconnected members may not support it.
+    /// The newest feature level that all of these replicas support. Disconnected members may not
+    /// support it.
     pub(super) supported: u32,
     /// The highest applied index that any of the replicas announces.
     pub(super) applied: u64,

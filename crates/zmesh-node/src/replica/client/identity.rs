@@ -1,4 +1,5 @@
-//! The id by which a client's command is deduplicated: a sequence number in a session, or a name (a unique id that needs no session).
+//! The id by which a client's command is deduplicated: a sequence number in a session, or a name (a
+//! unique id that needs no session).
 //!
 //! Pure.
 
@@ -43,7 +44,8 @@ impl Identity {
         }
     }
 
-    /// The low-water mark sent with the command: the lowest sequence number that the session still needs or, for a named command, its start index.
+    /// The low-water mark sent with the command: the lowest sequence number that the session still
+    /// needs or, for a named command, its start index.
     pub(super) fn lowest(&self) -> u64 {
         match self {
             Self::Name(name) => name.began,

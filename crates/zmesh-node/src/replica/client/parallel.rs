@@ -1,6 +1,11 @@
 //! Decides when a client reads in one round trip, and which followers it contacts.
 //!
-//! A leader may serve a read once a majority has confirmed, after the read started, that there is no newer term. Usually the leader collects this confirmation. In a parallel read the client collects it instead: it sends the query to the leader and concurrently requests the terms of followers, which halves the latency. This does not help on a busy leader, whose reads already share one confirmation round. Whenever the followers' responses go unused or fail to confirm a read, the client falls back to regular reads for a while and then tries other followers.
+//! A leader may serve a read once a majority has confirmed, after the read started, that there is
+//! no newer term. Usually the leader collects this confirmation. In a parallel read the client
+//! collects it instead: it sends the query to the leader and concurrently requests the terms of
+//! followers, which halves the latency. This does not help on a busy leader, whose reads already
+//! share one confirmation round. Whenever the followers' responses go unused or fail to confirm a
+//! read, the client falls back to regular reads for a while and then tries other followers.
 //!
 //! Pure: time enters as `now`.
 
@@ -36,7 +41,8 @@ pub(super) struct Plan {
 }
 
 impl Parallel {
-    /// Registers an in-flight read until [`end`](Self::end) is called. Returns whether no other read is in flight.
+    /// Registers an in-flight read until [`end`](Self::end) is called. Returns whether no other
+    /// read is in flight.
     pub(super) fn begin(&mut self) -> bool {
         self.reads += 1;
         self.reads == 1

@@ -16,7 +16,8 @@ use crate::replica::error::ClientError;
 use crate::replica::operation::Operation;
 use crate::time::{Clock, Time};
 
-/// Another attempt requires one fifth of the timeout to remain, but never more than 200 ms. That is twice what a replica reserves for delivering the response.
+/// Another attempt requires one fifth of the timeout to remain, but never more than 200 ms. That is
+/// twice what a replica reserves for delivering the response.
 const ATTEMPT_SHARE: u32 = 5;
 const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
 
@@ -116,7 +117,9 @@ impl Client {
         binding.decide(self.clock.now(), (revision, &seen), &self.labels)
     }
 
-    /// Sends a request to the given replica, which must belong to this client's cluster. If the client's cluster is undecided, for example because two clusters are connected, any replica is accepted.
+    /// Sends a request to the given replica, which must belong to this client's cluster. If the
+    /// client's cluster is undecided, for example because two clusters are connected, any replica
+    /// is accepted.
     pub(super) async fn request_replica(
         &self,
         replica: &NodeId,

@@ -25,7 +25,8 @@ pub(super) struct Sequencer {
     session: u64,
     state: Mutex<State>,
     capacity: Notify,
-    /// A FIFO queue of callers waiting for capacity in the window. Each caller holds a clone of the `Arc`; only the first in line holds the lock and checks for capacity.
+    /// A FIFO queue of callers waiting for capacity in the window. Each caller holds a clone of the
+    /// `Arc`; only the first in line holds the lock and checks for capacity.
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -133,7 +134,8 @@ impl SequenceNumber {
         self.sequencer.state.lock().lowest()
     }
 
-    /// Evicts the oldest outstanding command if it is lost, so that the replicas can drop later results. Returns whether a command was evicted.
+    /// Evicts the oldest outstanding command if it is lost, so that the replicas can drop later
+    /// results. Returns whether a command was evicted.
     pub(super) fn evict_lost(&self) -> bool {
         let mut state = self.sequencer.state.lock();
         let lowest = state.lowest();

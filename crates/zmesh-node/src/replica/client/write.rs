@@ -20,7 +20,9 @@ use crate::time::Time;
 
 /// The idle timeout of a session.
 const SESSION_IDLE: Duration = Duration::from_secs(3600);
-/// The number of named commands that a client writes before it opens a session. A session costs two log entries to open and close, but its writes do not evict other clients' named commands from the replicas' cache.
+/// The number of named commands that a client writes before it opens a session. A session costs two
+/// log entries to open and close, but its writes do not evict other clients' named commands from
+/// the replicas' cache.
 const NAMES_MAX: usize = 8;
 /// How long a newly formed cluster may take to agree on a feature level.
 const AGREEMENT: Duration = Duration::from_secs(2);
@@ -54,7 +56,8 @@ impl Client {
         acks: Acks,
     ) -> Result<(NodeId, Applied), ClientError> {
         let deadline = self.clock.now() + self.timeout;
-        // `leader` writes use no session: a session may reject a command at apply time, after the client has already been answered.
+        // `leader` writes use no session: a session may reject a command at apply time, after the
+        // client has already been answered.
         if self.key.is_none() && (self.at_most_once || acks == Acks::Leader) {
             let bytes = acks.around(Submission::Once { command }.encode());
             let mut attempts = Attempts::once().of(self.cluster);
@@ -89,7 +92,8 @@ impl Client {
         }
     }
 
-    /// Returns a name for a command that has an idempotency key or is among the client's first writes. Returns `None` if the command needs a session.
+    /// Returns a name for a command that has an idempotency key or is among the client's first
+    /// writes. Returns `None` if the command needs a session.
     async fn name(&self, deadline: Time) -> Result<Option<Name>, ClientError> {
         let has_names =
             || self.shared.names.lock().len() < NAMES_MAX && self.shared.session.lock().is_none();
@@ -115,7 +119,8 @@ impl Client {
                     let (code, message) = (ErrorCode::Refused, message.to_owned());
                     return Err(ClientError::Refused { code, message });
                 }
-                // The members may not have agreed on the level yet. They then either agree before the command is applied, or reject the command.
+                // The members may not have agreed on the level yet. They then either agree before
+                // the command is applied, or reject the command.
                 None if supported.max(level) >= NAMES_LEVEL && ours == cluster => {
                     let name = Name { id: self.generate_name(), cluster, began: applied };
                     let mut names = self.shared.names.lock();
@@ -128,7 +133,8 @@ impl Client {
         }
     }
 
-    /// Generates a unique name. The node's random generator has only a 64-bit seed, so the wall clock is mixed in to distinguish nodes with the same seed.
+    /// Generates a unique name. The node's random generator has only a 64-bit seed, so the wall
+    /// clock is mixed in to distinguish nodes with the same seed.
     fn generate_name(&self) -> CommandId {
         let run = self.node.incarnation().0.wrapping_add(self.node.wall().unix_ms());
         CommandId::named(u128::from(self.node.random_nonzero()) << 64 | u128::from(run))
@@ -239,7 +245,8 @@ fn outcome(applied: &Applied, acks: Acks) -> Option<Outcome> {
         return None;
     }
     if !applied.level.reaches(Acks::Quorum) {
-        // The command has not been applied yet, so there is no response. The index is its position in the leader's log.
+        // The command has not been applied yet, so there is no response. The index is its position
+        // in the leader's log.
         return Some(Outcome::Done { index: applied.index, response: Bytes::new() });
     }
     Outcome::decode(&applied.response)

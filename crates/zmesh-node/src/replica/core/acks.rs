@@ -93,7 +93,8 @@ impl Tracker {
             self.extend_by_pause(pause);
         }
         self.observed = now;
-        // A new leader does not know the followers' progress, so it assumes that they are in sync. The grace period is short, in case one of them is dead.
+        // A new leader does not know the followers' progress, so it assumes that they are in sync.
+        // The grace period is short, in case one of them is dead.
         let trust = is_new_term.then(|| now + self.grace.min(self.lag_max));
         let mut before = std::mem::take(&mut self.followers);
         let (mut left, mut joined) = (0, 0);
@@ -145,7 +146,8 @@ impl Tracker {
 }
 
 impl Follower {
-    /// Creates a follower that counts as in sync until `trusted_until`. If that is `None`, the follower must catch up first.
+    /// Creates a follower that counts as in sync until `trusted_until`. If that is `None`, the
+    /// follower must catch up first.
     fn new(now: Time, last: u64, trusted_until: Option<Time>) -> Self {
         let is_in_sync = trusted_until.is_some();
         Self { checkpoint: (now, last), until: trusted_until, matched: 0, is_in_sync }

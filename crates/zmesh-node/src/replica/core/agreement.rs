@@ -18,7 +18,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.membership().level()
     }
 
-    /// Whether this replica is the leader and supports a higher level than the agreed one. Only then does it need calls to [`announced`](Self::announced).
+    /// Whether this replica is the leader and supports a higher level than the agreed one. Only
+    /// then does it need calls to [`announced`](Self::announced).
     pub fn may_raise_level(&self) -> bool {
         self.consensus.role() == Role::Leader && self.level() < own_level()
     }

@@ -133,7 +133,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.command_bytes -= operation.size;
             let Some(ticket) = operation.ticket else { continue };
             if (index, term) == (entry.index, entry.term) {
-                // A quorum may have been faster than the local disk. A `leader` write is still reported at the `leader` level, because callers compare the level with their request. The exception is a leader that is the only voter, since it is itself a quorum.
+                // A quorum may have been faster than the local disk. A `leader` write is still
+                // reported at the `leader` level, because callers compare the level with their
+                // request. The exception is a leader that is the only voter, since it is itself a
+                // quorum.
                 let (level, response) = match operation.acks {
                     Acks::Leader if self.has_other_voters() => {
                         (AckLevel::Leader.held(self.consensus.is_synced()), Bytes::new())

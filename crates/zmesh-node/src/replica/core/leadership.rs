@@ -1,6 +1,8 @@
 //! Leadership transfer: when a leader transfers leadership, and to which replica.
 //!
-//! No writes are accepted during a transfer, so transfers must be short and rare. Leadership goes only to a replica that can take over immediately. An attempt is aborted after an election timeout, as in the Raft dissertation (section 3.10), and is followed by a long cooldown.
+//! No writes are accepted during a transfer, so transfers must be short and rare. Leadership goes
+//! only to a replica that can take over immediately. An attempt is aborted after an election
+//! timeout, as in the Raft dissertation (section 3.10), and is followed by a long cooldown.
 //!
 //! Pure.
 
@@ -185,7 +187,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 || self.now < self.leadership_transfer.space_reports_deadline)
     }
 
-    /// Whether enough voters have free space to commit more entries. If the leader has free space, followers count unless they have reported a full disk. If the leader's disk is full, it needs a successor, so only active followers that have reported free space count.
+    /// Whether enough voters have free space to commit more entries. If the leader has free space,
+    /// followers count unless they have reported a full disk. If the leader's disk is full, it
+    /// needs a successor, so only active followers that have reported free space count.
     pub(super) fn quorum_has_space(&self) -> bool {
         if self.has_space && !self.consensus.is_any_full() {
             return true;

@@ -28,7 +28,8 @@ pub enum MemberChange {
     Promote(NodeId),
     /// Remove a member permanently.
     Remove(NodeId),
-    /// Replace a member's old Raft id with the id of its new data directory, which joins as a learner.
+    /// Replace a member's old Raft id with the id of its new data directory, which joins as a
+    /// learner.
     Replace {
         /// The name of the member.
         node: NodeId,
@@ -141,7 +142,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Ok(())
     }
 
-    /// Validates the replacement of a Raft id. The removal and the addition form one change, so that the node remains a member throughout and a retried request cannot remove its new Raft id.
+    /// Validates the replacement of a Raft id. The removal and the addition form one change, so
+    /// that the node remains a member throughout and a retried request cannot remove its new Raft
+    /// id.
     fn may_replace(
         &self,
         node: &NodeId,

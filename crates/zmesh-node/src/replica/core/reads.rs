@@ -23,12 +23,16 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.read_as(None, query, deadline, ticket);
     }
 
-    /// Like [`read`](Self::read), for a client that checks the terms of `followers` itself. If these followers form a majority with the leader, the read completes immediately with the level `leader`, and the client must verify that they are in the response's term. Otherwise this performs a regular read.
+    /// Like [`read`](Self::read), for a client that checks the terms of `followers` itself. If
+    /// these followers form a majority with the leader, the read completes immediately with the
+    /// level `leader`, and the client must verify that they are in the response's term. Otherwise
+    /// this performs a regular read.
     #[doc(hidden)]
     pub fn read_in_parallel(&mut self, followers: &[u64], query: Bytes, deadline: Time, ticket: T) {
         // Do not wait for entries to be applied: the response must carry the term at this instant.
         let is_current = self.failure.is_none() && self.applied == self.consensus.commit();
-        // A regular read is cheaper with a lease, which needs no messages, or if it can share a read round.
+        // A regular read is cheaper with a lease, which needs no messages, or if it can share a
+        // read round.
         let is_cheaper =
             self.options.read_leases || !self.rounds.is_empty() || !self.reads.is_empty();
         if is_cheaper || !is_current || !self.consensus.leads_with(followers) {
@@ -92,7 +96,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         reads
     }
 
-    /// Starts a read round that confirms leadership with a quorum for all waiting reads. While the leader holds a read lease, reads are served without confirmation, and a round only extends the lease.
+    /// Starts a read round that confirms leadership with a quorum for all waiting reads. While the
+    /// leader holds a read lease, reads are served without confirmation, and a round only extends
+    /// the lease.
     pub(super) fn begin_round(&mut self) {
         if self.reads.is_empty() {
             return;

@@ -1,7 +1,11 @@
 //! Snapshot retention: which snapshots are kept, how far the log may be compacted, and which
 //! snapshot followers are offered.
 //!
-//! A self-contained state machine needs two snapshots: the newest and, while the disk has space, the previous one in case the newest is corrupt. Other state machines refer to log entries; the oldest such entry is the low-water mark. Every replica needs the entries from that mark on, including a replica that starts from a snapshot. One snapshot from before the low-water mark (S0) is therefore kept, and is offered to followers:
+//! A self-contained state machine needs two snapshots: the newest and, while the disk has space,
+//! the previous one in case the newest is corrupt. Other state machines refer to log entries; the
+//! oldest such entry is the low-water mark. Every replica needs the entries from that mark on,
+//! including a replica that starts from a snapshot. One snapshot from before the low-water mark
+//! (S0) is therefore kept, and is offered to followers:
 //!
 //! ```text
 //!        S0   low-water mark    S1          S2          S3       now
@@ -9,9 +13,12 @@
 //!        compacted up to here   kept, so that one of them is the next S0
 //! ```
 //!
-//! The state in S0 may refer to entries before S0, which a replica that starts from S0 lacks. This is harmless: the low-water mark has since moved past S0 and never decreases, so these references are gone once the replica has caught up.
+//! The state in S0 may refer to entries before S0, which a replica that starts from S0 lacks. This
+//! is harmless: the low-water mark has since moved past S0 and never decreases, so these references
+//! are gone once the replica has caught up.
 //!
-//! The snapshots between S0 and the newest only determine how early disk space is freed, so some of them are dropped.
+//! The snapshots between S0 and the newest only determine how early disk space is freed, so some of
+//! them are dropped.
 //!
 //! Pure. Invariant: the snapshots are sorted by index, and their indexes are distinct.
 
@@ -94,7 +101,8 @@ impl Retention {
     /// Whether [`Self::prune`] would advance the compaction point.
     pub(super) fn needs_pruning(&self, low_water: Option<u64>) -> bool {
         let Some(base) = self.base(low_water) else { return false };
-        // On a full disk, the log before the oldest snapshot can be compacted even if no snapshot is dropped.
+        // On a full disk, the log before the oldest snapshot can be compacted even if no snapshot
+        // is dropped.
         base > 0 || (self.is_low_on_space && self.kept[0].point.index > self.compacted)
     }
 
@@ -139,7 +147,10 @@ impl Retention {
         }
     }
 
-    /// The position of the snapshot up to which the log may be compacted. That snapshot precedes the low-water mark. It is normally no later than the second newest, so that a corrupt newest snapshot loses no data. On a full disk the newest is allowed, because keeping two would leave no space for the next snapshot and so prevent compaction.
+    /// The position of the snapshot up to which the log may be compacted. That snapshot precedes
+    /// the low-water mark. It is normally no later than the second newest, so that a corrupt newest
+    /// snapshot loses no data. On a full disk the newest is allowed, because keeping two would
+    /// leave no space for the next snapshot and so prevent compaction.
     fn base(&self, low_water: Option<u64>) -> Option<usize> {
         let kept_min = if self.is_low_on_space { 1 } else { 2 };
         let last = self.kept.len().checked_sub(kept_min)?;

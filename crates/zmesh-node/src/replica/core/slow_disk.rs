@@ -1,6 +1,9 @@
-//! Slow-disk detector: finds out whether the leader writes much more slowly than a quorum of followers.
+//! Slow-disk detector: finds out whether the leader writes much more slowly than a quorum of
+//! followers.
 //!
-//! It samples one entry at a time, and compares how long the leader's disk and a quorum of followers take to persist it. If all disks are equally slow, or two of three are, the followers are no faster and the leader keeps its role.
+//! It samples one entry at a time, and compares how long the leader's disk and a quorum of
+//! followers take to persist it. If all disks are equally slow, or two of three are, the followers
+//! are no faster and the leader keeps its role.
 //!
 //! Pure.
 
@@ -8,7 +11,8 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// A write is late if it takes longer than the followers' latency times `LATE_FACTOR`, plus `LATE_MARGIN`.
+/// A write is late if it takes longer than the followers' latency times `LATE_FACTOR`, plus
+/// `LATE_MARGIN`.
 const LATE_FACTOR: u32 = 3;
 const LATE_MARGIN: Duration = Duration::from_millis(10);
 /// The number of consecutive late entries that marks a disk as slow. A single one may be an

@@ -56,7 +56,8 @@ pub(super) struct Snapshots {
     busy: bool,
     /// Whether a snapshot is needed because there is none to offer, or the newest is damaged.
     wanted: bool,
-    /// Whether the disk is too full for the log. `was_refused` is set if the last snapshot failed for lack of space.
+    /// Whether the disk is too full for the log. `was_refused` is set if the last snapshot failed
+    /// for lack of space.
     log_is_full: bool,
     was_refused: bool,
     not_before: Time,
@@ -139,7 +140,8 @@ impl Snapshots {
 
     /// Drops log entries and files that are no longer needed.
     ///
-    /// A snapshot that is being written or received is always kept, because a background job may have given its file the final name without having reported that yet.
+    /// A snapshot that is being written or received is always kept, because a background job may
+    /// have given its file the final name without having reported that yet.
     fn prune(&mut self) {
         let mut keep: Vec<Point> = self.transfers.pinned().collect();
         let oldest = keep.iter().map(|point| point.index).min().unwrap_or(u64::MAX);
@@ -246,7 +248,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.snapshots.busy || self.failure.is_some() {
             return None;
         }
-        // A leader may apply entries that only its followers have persisted. A snapshot of that state must wait until the local log has these entries too, so that there is no gap between the log and the snapshot.
+        // A leader may apply entries that only its followers have persisted. A snapshot of that
+        // state must wait until the local log has these entries too, so that there is no gap
+        // between the log and the snapshot.
         let written = self.consensus.persisted_index();
         let may_begin =
             |job: &Job| !matches!(job, Job::Write { point, .. } if point.index > written);
@@ -351,7 +355,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.snapshots.low_water = self.machine.log_floor();
         self.snapshots.prune();
         self.update_offered_snapshot();
-        // The snapshot covers the indexes of these proposals, so their outcome can no longer be determined.
+        // The snapshot covers the indexes of these proposals, so their outcome can no longer be
+        // determined.
         let later = self.proposed.split_off(&(index + 1, 0));
         for operation in std::mem::replace(&mut self.proposed, later).into_values() {
             self.command_bytes -= operation.size;

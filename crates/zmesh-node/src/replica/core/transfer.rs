@@ -1,6 +1,10 @@
 //! Transfers snapshot files between replicas.
 //!
-//! The receiver requests chunks a few at a time, and repeats unanswered requests. As a result, the receiver is never overloaded, only lost chunks are resent, and a transfer resumes after a lost connection or with a new leader that has the same file. The sender only tracks the receiver's progress. If the receiver stays silent, the sender aborts, and the leader offers a snapshot again.
+//! The receiver requests chunks a few at a time, and repeats unanswered requests. As a result, the
+//! receiver is never overloaded, only lost chunks are resent, and a transfer resumes after a lost
+//! connection or with a new leader that has the same file. The sender only tracks the receiver's
+//! progress. If the receiver stays silent, the sender aborts, and the leader offers a snapshot
+//! again.
 //!
 //! Pure: time enters as `now`, file operations leave as [`FileWork`].
 
@@ -184,7 +188,8 @@ impl Transfers {
             }
             None => known.cloned(),
         };
-        // An out-of-range request is the receiver's error. It gets no data, and does not mark the file as corrupt.
+        // An out-of-range request is the receiver's error. It gets no data, and does not mark the
+        // file as corrupt.
         let is_there = |snapshot: &Snapshot| offset < snapshot.bytes && bytes > 0;
         match snapshot.filter(is_there) {
             Some(snapshot) if self.reads < READS_MAX => {
@@ -240,7 +245,8 @@ impl Transfers {
         Some(&incoming.offer.snapshot)
     }
 
-    /// Takes the snapshot that [`Self::ready`] returned. The caller must report the result of installing it with [`Self::settled`].
+    /// Takes the snapshot that [`Self::ready`] returned. The caller must report the result of
+    /// installing it with [`Self::settled`].
     pub(crate) fn take_ready(&mut self) -> Option<Offer> {
         self.ready()?;
         self.incoming.take().map(|incoming| incoming.offer)

@@ -1,6 +1,9 @@
 //! Persists a replica's vote promise across restarts.
 //!
-//! After responding to a leader, a replica promises not to vote for another candidate for half of its election timeout. Read leases rely on this promise, so it must hold after a restart, even with a shorter election timeout. The file `promise` therefore stores the duration of the longest promise that may still be in force, in milliseconds.
+//! After responding to a leader, a replica promises not to vote for another candidate for half of
+//! its election timeout. Read leases rely on this promise, so it must hold after a restart, even
+//! with a shorter election timeout. The file `promise` therefore stores the duration of the longest
+//! promise that may still be in force, in milliseconds.
 //!
 //! Pure except for disk access.
 

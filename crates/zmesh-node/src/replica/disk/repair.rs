@@ -1,6 +1,9 @@
 //! Plans and applies repairs to a corrupt directory.
 //!
-//! Nothing is ever deleted: files that prevent a start are renamed. Data that may have been acknowledged is discarded only with the caller's explicit consent. A replica that has lost such data must not vote under its old Raft id, so most corruption requires rejoining as a new member. A replica whose WAL was truncated rejoins automatically at startup.
+//! Nothing is ever deleted: files that prevent a start are renamed. Data that may have been
+//! acknowledged is discarded only with the caller's explicit consent. A replica that has lost such
+//! data must not vote under its old Raft id, so most corruption requires rejoining as a new member.
+//! A replica whose WAL was truncated rejoins automatically at startup.
 //!
 //! Pure except for disk access.
 
@@ -170,7 +173,8 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Plans the repair of a damaged snapshot. It can be quarantined if the log is complete, or continues from an intact snapshot.
+    /// Plans the repair of a damaged snapshot. It can be quarantined if the log is complete, or
+    /// continues from an intact snapshot.
     fn snapshot(&self, file: &Path, reason: &str) -> Action {
         let reaches = match self.report.snapshot_index {
             Some(index) => index + 1 >= self.report.first_index,

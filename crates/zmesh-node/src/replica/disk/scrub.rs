@@ -26,7 +26,8 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Creates a limiter whose first pass is due after one interval, since startup has just read all files.
+    /// Creates a limiter whose first pass is due after one interval, since startup has just read
+    /// all files.
     pub(crate) fn new(options: &Options, now: Time) -> Self {
         let (bytes_per_second, interval) = (options.scrub_bytes_per_second, options.scrub_interval);
         Self { bytes_per_second, interval, due: now + interval }
@@ -128,7 +129,8 @@ impl Scrubber {
         }
     }
 
-    /// Opens the next file, and returns false if none is left. Files deleted since the pass started are skipped.
+    /// Opens the next file, and returns false if none is left. Files deleted since the pass started
+    /// are skipped.
     fn next(&mut self) -> Result<bool, Step> {
         if let Some(path) = self.segments.pop_front() {
             let scrub = SegmentScrub::begin(&self.disk, &path, &self.identity).map_err(of_log)?;

@@ -8,7 +8,10 @@
 //! end     0 u32 | chunks u32 | body bytes u64 | CRC32C of the whole file before u32
 //! ```
 //!
-//! A file is written under a temporary name, synced, and renamed when complete; the rename is synced before the file is relied on. All data is verified before use: a whole file when it is loaded or received, each chunk during a restore, and each part (a byte range requested by another replica) when it is sent.
+//! A file is written under a temporary name, synced, and renamed when complete; the rename is
+//! synced before the file is relied on. All data is verified before use: a whole file when it is
+//! loaded or received, each chunk during a restore, and each part (a byte range requested by
+//! another replica) when it is sent.
 //!
 //! Touches the disk only through [`wal::Disk`](crate::wal::Disk), so a simulation runs this code.
 //! Memory: one chunk, and four bytes for each 64 KiB of a file.

@@ -38,7 +38,8 @@ pub struct Store {
     dir: PathBuf,
     confidence: Confidence,
     mode: SyncMode,
-    /// The requested sync mode and the time of the next retry, if the disk was too full for the unsynced-writes marker.
+    /// The requested sync mode and the time of the next retry, if the disk was too full for the
+    /// unsynced-writes marker.
     wanted: Option<(SyncMode, Time)>,
     /// When [`Self::sync_due`] first found unsynced writes.
     unsynced_since: Option<Time>,
@@ -67,7 +68,8 @@ impl Store {
         raft_id: u64,
         bootstrap: &Bootstrap,
     ) -> Result<Self, StoreError> {
-        // An interrupted attempt may have used another cluster id. That id depends on the Raft ids of all initial members, and one of them may have lost its directory since.
+        // An interrupted attempt may have used another cluster id. That id depends on the Raft ids
+        // of all initial members, and one of them may have lost its directory since.
         if let Some(existing) = Wal::identity(disk.as_ref(), dir)?
             && (&existing.node, existing.raft_id) == (&node, raft_id)
             && existing.cluster != bootstrap.cluster_id()
@@ -129,7 +131,9 @@ impl Store {
         self.confidence
     }
 
-    /// Sets when writes are synced [default: [`SyncMode::Always`]]. All earlier writes are already synced, since opening a WAL syncs it. Check [`Self::confidence`] first, because this call overwrites the unsynced-writes marker, the only record that writes may have been lost.
+    /// Sets when writes are synced [default: [`SyncMode::Always`]]. All earlier writes are already
+    /// synced, since opening a WAL syncs it. Check [`Self::confidence`] first, because this call
+    /// overwrites the unsynced-writes marker, the only record that writes may have been lost.
     ///
     /// # Errors
     ///
@@ -166,7 +170,8 @@ impl Store {
         self.mode != SyncMode::Always
     }
 
-    /// Records after a disk failure that acknowledged writes may be lost. Does nothing if every write was synced.
+    /// Records after a disk failure that acknowledged writes may be lost. Does nothing if every
+    /// write was synced.
     ///
     /// # Errors
     ///
@@ -188,7 +193,8 @@ impl Store {
         }
     }
 
-    /// Whether the sync interval has elapsed since this method first saw unsynced writes. A driver calls this in every turn.
+    /// Whether the sync interval has elapsed since this method first saw unsynced writes. A driver
+    /// calls this in every turn.
     #[doc(hidden)]
     pub fn sync_due(&mut self, now: Time) -> bool {
         if !self.wal.lock().has_unsynced() {
@@ -212,7 +218,8 @@ impl Store {
     pub fn close(&mut self, commit: u64) -> Result<(), StoreError> {
         self.wal.lock().sync()?;
         match self.store_commit(commit) {
-            // The disk is full. The commit index is optional: after a restart, the leader supplies it.
+            // The disk is full. The commit index is optional: after a restart, the leader supplies
+            // it.
             Err(error) if error.is_retryable() => {}
             stored => stored?,
         }
@@ -362,7 +369,8 @@ impl Store {
         Ok(())
     }
 
-    /// Records the agreed feature level, so that builds that do not support it refuse to open the directory.
+    /// Records the agreed feature level, so that builds that do not support it refuse to open the
+    /// directory.
     pub(crate) fn agree(&self, level: u32) -> Result<(), StoreError> {
         Ok(self.wal.lock().require_format(level)?)
     }

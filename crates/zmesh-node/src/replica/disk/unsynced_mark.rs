@@ -1,9 +1,16 @@
 //! The unsynced-writes marker, which reveals after a restart whether acknowledged writes may have
 //! been lost.
 //!
-//! A replica that does not sync every write acknowledges entries that it may lose in a host crash. If it then restarted and voted, a leader lacking committed entries could be elected. The replica must therefore detect possible loss.
+//! A replica that does not sync every write acknowledges entries that it may lose in a host crash.
+//! If it then restarted and voted, a leader lacking committed entries could be elected. The replica
+//! must therefore detect possible loss.
 //!
-//! Before the first unsynced write, it creates a marker file that records the current [uptime](crate::wal::Uptime), which identifies the boot and the mount. A clean shutdown syncs everything and removes the marker, so a marker at startup means an unclean shutdown. Nothing is lost if the uptime is unchanged, because the operating system keeps written data while it runs and the file system stays mounted. The exception is a disk failure, so a replica that stops for that reason removes the uptime from its marker.
+//! Before the first unsynced write, it creates a marker file that records the current
+//! [uptime](crate::wal::Uptime), which identifies the boot and the mount. A clean shutdown syncs
+//! everything and removes the marker, so a marker at startup means an unclean shutdown. Nothing is
+//! lost if the uptime is unchanged, because the operating system keeps written data while it runs
+//! and the file system stays mounted. The exception is a disk failure, so a replica that stops for
+//! that reason removes the uptime from its marker.
 //!
 //! Touches the disk only through [`Disk`]. Invariant: no unsynced write happens in a directory
 //! without a marker for the current uptime.

@@ -1,6 +1,7 @@
 //! Shell: Holds on to one thread of the runtime's blocking pool across consecutive writes.
 //!
-//! The pool wakes its threads round-robin, while holding a lock that the woken thread needs. Compared with a dedicated waiting thread, this costs two extra context switches per write.
+//! The pool wakes its threads round-robin, while holding a lock that the woken thread needs.
+//! Compared with a dedicated waiting thread, this costs two extra context switches per write.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -1,6 +1,10 @@
 //! Shell: Writes a replica's WAL without blocking anything but that replica.
 //!
-//! Any disk may hang, for example when a backup freezes it. Writing on the replica's own thread would then block every other task on that thread, such as the application's handlers, so writes run on a separate thread. Waking a sleeping thread takes as long as a write on a fast disk. The replica therefore busy-polls briefly for the result before it sleeps, yielding to other tasks between polls.
+//! Any disk may hang, for example when a backup freezes it. Writing on the replica's own thread
+//! would then block every other task on that thread, such as the application's handlers, so writes
+//! run on a separate thread. Waking a sleeping thread takes as long as a write on a fast disk. The
+//! replica therefore busy-polls briefly for the result before it sleeps, yielding to other tasks
+//! between polls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +44,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// See [`Store::persist`](crate::replica::Store::persist). `readable` is called once the entries are written and only the sync remains; the log can be read from then on.
+    /// See [`Store::persist`](crate::replica::Store::persist). `readable` is called once the
+    /// entries are written and only the sync remains; the log can be read from then on.
     pub(crate) fn persist(
         &self,
         persist: &Persist,
@@ -263,7 +268,8 @@ mod tests {
 
     use super::*;
 
-    /// The duration must be bounded: the node adds it to an instant, and busy-polls that long if the disk hangs.
+    /// The duration must be bounded: the node adds it to an instant, and busy-polls that long if
+    /// the disk hangs.
     #[tokio::test]
     async fn polling_during_a_write_is_bounded_regardless_of_the_option() {
         assert_eq!(Waiting::new(Clock::start(), true, Duration::MAX).worth_polling(), SLOW_FROM);

@@ -78,7 +78,9 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// Returns the sender's Raft id from a frame, if that id belongs to `node`. A node may have two ids: an old one that the locally applied membership still lists, and the id of the directory that has since replaced it.
+    /// Returns the sender's Raft id from a frame, if that id belongs to `node`. A node may have two
+    /// ids: an old one that the locally applied membership still lists, and the id of the directory
+    /// that has since replaced it.
     fn sender(&mut self, node: &NodeId, frame: &Bytes) -> Option<u64> {
         let raft_id = wire::sender(frame)?;
         if self.names.get(&raft_id) != Some(node) {
@@ -90,7 +92,9 @@ impl<M: Machine> Driver<M> {
         (self.names.get(&raft_id) == Some(node)).then_some(raft_id)
     }
 
-    /// Accepts frames from a replica that the locally applied membership does not list yet, because it joined or replaced its directory later. The node's handshake has authenticated it. This is only needed while the local replica has no leader or is not a member itself.
+    /// Accepts frames from a replica that the locally applied membership does not list yet, because
+    /// it joined or replaced its directory later. The node's handshake has authenticated it. This
+    /// is only needed while the local replica has no leader or is not a member itself.
     fn admit(&mut self, node: &NodeId) {
         let consensus = self.core.consensus();
         let is_leaderless = consensus.leader().is_none();
@@ -103,7 +107,8 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// The Raft id and the newest supported feature level that a connected node announces, if its directory belongs to this cluster.
+    /// The Raft id and the newest supported feature level that a connected node announces, if its
+    /// directory belongs to this cluster.
     fn announced(&self, node: &NodeId) -> Option<(u64, u32)> {
         let cluster = self.core.consensus().cluster().to_string();
         labels::announced_by(&self.node, self.name, node, &cluster)

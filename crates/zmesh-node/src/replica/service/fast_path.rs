@@ -15,7 +15,8 @@ use crate::replica::shared::{HELD_BYTES_MAX, Held};
 use crate::replica::ticket::Ticket;
 use crate::time::Time;
 
-/// The minimum size that a fast-path operation counts against `HELD_BYTES_MAX`. This limits the number of such operations to `OPERATIONS_MAX`.
+/// The minimum size that a fast-path operation counts against `HELD_BYTES_MAX`. This limits the
+/// number of such operations to `OPERATIONS_MAX`.
 const HELD_BYTES_MIN: usize = HELD_BYTES_MAX / OPERATIONS_MAX;
 
 impl Service {

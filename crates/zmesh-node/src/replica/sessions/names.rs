@@ -1,7 +1,11 @@
 //! Named commands: deduplication without a session, so that a single write costs only one log
 //! entry.
 //!
-//! A name is a unique command id chosen by the client. The most recent names are cached with their responses, up to the limits. A name that is not in the cache was either never applied or has been evicted. To distinguish these cases, the client sends a start index: a log index that was applied before the first submission. If no name after that index has been evicted, the command is new.
+//! A name is a unique command id chosen by the client. The most recent names are cached with their
+//! responses, up to the limits. A name that is not in the cache was either never applied or has
+//! been evicted. To distinguish these cases, the client sends a start index: a log index that was
+//! applied before the first submission. If no name after that index has been evicted, the command
+//! is new.
 //!
 //! Pure and deterministic. Invariant: a name is applied at most once.
 
@@ -13,7 +17,8 @@ use super::SessionLimits;
 use crate::cow::Queue;
 use crate::replica::submission::{CommandId, SessionError};
 
-/// The cache limits, as multiples of the session count limit and of the per-session byte limit: by default 65,536 names and 16 MiB.
+/// The cache limits, as multiples of the session count limit and of the per-session byte limit: by
+/// default 65,536 names and 16 MiB.
 const NAMES_PER_SESSION: usize = 16;
 const RESULT_BYTES_FACTOR: usize = 64;
 /// The bytes charged for a name in addition to its response.
@@ -22,7 +27,8 @@ const NAME_BYTES: usize = 100;
 /// A bounded FIFO cache of the applied named commands and their responses.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Names {
-    /// The cached commands in apply order, shared copy-on-write with snapshots that are being written.
+    /// The cached commands in apply order, shared copy-on-write with snapshots that are being
+    /// written.
     kept: Queue<Named>,
     /// The log index of each name.
     indexes: BTreeMap<CommandId, u64>,
@@ -87,7 +93,8 @@ impl Names {
         }
     }
 
-    /// Whether the start index `index` may soon be rejected as too old: the cache is more than half full, and its newer half was applied after that index.
+    /// Whether the start index `index` may soon be rejected as too old: the cache is more than half
+    /// full, and its newer half was applied after that index.
     pub(super) fn is_long_ago(&self, index: u64, limits: &SessionLimits) -> bool {
         let is_middle_later =
             || self.kept.get(self.kept.len() / 2).is_some_and(|middle| middle.index > index);

@@ -24,7 +24,8 @@ use super::{Fingerprint, Kept, Session, SessionLimits};
 use crate::cow::Queue;
 use crate::replica::submission::{CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
-/// The format versions. `LIFTED` adds the offset between log indexes and assigned numbers, and `NAMED` adds the cache of named commands.
+/// The format versions. `LIFTED` adds the offset between log indexes and assigned numbers, and
+/// `NAMED` adds the cache of named commands.
 const PLAIN: u8 = 1;
 const LIFTED: u8 = 2;
 const NAMED: u8 = 3;

@@ -222,7 +222,8 @@ fn ended_session_refuses_and_its_id_is_not_used_again() {
     assert_eq!(world.alarms.len(), 1, "an ended session left a timer");
 }
 
-/// A timer may fire late, twice, or after the session was used. The session ends only if the timer refers to its latest command.
+/// A timer may fire late, twice, or after the session was used. The session ends only if the timer
+/// refers to its latest command.
 #[test]
 fn session_expires_only_if_idle_since_the_timer_was_set() {
     let mut world = World::new(SessionLimits::default());

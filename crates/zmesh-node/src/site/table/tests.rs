@@ -159,7 +159,8 @@ fn sites_reach_each_other_through_hubs_until_an_uplink_is_cut() {
     assert_eq!(world.depth(), Some(4));
 }
 
-/// If a node that asks to join is already reachable, the existing route is found by name and reported.
+/// If a node that asks to join is already reachable, the existing route is found by name and
+/// reported.
 #[test]
 fn second_route_is_detected_and_reported() {
     let mut world = World::new(3, 2);

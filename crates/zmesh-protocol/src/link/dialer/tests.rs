@@ -170,7 +170,8 @@ fn unanswered_handshake_is_reported_and_repeated() {
     assert!(matches!(feed(&mut dialer, 301.0, welcome(2))[0], Output::Joined(_)));
 }
 
-/// Refusals that waiting cannot resolve are final. The others are retried; an id conflict is retried within one ping interval.
+/// Refusals that waiting cannot resolve are final. The others are retried; an id conflict is
+/// retried within one ping interval.
 #[test]
 fn refusals_are_final_or_retried_by_their_reason() {
     use RefuseReason as R;

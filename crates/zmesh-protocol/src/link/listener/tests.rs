@@ -182,7 +182,8 @@ fn handshake_for_a_held_id_follows_the_table() {
     }
 }
 
-/// If a replaced incarnation could rejoin, two processes with the same id would take it from each other forever.
+/// If a replaced incarnation could rejoin, two processes with the same id would take it from each
+/// other forever.
 #[test]
 fn replaced_incarnation_is_not_readmitted() {
     let mut listener = listener();
@@ -204,7 +205,9 @@ fn replaced_incarnation_is_not_readmitted() {
     assert_eq!(changes(&outputs), ["+beta"]);
 }
 
-/// Runs a dialer against the listener. A node is killed just after a ping and restarts immediately. It regains its name on the first retry after its previous incarnation has been silent for 1.5 ping intervals.
+/// Runs a dialer against the listener. A node is killed just after a ping and restarts immediately.
+/// It regains its name on the first retry after its previous incarnation has been silent for 1.5
+/// ping intervals.
 #[test]
 fn restarted_node_has_its_name_back_within_five_seconds() {
     use crate::link::dialer;

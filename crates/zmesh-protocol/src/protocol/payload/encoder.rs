@@ -37,7 +37,10 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Creates an encoder. Serde treats a `Vec<u8>` as a sequence, so each byte counts as an element. With `packs_bytes`, a long `Vec<u8>` is written as a byte string instead. Any type that expects a sequence can decode a byte string, unless serde buffers the value first, as it does for tagged enums.
+    /// Creates an encoder. Serde treats a `Vec<u8>` as a sequence, so each byte counts as an
+    /// element. With `packs_bytes`, a long `Vec<u8>` is written as a byte string instead. Any type
+    /// that expects a sequence can decode a byte string, unless serde buffers the value first, as
+    /// it does for tagged enums.
     pub(super) fn new(packs_bytes: bool) -> Self {
         Self { out: ByteBuf::with_capacity(USUAL_BYTES), packs_bytes, ..Self::default() }
     }
@@ -91,7 +94,8 @@ impl Encoder {
         Ok(Open { to: self, header, start, body, declared, levels: 1, elements: 0, bytes: 0 })
     }
 
-    /// Opens a variant with fields. It is encoded as a map with one entry, keyed by the variant's name.
+    /// Opens a variant with fields. It is encoded as a map with one entry, keyed by the variant's
+    /// name.
     fn variant(
         &mut self,
         name: &str,
@@ -390,7 +394,10 @@ impl ser::SerializeMap for Open<'_> {
         self.element(value)
     }
 
-    /// Writes a map entry, and detects whether it is a flattened field. Serde writes flattened fields into the enclosing struct's map, just like that struct's own fields. Only the caller's location distinguishes them: serde's own code writes flattened fields, and derived code writes the others.
+    /// Writes a map entry, and detects whether it is a flattened field. Serde writes flattened
+    /// fields into the enclosing struct's map, just like that struct's own fields. Only the
+    /// caller's location distinguishes them: serde's own code writes flattened fields, and derived
+    /// code writes the others.
     #[track_caller]
     fn serialize_entry<K: Serialize + ?Sized, V: Serialize + ?Sized>(
         &mut self,
@@ -413,7 +420,8 @@ impl ser::SerializeMap for Open<'_> {
 /// The serde source file that writes flattened fields.
 const FLATTENING: &str = "private/ser.rs";
 
-/// Implements serde's container traits: first those with unnamed elements, then those with named fields.
+/// Implements serde's container traits: first those with unnamed elements, then those with named
+/// fields.
 macro_rules! containers {
     ($($name:ident: $element:ident,)* ; $($named:ident,)*) => {
         $(impl ser::$name for Open<'_> {

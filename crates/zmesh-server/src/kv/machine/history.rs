@@ -1,6 +1,10 @@
 //! The store's change history, in order, with the version that each change replaced.
 //!
-//! Each change records the distance to the previous change of the same key. A key's versions thus form a chain that leads backwards from the current version, and the oldest change can be dropped without updating any link. A chain may be as long as the history, so lookups use shortcuts, as in a skip list: a key's first change in each [`BLOCK`] is marked, and links to the key's previous marked change.
+//! Each change records the distance to the previous change of the same key. A key's versions thus
+//! form a chain that leads backwards from the current version, and the oldest change can be dropped
+//! without updating any link. A chain may be as long as the history, so lookups use shortcuts, as
+//! in a skip list: a key's first change in each [`BLOCK`] is marked, and links to the key's
+//! previous marked change.
 //!
 //! Like the keys, the history is shared copy-on-write with snapshots in progress.
 //!
@@ -162,7 +166,8 @@ impl History {
         Chains { links: links.collect(), forgotten: self.forgotten }
     }
 
-    /// Iterates over a key's retained versions after a revision, oldest first. The iterator is lazy: it visits a block only when a version from that block is consumed.
+    /// Iterates over a key's retained versions after a revision, oldest first. The iterator is
+    /// lazy: it visits a block only when a version from that block is consumed.
     pub(super) fn versions<'a>(
         &'a self,
         latest: &'a Latest,

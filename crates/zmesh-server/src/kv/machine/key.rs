@@ -9,7 +9,8 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-/// The longest inline key. With its length and the enum tag, it takes as much space as a reference-counted key.
+/// The longest inline key. With its length and the enum tag, it takes as much space as a
+/// reference-counted key.
 const SHORT_BYTES_MAX: usize = 22;
 
 /// The bytes of a key.

@@ -1,6 +1,8 @@
 //! Leases: attached keys are deleted when the lease is not renewed in time.
 //!
-//! As with [sessions](crate::replica::sessions), the leader's timer only proposes an expiry command, and the outcome is decided when that command is applied. The command names the last renewal known to the timer, and has no effect if the lease was renewed since.
+//! As with [sessions](crate::replica::sessions), the leader's timer only proposes an expiry
+//! command, and the outcome is decided when that command is applied. The command names the last
+//! renewal known to the timer, and has no effect if the lease was renewed since.
 //!
 //! Pure. Invariant: a key is attached to a lease here if and only if its current version names that
 //! lease.

@@ -1,6 +1,9 @@
 //! Write protection for keys that mirror another cluster.
 //!
-//! The key `_mirror/keys/PREFIX` is a mark: it protects all keys that start with `PREFIX`. Its value records the mirror's position in the source cluster, so every write by the mirror also updates the mark. A write that changes marked keys without updating their mark must therefore come from another client, and is rejected. System keys are never marked.
+//! The key `_mirror/keys/PREFIX` is a mark: it protects all keys that start with `PREFIX`. Its
+//! value records the mirror's position in the source cluster, so every write by the mirror also
+//! updates the mark. A write that changes marked keys without updating their mark must therefore
+//! come from another client, and is rejected. System keys are never marked.
 //!
 //! Pure and deterministic.
 
@@ -41,7 +44,8 @@ fn mark<'a>(store: &'a Store, key: &[u8]) -> Option<&'a [u8]> {
     }
     let mut longest = key;
     loop {
-        // Find the last mark that sorts at or before `longest`. If it does not cover the key, any mark that does is no longer than their common prefix, so search again from that prefix.
+        // Find the last mark that sorts at or before `longest`. If it does not cover the key, any
+        // mark that does is no longer than their common prefix, so search again from that prefix.
         let end = [MARKS, longest, &[0][..]].concat();
         let before = store.range(&KeyRange::between(MARKS, end)).next_back()?.key();
         let prefix = &before[MARKS.len()..];

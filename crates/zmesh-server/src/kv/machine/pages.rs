@@ -123,7 +123,8 @@ impl Store {
         self.first > 0 && from < Position::after(self.first)
     }
 
-    /// The number of non-matching changes after which a waiting query gets an empty response that advances its position. This happens well before compaction reaches the old position.
+    /// The number of non-matching changes after which a waiting query gets an empty response that
+    /// advances its position. This happens well before compaction reaches the old position.
     fn progress_interval(&self) -> usize {
         let half = usize::try_from(self.limits.history_changes_max / 2).unwrap_or(SCANNED_MAX);
         half.clamp(1, SCANNED_MAX)

@@ -70,7 +70,8 @@ fn pipeline(
         }
         if let Err(limit) = reply.and_then(|reply| replies.push(&reply)) {
             db.draft.roll_back(mark);
-            // The command reached a batch limit. If it was the first in the batch, reply with the error. Otherwise it is retried in a new batch, with a fresh budget.
+            // The command reached a batch limit. If it was the first in the batch, reply with the
+            // error. Otherwise it is retried in a new batch, with a fresh budget.
             if replies.all.is_empty() {
                 let _fits = replies.push(&limit.into());
             }

@@ -20,7 +20,8 @@ use super::key::Key;
 use super::version::{Numbers, Version};
 use crate::cow::Map;
 
-/// Maximum history changes that one command drops. This keeps a large reduction of the history limits from stalling other commands.
+/// Maximum history changes that one command drops. This keeps a large reduction of the history
+/// limits from stalling other commands.
 const FORGET_MAX: usize = 10_000;
 
 /// The key count from which prefetching pays off. Smaller stores mostly fit in the CPU cache.
@@ -64,7 +65,8 @@ impl Store {
 
     /// Prefetches the current versions of these keys into the CPU cache, unless the store is small.
     pub(super) fn prefetch(&self, keys: impl Iterator<Item = Bytes>) {
-        // Prefetching helps by overlapping the cache misses of several keys, so skip it for a single key.
+        // Prefetching helps by overlapping the cache misses of several keys, so skip it for a
+        // single key.
         if self.live.len() < PREFETCH_FROM || keys.size_hint().1.is_some_and(|most| most < 2) {
             return;
         }
@@ -123,7 +125,8 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a version is retained. A tombstone counts as dropped once its own change is compacted, even though the key's next change still refers to it.
+    /// Whether a version is retained. A tombstone counts as dropped once its own change is
+    /// compacted, even though the key's next change still refers to it.
     fn retains(&self, version: &Version) -> bool {
         !version.is_clear() || version.revision > self.first
     }
@@ -251,7 +254,8 @@ impl Store {
             || self.past_bytes > self.limits.history_bytes_max
     }
 
-    /// Whether a write that adds `added` bytes and removes `removed` bytes is allowed: it must stay within the quota, or at least not grow the store.
+    /// Whether a write that adds `added` bytes and removes `removed` bytes is allowed: it must stay
+    /// within the quota, or at least not grow the store.
     pub(super) fn fits_quota(&self, added: u64, removed: u64) -> bool {
         let after = (self.live_bytes + added).saturating_sub(removed);
         added <= removed || after <= self.limits.bytes_max

@@ -150,7 +150,8 @@ impl Draft<'_> {
         StepResult::ClearedRange { cleared, has_more }
     }
 
-    /// The existing keys in a range, in order. Reads at most [`CLEARED_MAX`] + 1 keys from the store, which is enough to detect that more remain.
+    /// The existing keys in a range, in order. Reads at most [`CLEARED_MAX`] + 1 keys from the
+    /// store, which is enough to detect that more remain.
     fn keys(&self, range: &KeyRange) -> Vec<Bytes> {
         let untouched = self.store.range(range).map(|version| version.key());
         let untouched = untouched.filter(|key| !self.changes.contains_key(*key));
@@ -244,7 +245,8 @@ impl Draft<'_> {
     }
 }
 
-/// Parses a counter. Also accepts non-canonical forms such as `+7` or `007`, up to [`COUNTER_BYTES_MAX`] bytes.
+/// Parses a counter. Also accepts non-canonical forms such as `+7` or `007`, up to
+/// [`COUNTER_BYTES_MAX`] bytes.
 fn counter(value: &[u8]) -> Result<i64, Failure> {
     let text = std::str::from_utf8(value).ok().filter(|text| text.len() <= COUNTER_BYTES_MAX);
     text.and_then(|text| text.parse().ok()).ok_or(Failure::NotNumber)

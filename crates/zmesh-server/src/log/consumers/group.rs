@@ -3,7 +3,10 @@
 //! Pure and deterministic. Time enters as ticks of two [timer wheels](Wheel), which are replicated
 //! commands like any other.
 //!
-//! Invariant: every offset from the start position up to `next` is either done or in exactly one of `in_flight`, `available`, `delayed` and `dead`, so completed records use no memory. [`GroupOptions::pending_max`] limits the sum of the records in `in_flight`, `available` and `delayed` and the dead letters in excess of [`GroupOptions::dead_max`].
+//! Invariant: every offset from the start position up to `next` is either done or in exactly one of
+//! `in_flight`, `available`, `delayed` and `dead`, so completed records use no memory.
+//! [`GroupOptions::pending_max`] limits the sum of the records in `in_flight`, `available` and
+//! `delayed` and the dead letters in excess of [`GroupOptions::dead_max`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +50,8 @@ pub(super) struct State {
 pub(super) struct Tried {
     /// The number of attempts, excluding deliveries that were released unprocessed.
     pub(super) tries: u32,
-    /// The number of the last delivery. The consumer that received it may still acknowledge the record.
+    /// The number of the last delivery. The consumer that received it may still acknowledge the
+    /// record.
     pub(super) delivery: u64,
 }
 

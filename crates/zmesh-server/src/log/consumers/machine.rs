@@ -25,7 +25,8 @@ pub struct Groups {
 /// [`Alarm`](crate::replica::Alarm).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupAlarm {
-    /// The timer id, which is unique within the Raft group. It is twice the consumer group's id, plus 0 for the delivery timer or 1 for the session timer.
+    /// The timer id, which is unique within the Raft group. It is twice the consumer group's id,
+    /// plus 0 for the delivery timer or 1 for the session timer.
     pub id: u64,
     /// The delay until the timer fires.
     pub after: Duration,
@@ -77,7 +78,10 @@ impl Groups {
         response.into()
     }
 
-    /// Returns a rejection if the command comes from a consumer of an earlier, deleted consumer group of the same name. Delivery numbers cannot reveal this, because they restart in each consumer group. Consumer ids can: an id is the log index of the join, so it is lower than the id of any consumer group created later.
+    /// Returns a rejection if the command comes from a consumer of an earlier, deleted consumer
+    /// group of the same name. Delivery numbers cannot reveal this, because they restart in each
+    /// consumer group. Consumer ids can: an id is the log index of the join, so it is lower than
+    /// the id of any consumer group created later.
     pub(in crate::log) fn refuse_former(&self, command: &GroupCommand) -> Option<GroupResponse> {
         let GroupCommand::Settle { group, member, deliveries, .. } = command else { return None };
         let is_former = self.groups.get(group).is_some_and(|group| *member < group.id);
@@ -89,7 +93,8 @@ impl Groups {
         self.answer(bounds, query).into()
     }
 
-    /// Answers a waiting query, or returns `None` if it must keep waiting. A query for an unknown consumer also waits, because this replica may not have applied the join yet.
+    /// Answers a waiting query, or returns `None` if it must keep waiting. A query for an unknown
+    /// consumer also waits, because this replica may not have applied the join yet.
     pub fn poll_query(&self, bounds: Bounds, query: &GroupQuery) -> Option<GroupResponse> {
         let response = self.query(bounds, query);
         let waits = matches!(query, GroupQuery::Ready { .. })
@@ -106,7 +111,8 @@ impl Groups {
         self.groups.contains_key(name)
     }
 
-    /// Drops the state of records below `first`. Correctness does not depend on this call, because commands and queries also receive the topic's bounds; it only frees memory sooner.
+    /// Drops the state of records below `first`. Correctness does not depend on this call, because
+    /// commands and queries also receive the topic's bounds; it only frees memory sooner.
     pub fn trim(&mut self, first: u64, alarms: &mut Vec<AlarmChange>) {
         for (name, group) in &mut self.groups {
             let before = alarms_of(name, group);

@@ -150,7 +150,8 @@ fn read_map<T>(
     if in_order { Ok(items.into_iter().collect()) } else { Err(Malformed) }
 }
 
-/// Whether the state is consistent, that is, whether some sequence of commands could have produced it.
+/// Whether the state is consistent, that is, whether some sequence of commands could have produced
+/// it.
 fn is_consistent(group: &State) -> bool {
     let State { options, in_flight, available, delayed, dead, members, .. } = group;
     let offsets =

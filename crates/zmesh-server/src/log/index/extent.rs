@@ -1,6 +1,8 @@
 //! Estimates the size of the Raft log from a given entry to its end.
 //!
-//! The state machine sees commands rather than the log, so it sums their sizes and periodically samples the running total. Each sample is called a mark. Marks are precise enough to detect a log that is much larger than the retained data. Pure.
+//! The state machine sees commands rather than the log, so it sums their sizes and periodically
+//! samples the running total. Each sample is called a mark. Marks are precise enough to detect a
+//! log that is much larger than the retained data. Pure.
 
 use std::collections::VecDeque;
 
@@ -27,7 +29,8 @@ impl Extent {
         self.position
     }
 
-    /// Counts a command of `bytes` bytes at `index`. Discards the marks that are only needed for entries below the low-water mark `floor`.
+    /// Counts a command of `bytes` bytes at `index`. Discards the marks that are only needed for
+    /// entries below the low-water mark `floor`.
     pub(crate) fn add(&mut self, index: u64, bytes: usize, floor: Option<u64>) {
         let last = self.marks.back().map(|(_, position)| *position);
         if last.is_none_or(|last| self.position - last >= MARK_BYTES) {
@@ -57,7 +60,8 @@ impl Extent {
         self.position - mark.map_or(0, |(_, position)| *position)
     }
 
-    /// The oldest marked log index that is at most `bytes` bytes from the end, or `u64::MAX` if there is none.
+    /// The oldest marked log index that is at most `bytes` bytes from the end, or `u64::MAX` if
+    /// there is none.
     pub(crate) fn last(&self, bytes: u64) -> u64 {
         let begin = self.position.saturating_sub(bytes);
         let before = self.marks.partition_point(|(_, position)| *position < begin);

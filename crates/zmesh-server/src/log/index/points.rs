@@ -39,7 +39,10 @@ pub(crate) struct Point {
 
 /// A topic's index points in offset order.
 ///
-/// A sweep rewrites the points at the end of the Raft log, oldest first, either unchanged (relocation) or compacted. The points rewritten so far are in `swept` and the others in `rest`; each queue is in log order. Once all points are swept, the sweep ends and they all move back to `rest`. A non-empty index therefore always has an unswept point.
+/// A sweep rewrites the points at the end of the Raft log, oldest first, either unchanged
+/// (relocation) or compacted. The points rewritten so far are in `swept` and the others in `rest`;
+/// each queue is in log order. Once all points are swept, the sweep ends and they all move back to
+/// `rest`. A non-empty index therefore always has an unswept point.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Points {
     swept: Queue,

@@ -40,7 +40,8 @@ impl Part {
         is_there.then(|| Self { topic, id, index, batches: input.split_to(bytes) })
     }
 
-    /// Returns the batches if they match `point`, whose records end at offset `end` (exclusive). A part may be forged, so this is checked both when it is applied and when it is read.
+    /// Returns the batches if they match `point`, whose records end at offset `end` (exclusive). A
+    /// part may be forged, so this is checked both when it is applied and when it is read.
     pub(crate) fn batches_of(&self, point: &Point, end: u64) -> Option<Vec<Batch>> {
         let batches = Batch::take_all(&mut self.batches.clone()).ok()?;
         match_point(&batches, point, end).then_some(batches)
@@ -57,7 +58,8 @@ impl Part {
     }
 }
 
-/// Whether `batches`, which must be in offset order, are the records of `point`, which ends at offset `end` (exclusive).
+/// Whether `batches`, which must be in offset order, are the records of `point`, which ends at
+/// offset `end` (exclusive).
 pub(crate) fn match_point(batches: &[Batch], point: &Point, end: u64) -> bool {
     let bytes: usize = batches.iter().map(|batch| batch.records.len()).sum();
     let ends_before = |batch: &Batch| batch.end().is_some_and(|last| last <= end);

@@ -1,6 +1,10 @@
 //! Relocation: rewrites old records at the end of the Raft log so that its prefix can be truncated.
 //!
-//! The Raft log holds the only copy of the records, and can be truncated only up to the oldest retained record. The old records of an idle topic would therefore prevent reclaiming the space of all later records that other topics have dropped. When the log is much larger than the retained data, the oldest records are rewritten at its end: the same batches at the same offsets, verified against the checksums in the topic's index. This is invisible to readers.
+//! The Raft log holds the only copy of the records, and can be truncated only up to the oldest
+//! retained record. The old records of an idle topic would therefore prevent reclaiming the space
+//! of all later records that other topics have dropped. When the log is much larger than the
+//! retained data, the oldest records are rewritten at its end: the same batches at the same
+//! offsets, verified against the checksums in the topic's index. This is invisible to readers.
 //!
 //! ```text
 //! carry     part...                                     follows the command number

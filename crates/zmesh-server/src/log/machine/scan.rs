@@ -21,7 +21,8 @@ use crate::replica::{AppliedLog, AppliedLogError};
 
 /// Bytes per log read.
 const FETCH_BYTES: u64 = 64 * 1024;
-/// Maximum log reads per query, because a query blocks the replica. Reading a single index point never reaches this limit.
+/// Maximum log reads per query, because a query blocks the replica. Reading a single index point
+/// never reaches this limit.
 const FETCHES_MAX: u32 = 64;
 /// Maximum bytes per page, regardless of the requested limit.
 pub(crate) const PAGE_BYTES_MAX: u32 = 4 * 1024 * 1024;
@@ -32,9 +33,11 @@ pub(crate) struct Scan<'a> {
     name: &'a [u8],
     past: &'a dyn AppliedLog,
     commands: VecDeque<(u64, Bytes)>,
-    /// The log index and unread remainder of the last relocation, compaction or mirror command that was read. The remainder may contain the next points.
+    /// The log index and unread remainder of the last relocation, compaction or mirror command that
+    /// was read. The remainder may contain the next points.
     moved: Option<(u64, Moved)>,
-    /// The start of the buffered range: `commands` holds every command from this index up to `next`.
+    /// The start of the buffered range: `commands` holds every command from this index up to
+    /// `next`.
     begin: u64,
     next: u64,
     fetches: u32,
@@ -92,7 +95,8 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
     Ok(page)
 }
 
-/// The offset of the first record whose timestamp is at least `timestamp`. Timestamps may go backwards, so each record is treated as having the highest timestamp seen up to it.
+/// The offset of the first record whose timestamp is at least `timestamp`. Timestamps may go
+/// backwards, so each record is treated as having the highest timestamp seen up to it.
 ///
 /// # Errors
 ///
@@ -139,7 +143,8 @@ impl<'a> Scan<'a> {
     /// Switches to another topic, keeping the buffered commands.
     pub(crate) fn follow(&mut self, name: &'a [u8]) {
         self.name = name;
-        // Discard the partly read command: it may hold points of the new topic before the position already reached.
+        // Discard the partly read command: it may hold points of the new topic before the position
+        // already reached.
         self.moved = None;
     }
 
@@ -172,7 +177,8 @@ impl<'a> Scan<'a> {
                 self.begin = index + 1;
                 if let Some(mut append) = Append::peek(&command).filter(|of| of.topic == self.name)
                 {
-                    // Strip the trailing topic id, if any. The append was applied, so its records are valid and can be parsed at the feature level that supports headers.
+                    // Strip the trailing topic id, if any. The append was applied, so its records
+                    // are valid and can be parsed at the feature level that supports headers.
                     append.take_id(HEADERS_LEVEL);
                     let Append { timestamp, count, records, .. } = append;
                     visit(Batch { base, timestamp, count, records });
@@ -194,7 +200,10 @@ impl<'a> Scan<'a> {
         if base == end { Ok(()) } else { Err(damaged) }
     }
 
-    /// Passes the batches of `point`, which ends at offset `end`, to `visit` if the command `moved` contains them. Consumes `moved` up to and including that point. Returns `end` if the point was found, and its start offset otherwise. Parts that were rejected when the command was applied are skipped here too.
+    /// Passes the batches of `point`, which ends at offset `end`, to `visit` if the command `moved`
+    /// contains them. Consumes `moved` up to and including that point. Returns `end` if the point
+    /// was found, and its start offset otherwise. Parts that were rejected when the command was
+    /// applied are skipped here too.
     fn visit_moved(
         &self,
         topic: &Topic,

@@ -202,7 +202,9 @@ fn read_round(input: &mut Input<'_>) -> Result<Option<Round>, InvalidSnapshot> {
     Ok((id > 0).then_some(Round { id, until }))
 }
 
-/// Reads a point that must follow `last` in offset order and `before` in log order. Both are the previous point, except that `before` is `None` for the first unswept point, which is earlier in the log than the swept points.
+/// Reads a point that must follow `last` in offset order and `before` in log order. Both are the
+/// previous point, except that `before` is `None` for the first unswept point, which is earlier in
+/// the log than the swept points.
 fn read_point(
     input: &mut Input<'_>,
     topic: &mut Topic,

@@ -198,13 +198,15 @@ fn recreated_topic_has_a_new_id() {
     assert_eq!(world.ask(&Query::Read(read(old))), Answer::Refused(Refusal::TopicUnknown));
     let Answer::Records(page) = world.ask(&Query::Read(read(world.view("a").id))) else { panic!() };
     assert_eq!(records(&page, 0), [(0, name("z"))]);
-    // A lagging replica waits for the requested incarnation. A replica that already has a later incarnation reports the requested one as deleted.
+    // A lagging replica waits for the requested incarnation. A replica that already has a later
+    // incarnation reports the requested one as deleted.
     let poll = |id| world.machine.poll_query(&Query::Read(read(id)).encode().unwrap(), &world.log);
     assert!(poll(world.view("a").id + 1).is_none());
     assert!(poll(old).is_some());
 }
 
-/// Older releases reject records with headers, so all members must reject them while a voter runs an older release. Readers on older releases receive the records without headers.
+/// Older releases reject records with headers, so all members must reject them while a voter runs
+/// an older release. Readers on older releases receive the records without headers.
 #[test]
 fn headers_require_support_from_all_members() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
@@ -306,7 +308,8 @@ fn record_expires_soon_after_its_age() {
         let mut next = alarm(&mut effects).unwrap();
         assert_eq!(world.machine.alarms(), [next.clone()]);
         world.apply(&Command::Append(append("a", 1, &["x"])));
-        // The timer was set before the append, so assume the worst case: it fires right after the append.
+        // The timer was set before the append, so assume the worst case: it fires right after the
+        // append.
         let mut passed = Duration::ZERO;
         let mut is_first = true;
         while world.view("a").first == 0 {

@@ -41,7 +41,8 @@ pub(crate) struct Topic {
     pub(crate) timestamp: u64,
     /// An upper bound on when the newest record was appended, on the replicated clock.
     pub(crate) stamp: u32,
-    /// The byte position in the log where the last point starts, while appends may still extend that point. `None` once the point is closed.
+    /// The byte position in the log where the last point starts, while appends may still extend
+    /// that point. `None` once the point is closed.
     pub(crate) open: Option<u64>,
     pub(crate) points: Points,
     /// The records below this offset contain no duplicate keys.
@@ -86,7 +87,8 @@ impl Topic {
     pub(crate) fn append(&mut self, place: Location, batch: &Batch) {
         let bytes = u32::try_from(batch.records.len()).expect("batch size is bounded");
         self.timestamp = self.timestamp.max(batch.timestamp);
-        // The stamp includes the clock step, which may shrink. Take the maximum so that stamps never decrease.
+        // The stamp includes the clock step, which may shrink. Take the maximum so that stamps
+        // never decrease.
         self.stamp = self.stamp.max(place.stamp);
         let open = self.open;
         match self.points.last() {
@@ -115,7 +117,8 @@ impl Topic {
         self.trim_to_size();
     }
 
-    /// Indexes batches from another cluster. They get a point of their own, because the offsets within a point of ordinary appends must be consecutive.
+    /// Indexes batches from another cluster. They get a point of their own, because the offsets
+    /// within a point of ordinary appends must be consecutive.
     pub(crate) fn copy(&mut self, place: Location, batches: &[Batch]) {
         let (Some(first), Some(end)) = (batches.first(), batches.last().and_then(Batch::end))
         else {
@@ -127,7 +130,8 @@ impl Topic {
         }
         let count: u64 = batches.iter().map(|batch| u64::from(batch.count)).sum();
         if end - self.next > count {
-            // The batches have gaps. Readers accept gaps only if `cleaned` is nonzero. The value 1 is always true, because the single record below it cannot have a duplicate key.
+            // The batches have gaps. Readers accept gaps only if `cleaned` is nonzero. The value 1
+            // is always true, because the single record below it cannot have a duplicate key.
             self.cleaned = self.cleaned.max(1);
         }
         let bytes = batches.iter().map(|batch| batch.records.len()).sum::<usize>();
@@ -197,7 +201,8 @@ impl Topic {
             id: self.id,
             from,
             until,
-            // A round starts at the oldest record, so a key's older values are always dropped no later than its tombstone.
+            // A round starts at the oldest record, so a key's older values are always dropped no
+            // later than its tombstone.
             tombstones: self.older_than(tombstones_for, clock),
         })
     }
@@ -216,7 +221,8 @@ impl Topic {
         self.points.at(old.min(last)).map_or(self.first, |point| point.offset)
     }
 
-    /// Starts a compaction round with id `index`. The round ends at `until`, rounded down to the start of a point. Returns that end offset, or `None` if no round can start.
+    /// Starts a compaction round with id `index`. The round ends at `until`, rounded down to the
+    /// start of a point. Returns that end offset, or `None` if no round can start.
     pub(crate) fn begin_round(&mut self, index: u64, until: u64) -> Option<u64> {
         let begun = self.points.partition(|point| point.offset <= until);
         let until = self.points.at(begun.checked_sub(1)?)?.offset;

@@ -53,7 +53,8 @@ pub(crate) struct Cleaner<S> {
 
 /// The phase of the round.
 enum State {
-    /// Query the remaining points of an unfinished sweep. `is_before` is set before the round starts, when the sweep may be left over from a previous leader.
+    /// Query the remaining points of an unfinished sweep. `is_before` is set before the round
+    /// starts, when the sweep may be left over from a previous leader.
     Rest {
         is_before: bool,
     },

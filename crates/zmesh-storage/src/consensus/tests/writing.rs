@@ -69,7 +69,8 @@ fn leader_needed_for_quorum_waits_for_its_own_disk() {
     assert_eq!(committed.last().unwrap().index, index);
 }
 
-/// A single voter elects itself. If it lost that term in a crash, it could lead the same term again with a different log.
+/// A single voter elects itself. If it lost that term in a crash, it could lead the same term again
+/// with a different log.
 #[test]
 fn single_voter_announces_a_term_only_once_it_is_on_disk() {
     let mut voter = single(1, vec![member(1, true), member(2, false)]);

@@ -14,7 +14,8 @@ fn entry(index: u64, payload_bytes: usize) -> Entry {
     Entry { term: 7, index, kind: EntryKind::Normal, data: Bytes::from(data) }
 }
 
-/// A segment with three entries followed by zeros. The last two entries belong to one unsynced write.
+/// A segment with three entries followed by zeros. The last two entries belong to one unsynced
+/// write.
 fn segment(payload_bytes: [usize; 3]) -> (Vec<u8>, [usize; 4]) {
     let mut bytes = Vec::new();
     let mut ends = [0; 4];

@@ -59,7 +59,8 @@ pub(super) async fn oversized_messages_never_arrive(fixture: &impl Fixture) {
         Err(SendError::TooLarge { bytes, max })
     );
     dialer.send(UP, &Bytes::from(vec![0; 1_001])).unwrap();
-    // The oversized message may close the connection, but must never be delivered. So the first message to arrive must be one that was sent after it.
+    // The oversized message may close the connection, but must never be delivered. So the first
+    // message to arrive must be one that was sent after it.
     let limit = Bytes::from(vec![1; 1_000]);
     let _ = dialer.send(UP, &limit);
     let message = loop {

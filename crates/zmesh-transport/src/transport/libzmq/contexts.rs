@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use super::readiness::Watched;
 
-/// Maximum connections per context. This leaves headroom below the socket limit, because closed sockets still count until libzmq reaps them.
+/// Maximum connections per context. This leaves headroom below the socket limit, because closed
+/// sockets still count until libzmq reaps them.
 const CONNECTIONS_MAX: usize = 250;
 
 /// The monitor events that this transport subscribes to.
@@ -48,7 +49,9 @@ impl Contexts {
         }
     }
 
-    /// A dedicated context for a listener that authenticates peers. The listener's ZAP (authentication) socket has a fixed name, so a context can hold only one, and closing the socket does not free the name immediately.
+    /// A dedicated context for a listener that authenticates peers. The listener's ZAP
+    /// (authentication) socket has a fixed name, so a context can hold only one, and closing the
+    /// socket does not free the name immediately.
     pub(super) fn own(&mut self) -> (::zmq::Context, Lease) {
         self.add(false)
     }

@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use super::readiness::Key;
 use crate::transport::wakers::KeyWaker;
 
-/// The context for all inproc sockets in the process. It is shared because an inproc address is visible only within one context. It is never terminated.
+/// The context for all inproc sockets in the process. It is shared because an inproc address is
+/// visible only within one context. It is never terminated.
 static CONTEXT: LazyLock<::zmq::Context> = LazyLock::new(::zmq::Context::new);
 
 static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(Mutex::default);

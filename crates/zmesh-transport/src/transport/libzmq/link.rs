@@ -40,7 +40,9 @@ use crate::transport::{
     Address, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Route, RoutingId, SendError, resolving,
 };
 
-/// How long the result of a monitor check stays valid. libzmq waits at least [`RECONNECT_MS`] before reconnecting. So within half that time of a check, a message cannot be sent on a new connection that the caller does not know about.
+/// How long the result of a monitor check stays valid. libzmq waits at least [`RECONNECT_MS`]
+/// before reconnecting. So within half that time of a check, a message cannot be sent on a new
+/// connection that the caller does not know about.
 const MONITOR_FRESH: Duration = Duration::from_millis(RECONNECT_MS as u64 / 2);
 /// A connection that lasted this long resets the backoff.
 const STABLE: Duration = Duration::from_secs(5);
@@ -448,7 +450,10 @@ impl Link {
         }
     }
 
-    /// Handles a connection that the listener closed during the handshake. A listener does this if it cannot decrypt our first message because it does not own the key in the address, or if it requires a key and we sent none. A single close is not conclusive, because the listener may have crashed.
+    /// Handles a connection that the listener closed during the handshake. A listener does this if
+    /// it cannot decrypt our first message because it does not own the key in the address, or if it
+    /// requires a key and we sent none. A single close is not conclusive, because the listener may
+    /// have crashed.
     fn handshake_closed(&mut self) -> Step {
         self.failure = Some("the peer closed the connection during the handshake".to_owned());
         if !self.has_untried_address() {

@@ -4,7 +4,9 @@
 //! not limit message size, waits thirty seconds for a handshake, sends no heartbeats and does not
 //! back off.
 //!
-//! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no setter for it. Instead, heartbeats close an unresponsive connection after [`HEARTBEAT_TIMEOUT_MS`].
+//! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no
+//! setter for it. Instead, heartbeats close an unresponsive connection after
+//! [`HEARTBEAT_TIMEOUT_MS`].
 
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::{Options, RoutingId};

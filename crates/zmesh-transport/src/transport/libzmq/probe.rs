@@ -1,6 +1,8 @@
 //! Shell: Probes whether the server at an address sends any data.
 //!
-//! libzmq reports two cases identically: a listener that could not read our first message, and a connection that was closed without any data. The first is a permanent failure. The second is temporary: a proxy does it while its backend starts.
+//! libzmq reports two cases identically: a listener that could not read our first message, and a
+//! connection that was closed without any data. The first is a permanent failure. The second is
+//! temporary: a proxy does it while its backend starts.
 
 use std::io;
 use std::time::Duration;

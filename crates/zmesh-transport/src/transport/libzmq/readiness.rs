@@ -1,6 +1,9 @@
 //! Shell: Tracks whether a socket may be ready and must be checked again.
 //!
-//! A socket's descriptor is edge-triggered, and any call on the socket may consume the edge. So the order matters: first call [`Watched::arm`] to clear readiness and register the waker, then receive until the socket is empty. An edge between the two steps causes a spurious wake-up, never a lost one.
+//! A socket's descriptor is edge-triggered, and any call on the socket may consume the edge. So the
+//! order matters: first call [`Watched::arm`] to clear readiness and register the waker, then
+//! receive until the socket is empty. An edge between the two steps causes a spurious wake-up,
+//! never a lost one.
 
 use std::task::{Context, Poll, Waker};
 

@@ -1,6 +1,9 @@
 //! Shell: Receives frames from sockets and assembles them into messages, dropping malformed ones.
 //!
-//! A DEALER receives one frame per message, and a ROUTER two: the routing id and the body. Any other message is not from a zmesh node. It can still arrive, because libzmq forwards any bytes that parse as frames, including random data and old protocol versions. Such a message is dropped frame by frame, which bounds the time per step and needs no memory.
+//! A DEALER receives one frame per message, and a ROUTER two: the routing id and the body. Any
+//! other message is not from a zmesh node. It can still arrive, because libzmq forwards any bytes
+//! that parse as frames, including random data and old protocol versions. Such a message is dropped
+//! frame by frame, which bounds the time per step and needs no memory.
 
 use std::time::{Duration, Instant};
 

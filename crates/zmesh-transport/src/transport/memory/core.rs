@@ -63,7 +63,8 @@ struct Link {
 
 /// An inbox item waiting to be polled.
 struct Item {
-    /// The connection that the item arrived on, and whether the item travelled towards the listener.
+    /// The connection that the item arrived on, and whether the item travelled towards the
+    /// listener.
     over: Option<(u64, bool)>,
     payload: Payload,
 }
@@ -481,7 +482,8 @@ impl Core {
         }
     }
 
-    /// Sends the receiver a `Report::Arriving` and schedules the next one, while messages are in transit.
+    /// Sends the receiver a `Report::Arriving` and schedules the next one, while messages are in
+    /// transit.
     fn report_arriving(&mut self, now: Time, id: u64, up: bool) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let (from, to) = connection.ends(up);

@@ -1,6 +1,8 @@
 //! One connection: its socket, its input buffer and its output queue.
 //!
-//! All messages queued in one event loop iteration are written with one system call, and one call reads all available input. Small bodies are copied into a shared buffer; large ones are not copied.
+//! All messages queued in one event loop iteration are written with one system call, and one call
+//! reads all available input. Small bodies are copied into a shared buffer; large ones are not
+//! copied.
 //!
 //! Shell: reads and writes a socket; time is passed in as `now`. Invariants: buffers grow with the
 //! bytes received, not with the lengths a peer declares; a peer that does not read costs at most
@@ -26,7 +28,9 @@ const HANDSHAKE: Duration = Duration::from_secs(3);
 /// connection, not a stuck peer. Nodes exchange messages every second, so they normally need no
 /// pings.
 const PING: Duration = Duration::from_secs(2);
-/// Idle timeout for a peer that was pinged. It must be at least the default ghost timeout, after which a silent peer is considered gone. Otherwise a node whose runtime is blocked by a handler would lose its connections before that timeout.
+/// Idle timeout for a peer that was pinged. It must be at least the default ghost timeout, after
+/// which a silent peer is considered gone. Otherwise a node whose runtime is blocked by a handler
+/// would lose its connections before that timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Buffer size for one read. It grows with the size of past reads, so that thousands of idle peers
 /// use little memory.
@@ -96,7 +100,8 @@ pub(super) struct Connection {
     last_received: Instant,
     /// The value of `last_received` at the last call to `is_arriving`.
     reported: Instant,
-    /// Whether the idle or handshake timeout had passed at the last check. The connection is closed only at the next check, because the peer's data may be waiting to be read.
+    /// Whether the idle or handshake timeout had passed at the last check. The connection is closed
+    /// only at the next check, because the peer's data may be waiting to be read.
     suspect: bool,
     /// The idle timeout, as requested by the peer's ping TTL.
     idle_timeout: Duration,
@@ -347,7 +352,8 @@ impl Connection {
         }
     }
 
-    /// Reserves buffer space for one read. For a large frame, it reserves the missing bytes but at most doubles the buffer, so that a declared length alone cannot force a large allocation.
+    /// Reserves buffer space for one read. For a large frame, it reserves the missing bytes but at
+    /// most doubles the buffer, so that a declared length alone cannot force a large allocation.
     fn reserve_input(&mut self) {
         let least = if self.established { self.read_bytes } else { READ_BYTES_EARLY };
         let missing = self.codec.wanted().saturating_sub(self.input.len());

@@ -12,7 +12,9 @@
 //! The protocol is specified in <https://rfc.zeromq.org/spec/26/>; it uses NaCl boxes (Curve25519,
 //! XSalsa20, Poly1305). In its terms, the `client` dials and the `server` listens.
 //!
-//! The specification uses the cookie to keep the listener stateless. This listener keeps state for each incomplete handshake instead, so its cookie is just random bytes. The transport limits the number of incomplete handshakes.
+//! The specification uses the cookie to keep the listener stateless. This listener keeps state for
+//! each incomplete handshake instead, so its cookie is just random bytes. The transport limits the
+//! number of incomplete handshakes.
 //!
 //! Pure, except for generating random keys and nonces. Invariant: each nonce is used once per
 //! direction, and a nonce that is not greater than the last is rejected.

@@ -49,7 +49,8 @@ impl Failures {
     }
 }
 
-/// The bucket key of an address. All addresses in an IPv6 /64 share one bucket, because a host usually controls the whole prefix.
+/// The bucket key of an address. All addresses in an IPv6 /64 share one bucket, because a host
+/// usually controls the whole prefix.
 fn bucket_key(from: IpAddr) -> IpAddr {
     match from {
         IpAddr::V4(_) => from,

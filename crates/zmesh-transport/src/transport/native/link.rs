@@ -1,4 +1,5 @@
-//! Shell: The state of a dialed link that outlives each connection: reconnect backoff and routing ids.
+//! Shell: The state of a dialed link that outlives each connection: reconnect backoff and routing
+//! ids.
 //!
 //! Opens sockets and uses timers. Invariant: each attempt has a distinct routing id.
 
@@ -17,7 +18,9 @@ use crate::transport::{Address, RoutingId, resolving};
 
 /// The initial reconnect delay.
 const RECONNECT_MS: u64 = 100;
-/// After this many failures, the dialer waits for the listener to send first. A libzmq listener that immediately receives a HELLO for the wrong key disconnects without sending anything, which looks like a proxy with no backend.
+/// After this many failures, the dialer waits for the listener to send first. A libzmq listener
+/// that immediately receives a HELLO for the wrong key disconnects without sending anything, which
+/// looks like a proxy with no backend.
 const SEND_FIRST_FAILURES_MAX: u32 = 2;
 /// The maximum reconnect delay.
 const RECONNECT_MAX_MS: u64 = 5_000;

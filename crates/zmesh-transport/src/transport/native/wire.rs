@@ -18,7 +18,8 @@ use crate::transport::RoutingId;
 
 /// The size of a ZMTP greeting.
 pub(super) const GREETING_BYTES: usize = 64;
-/// Maximum size of a command. zmesh and libzmq send commands of under 100 bytes, but applications may add handshake properties.
+/// Maximum size of a command. zmesh and libzmq send commands of under 100 bytes, but applications
+/// may add handshake properties.
 pub(super) const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a ping's context, per the specification.
 const CONTEXT_BYTES_MAX: usize = 16;
@@ -352,7 +353,8 @@ impl Codec {
                 curve.hello(&mut hello)?;
                 output.put_slice(&command(&hello));
             }
-            // Send READY only after checking the dialer's metadata. A libzmq client treats a rejection as permanent only if it arrives before READY.
+            // Send READY only after checking the dialer's metadata. A libzmq client treats a
+            // rejection as permanent only if it arrives before READY.
             (_, Role::Listener) => {}
         }
         Ok(())

@@ -18,7 +18,8 @@ use crate::time::{Clock, Time};
 
 /// Renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
-/// The hedge delay is the TTL divided by this value, capped at [`HEDGE_DELAY_MAX`]. A renewal that is still unanswered after that delay is also sent to the next replica.
+/// The hedge delay is the TTL divided by this value, capped at [`HEDGE_DELAY_MAX`]. A renewal that
+/// is still unanswered after that delay is also sent to the next replica.
 const HEDGE_DELAY_DIVISOR: u32 = 12;
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The maximum timeout of one renewal request.
@@ -133,7 +134,8 @@ impl Held {
     }
 }
 
-/// Renews a lease until it is known to be gone, or until its TTL elapses without an acknowledged renewal.
+/// Renews a lease until it is known to be gone, or until its TTL elapses without an acknowledged
+/// renewal.
 ///
 /// Renewals are idempotent, so a slow request is hedged with another to the next replica. Otherwise
 /// a hung leader could use up all the time in which a new leader could renew the lease.

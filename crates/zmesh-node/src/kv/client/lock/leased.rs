@@ -44,7 +44,8 @@ impl Kv {
                 Ok(Err(error)) => return Err(error),
                 Err(_late) => {}
             }
-            // Leave the queue only if the predecessor's key is unchanged. If it has changed, a retry of this call may already have reported the lock as acquired.
+            // Leave the queue only if the predecessor's key is unchanged. If it has changed, a
+            // retry of this call may already have reported the lock as acquired.
             match kv.clear(key.clone()).when(Condition::revision(before.key, before.revision)).await
             {
                 Err(Error::Conflict { .. }) => {}

@@ -1,4 +1,5 @@
-//! Shell: Records delivered to a consumer, and their settlement. A consumer settles a delivery by reporting a verdict, such as an acknowledgement or a failure.
+//! Shell: Records delivered to a consumer, and their settlement. A consumer settles a delivery by
+//! reporting a verdict, such as an acknowledgement or a failure.
 //!
 //! One task sends all of a consumer's acknowledgements, and batches them when they arrive faster
 //! than they can be replicated.
@@ -50,7 +51,8 @@ pub(crate) struct Ticket {
     expires: Time,
 }
 
-/// The sending end of the settlement queue. The queue needs no limit, because the number of deliveries is bounded and each has at most one settlement queued.
+/// The sending end of the settlement queue. The queue needs no limit, because the number of
+/// deliveries is bounded and each has at most one settlement queued.
 pub(crate) type Settler = mpsc::UnboundedSender<SettleRequest>;
 
 /// A queued verdict for one delivery.

@@ -1,4 +1,5 @@
-//! Shell: A consumer, which fetches records, sends heartbeats and leaves its consumer group gracefully.
+//! Shell: A consumer, which fetches records, sends heartbeats and leaves its consumer group
+//! gracefully.
 //!
 //! Fetching runs in a background task, so that cancelling a call loses no record. A second task
 //! sends the heartbeats. Both stop with the consumer.
@@ -186,7 +187,8 @@ impl Member {
         poll_fn(|cx| poll_receive(records, demand, cx)).await
     }
 
-    /// Waits for at least one record, then returns as many as are available, up to `max` (at most 1,024).
+    /// Waits for at least one record, then returns as many as are available, up to `max` (at most
+    /// 1,024).
     ///
     /// # Errors
     ///
@@ -332,7 +334,8 @@ impl Task {
     async fn run(self, mut stop: oneshot::Receiver<()>) -> Result<(), GroupError> {
         let (mut pause, mut is_likely) = (PAUSE_MIN, false);
         let ended = loop {
-            // A stop request interrupts only the wait, never a fetch, so fetched records are not lost.
+            // A stop request interrupts only the wait, never a fetch, so fetched records are not
+            // lost.
             let waited = tokio::select! {
                 biased;
                 _ = &mut stop => break Ok(()),
@@ -362,7 +365,9 @@ impl Task {
         self.leave(ended).await
     }
 
-    /// Waits until the application wants records and the consumer group has some available. `is_likely` is set after a non-empty fetch and skips the availability check. Returns false if the long poll times out.
+    /// Waits until the application wants records and the consumer group has some available.
+    /// `is_likely` is set after a non-empty fetch and skips the availability check. Returns false
+    /// if the long poll times out.
     async fn wait(&self, is_likely: bool) -> Result<bool, GroupError> {
         loop {
             let changed = self.demand.changed.notified();
@@ -391,7 +396,8 @@ impl Task {
     /// Fetches and buffers records. Returns whether there were any.
     async fn fetch(&self) -> Result<bool, GroupError> {
         let (group, member) = (self.group.name().to_owned(), self.demand.member());
-        // This expiry errs on the early side: the consumer group starts the ack timeout later, when it assigns the records.
+        // This expiry errs on the early side: the consumer group starts the ack timeout later, when
+        // it assigns the records.
         let expires = self.demand.clock.now() + self.options.ack_timeout;
         let max = self.unmet_demand();
         let fetched = self.group.command(&GroupCommand::Fetch { group, member, max }).await?;
@@ -502,7 +508,8 @@ impl Task {
     async fn why_gone(&self, member: u64) -> GroupError {
         let topic = self.group.topic();
         match topic.lookup(topic.clock().now()).await {
-            // Topic and consumer ids are the log indexes of the commands that created them, so a higher topic id means that the topic was created after this consumer joined.
+            // Topic and consumer ids are the log indexes of the commands that created them, so a
+            // higher topic id means that the topic was created after this consumer joined.
             Ok((origin, _)) if origin.id > member => {
                 GroupError::TopicRemade { topic: topic.name().to_owned() }
             }

@@ -103,7 +103,8 @@ impl Group {
         self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
     }
 
-    /// Returns the id of the consumer called `name`. Joins only if there is no such consumer, because rejoining would release the records assigned to it.
+    /// Returns the id of the consumer called `name`. Joins only if there is no such consumer,
+    /// because rejoining would release the records assigned to it.
     async fn member_named(&self, name: &str) -> Result<u64, GroupError> {
         let members = match self.members().await {
             Err(GroupError::Refused(Refusal::NoGroup)) => Vec::new(),
@@ -129,7 +130,8 @@ impl Group {
                 Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => continue,
                 read => read?,
             };
-            // Topic and consumer ids are the log indexes of the commands that created them, so a higher topic id means that the topic was created after this consumer joined.
+            // Topic and consumer ids are the log indexes of the commands that created them, so a
+            // higher topic id means that the topic was created after this consumer joined.
             if origin.id > member {
                 return Err(GroupError::TopicRemade { topic: self.topic().name().to_owned() });
             }

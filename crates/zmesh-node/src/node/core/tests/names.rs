@@ -29,7 +29,8 @@ fn causes(world: &World, node: usize) -> Vec<String> {
     unlinked.into_iter().map(|unlinked| unlinked.cause).collect()
 }
 
-/// Regardless of which side dialed, an active process keeps the name, and a replaced process does not get the name back.
+/// Regardless of which side dialed, an active process keeps the name, and a replaced process does
+/// not get the name back.
 #[test]
 fn name_is_kept_while_its_process_is_active_and_not_returned() {
     let mut world = World::default();
@@ -102,7 +103,8 @@ fn halves_of_a_mesh_agree_on_one_process() {
     assert_eq!(causes(&world, first).len(), 2, "both nodes report the conflict");
 }
 
-/// A process that only listens never gets a refusal. Instead, the node that dials it reports which process holds the name.
+/// A process that only listens never gets a refusal. Instead, the node that dials it reports which
+/// process holds the name.
 #[test]
 fn process_that_only_listens_learns_that_its_name_is_taken() {
     let mut world = World::default();

@@ -45,7 +45,8 @@ fn headers_are_sent_only_to_peers_that_understand_them() {
         let greeting = Identity::new("test", node.parse().unwrap(), Incarnation(666)).greeting();
         let (_, mut payload) = System::Hello(greeting).encode();
         if is_released {
-            // The handshake's first byte holds the number of elements, and its last element holds the sender's features.
+            // The handshake's first byte holds the number of elements, and its last element holds
+            // the sender's features.
             payload.pop();
             payload[0] -= 1;
         }
@@ -156,7 +157,8 @@ fn requests_that_arrive_too_late_are_not_executed() {
     assert_eq!(left, Duration::from_secs(2), "the time in transit is deducted");
 }
 
-/// If a request arrives too late, the refusal still reaches a caller that is waiting, for example because its clock runs slower.
+/// If a request arrives too late, the refusal still reaches a caller that is waiting, for example
+/// because its clock runs slower.
 #[test]
 fn expired_request_is_refused_as_such() {
     let mut world = World::pair();

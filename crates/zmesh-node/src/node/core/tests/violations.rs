@@ -137,7 +137,8 @@ fn conflicting_handshakes_are_refused() {
     assert_eq!(rejected(&world, 1, "system_not_allowed"), 1);
 }
 
-/// A handshake under a new name on a joined route replaces the old peer, since a route belongs to only one peer.
+/// A handshake under a new name on a joined route replaces the old peer, since a route belongs to
+/// only one peer.
 #[test]
 fn one_route_is_one_peer() {
     let mut world = World::pair();

@@ -61,7 +61,8 @@ async fn answer_counts_if_the_follower_is_in_its_term() {
     assert_eq!(unsynced, ("parallel".into(), AckLevel::QuorumUnsynced));
 }
 
-/// Without the follower's confirmation, a newer leader may have acknowledged writes that the response lacks.
+/// Without the follower's confirmation, a newer leader may have acknowledged writes that the
+/// response lacks.
 #[tokio::test]
 async fn answer_is_discarded_if_the_follower_has_another_term_or_id_or_is_silent() {
     for reply in [Some((2, TERM + 1)), Some((2, 0)), Some((3, TERM)), None] {

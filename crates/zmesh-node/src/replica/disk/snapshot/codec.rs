@@ -249,7 +249,8 @@ impl FileReader {
         Ok(())
     }
 
-    /// Enables computing block checksums while reading, starting with the header that was already read.
+    /// Enables computing block checksums while reading, starting with the header that was already
+    /// read.
     pub(crate) fn sum_blocks(&mut self) -> Result<(), SnapshotError> {
         let mut sums = Sums::default();
         let mut header = vec![0; usize::try_from(self.offset).expect("a header is a few KiB")];

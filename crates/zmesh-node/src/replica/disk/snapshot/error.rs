@@ -80,7 +80,8 @@ impl SnapshotError {
         Self::Corrupt { file: file.to_path_buf(), offset, reason: reason.into() }
     }
 
-    /// Whether the error is permanent: the file is damaged, is missing, belongs to another cluster or has a newer format.
+    /// Whether the error is permanent: the file is damaged, is missing, belongs to another cluster
+    /// or has a newer format.
     pub(in crate::replica) fn is_lasting(&self) -> bool {
         match self {
             Self::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,

@@ -34,9 +34,11 @@ pub struct Batch {
 /// The result of running a batch.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Outcome {
-    /// The RESP replies, one for each command that ran. Any later commands of the batch have not run.
+    /// The RESP replies, one for each command that ran. Any later commands of the batch have not
+    /// run.
     pub replies: Vec<Bytes>,
-    /// State for the Redis port (the RESP listener) to keep: `WATCH` versions or `SCAN` cursors, each with its key.
+    /// State for the Redis port (the RESP listener) to keep: `WATCH` versions or `SCAN` cursors,
+    /// each with its key.
     pub numbered: Vec<(u64, Bytes)>,
     pub end: End,
 }

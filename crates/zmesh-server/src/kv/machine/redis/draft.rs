@@ -1,6 +1,8 @@
 //! A view of the store overlaid with a batch's uncommitted changes, and the batch's limits.
 //!
-//! Every access is charged to the batch's work budget. Once a limit is reached, reads find nothing and writes are ignored, so the command ends quickly. [`Draft::check`] then returns the limit error, and the caller rolls the command back.
+//! Every access is charged to the batch's work budget. Once a limit is reached, reads find nothing
+//! and writes are ignored, so the command ends quickly. [`Draft::check`] then returns the limit
+//! error, and the caller rolls the command back.
 //!
 //! Pure.
 
@@ -16,7 +18,8 @@ use super::super::version::cost;
 use super::reply::{Answer, Error};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, VALUE_BYTES_MAX};
 
-/// The work budget of a batch. It is limited because a running batch blocks the replica. One byte counts as one unit.
+/// The work budget of a batch. It is limited because a running batch blocks the replica. One byte
+/// counts as one unit.
 const WORK_MAX: usize = 64 << 20;
 /// The amount of work after which a batch starts no further commands.
 const WORK_ENOUGH: usize = WORK_MAX / 8;

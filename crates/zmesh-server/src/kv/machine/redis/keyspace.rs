@@ -10,9 +10,12 @@
 //! t | expiry | key        the index of keys by expiry time
 //! ```
 //!
-//! Numbers in keys are big endian, so that they sort numerically. Restoring a dump writes keys in order, and therefore writes each header after its elements. Any store client can write these keys, so they may be corrupt. That may cause wrong replies, but never a panic or extra work.
+//! Numbers in keys are big endian, so that they sort numerically. Restoring a dump writes keys in
+//! order, and therefore writes each header after its elements. Any store client can write these
+//! keys, so they may be corrupt. That may cause wrong replies, but never a panic or extra work.
 //!
-//! Pure. Invariant: every change to a collection rewrites its header, because `WATCH` and blocked clients observe only the header. Deliveries to a consumer group are the exception.
+//! Pure. Invariant: every change to a collection rewrites its header, because `WATCH` and blocked
+//! clients observe only the header. Deliveries to a consumer group are the exception.
 
 use bytes::{BufMut, Bytes};
 
@@ -32,7 +35,8 @@ pub const HEADERS: &[u8] = b"\xffredis/h";
 const EXPIRIES: &[u8] = b"\xffredis/t";
 /// Maximum elements deleted together with their collection. [`Db::sweep`] deletes the rest.
 const REMOVED_MAX: usize = 256;
-/// Maximum size of a blocking command. It is limited because the outcome includes the command and its keys.
+/// Maximum size of a blocking command. It is limited because the outcome includes the command and
+/// its keys.
 const BLOCKED_BYTES_MAX: usize = 1 << 20;
 
 pub(super) const WRONG_TYPE: Error =
@@ -118,7 +122,8 @@ impl<'a> Db<'a> {
         Self { draft, now, seed, numbered: Vec::new(), end: End::Done }
     }
 
-    /// Returns the next pseudo-random number from SplitMix64. The generator is implemented here because a library's may change, and all releases must produce the same sequence.
+    /// Returns the next pseudo-random number from SplitMix64. The generator is implemented here
+    /// because a library's may change, and all releases must produce the same sequence.
     pub(super) fn random(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mixed(self.seed)
@@ -361,7 +366,8 @@ fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(PREFIX) || mirror::is_of_system(key)
 }
 
-/// Whether a store key only supports another Redis key, and so does not count as a Redis key itself. A collection counts once, through its header.
+/// Whether a store key only supports another Redis key, and so does not count as a Redis key
+/// itself. A collection counts once, through its header.
 pub(in crate::kv::machine) fn is_inner(key: &[u8], value: &[u8]) -> bool {
     key.starts_with(PREFIX)
         && (!key.starts_with(HEADERS) || value.first() == Some(&(Kind::String as u8)))

@@ -1,5 +1,5 @@
-//! Tests for what the comparison with Valkey (tests/python/redis) cannot cover: time, limits, feature
-//! levels and corrupt input.
+//! Tests for what the comparison with Valkey (tests/python/redis) cannot cover: time, limits,
+//! feature levels and corrupt input.
 
 use proptest::prelude::*;
 

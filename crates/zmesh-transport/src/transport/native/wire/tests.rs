@@ -7,7 +7,8 @@ use crate::id::Incarnation;
 use crate::keys::KeyPair;
 
 const MAX: usize = 10_000;
-/// The largest buffer that a peer can require: a command with its header. In these tests, that exceeds the message size limit.
+/// The largest buffer that a peer can require: a command with its header. In these tests, that
+/// exceeds the message size limit.
 const WANTED_MAX: usize = COMMAND_BYTES_MAX + 9;
 
 fn name() -> RoutingId {
@@ -158,7 +159,8 @@ proptest! {
     }
 }
 
-/// A wrong greeting is rejected immediately. Waiting for the rest would keep open a connection that can never become a peer.
+/// A wrong greeting is rejected immediately. Waiting for the rest would keep open a connection that
+/// can never become a peer.
 #[test]
 fn wrong_greetings_are_refused_at_their_first_wrong_byte() {
     let mut greeting = stream(&[]).to_vec();

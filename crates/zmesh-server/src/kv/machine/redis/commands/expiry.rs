@@ -30,7 +30,8 @@ fn scale(db: &Db<'_>, form: &str) -> (u32, u64) {
     (if form.starts_with('E') { 1_000 } else { 1 }, if form.ends_with("AT") { 0 } else { db.now })
 }
 
-/// Parses a time in the expiry format `form` and converts it to milliseconds since the Unix epoch. Rejects a time below `least`.
+/// Parses a time in the expiry format `form` and converts it to milliseconds since the Unix epoch.
+/// Rejects a time below `least`.
 pub(super) fn parse_expiry(
     db: &Db<'_>,
     args: &mut Args<'_>,

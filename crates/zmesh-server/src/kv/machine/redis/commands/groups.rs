@@ -1,4 +1,5 @@
-//! Consumer groups of Redis streams. Their state is stored in the following elements of the stream, where `group` is the consumer group's name prefixed by its length (8 bytes):
+//! Consumer groups of Redis streams. Their state is stored in the following elements of the stream,
+//! where `group` is the consumer group's name prefixed by its length (8 bytes):
 //!
 //! ```text
 //! g | name                   last delivered id

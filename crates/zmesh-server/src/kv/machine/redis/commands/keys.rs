@@ -138,7 +138,8 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(OK)
 }
 
-/// Runs `SCAN`, but takes the key to resume from instead of a numeric cursor. The Redis port translates the client's cursor to that key.
+/// Runs `SCAN`, but takes the key to resume from instead of a numeric cursor. The Redis port
+/// translates the client's cursor to that key.
 fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (from, scan) = (args.word()?, Scan::read(args, "TYPE")?);
     let mut range = KeyRange::prefix(scan.glob.prefix());

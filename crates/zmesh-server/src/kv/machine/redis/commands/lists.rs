@@ -143,7 +143,8 @@ fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, reply: fn(Vec<Bytes>) -> Reply) -> An
     Ok(Reply::pair(list.key, reply(taken)))
 }
 
-/// Runs `LMOVE`, `RPOPLPUSH` and their blocking forms. The arguments are `source target [side side] [timeout]`.
+/// Runs `LMOVE`, `RPOPLPUSH` and their blocking forms. The arguments are
+/// `source target [side side] [timeout]`.
 fn move_element(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (source, target) = (args.word()?, args.word()?);
     let (from, to) =
@@ -186,7 +187,8 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(OK)
 }
 
-/// Edits the elements in the range `at`, and renumbers the elements between that range and the nearer end of the list.
+/// Edits the elements in the range `at`, and renumbers the elements between that range and the
+/// nearer end of the list.
 fn edit(
     db: &mut Db<'_>,
     list: &mut Object,

@@ -61,7 +61,8 @@ fn renew(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(keys.len().into())
 }
 
-/// Extends a lock as redis-py does. If the last argument is `0`, the time is added to the remaining TTL; otherwise it replaces the TTL. A resulting expiry in the past changes nothing.
+/// Extends a lock as redis-py does. If the last argument is `0`, the time is added to the remaining
+/// TTL; otherwise it replaces the TTL. A resulting expiry in the past changes nothing.
 fn extend(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let ([key], token, millis) = (args.keys()?, args.word()?, args.integer()?) else {
         return Err(Error::SYNTAX);

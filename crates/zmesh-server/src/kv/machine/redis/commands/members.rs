@@ -16,7 +16,8 @@ use super::super::keyspace::{Db, Kind, Object, mixed};
 use super::super::reply::{Answer, Reply, require};
 use crate::kv::command::{KeyRange, VALUE_BYTES_MAX};
 
-/// The largest collection that a scan returns in one step, and for which random selection is always uniform.
+/// The largest collection that a scan returns in one step, and for which random selection is always
+/// uniform.
 const FEW: usize = 512;
 /// Maximum items examined per scan step.
 const SCANNED_MAX: usize = 10_000;
@@ -89,7 +90,8 @@ pub(super) fn sample(db: &mut Db<'_>, object: &Object, count: i64) -> Answer<Vec
         let (member, value) = match (is_loaded, count < 0) {
             (true, true) => pool[at].clone(),
             (true, false) => pool.swap_remove(at),
-            // A member that follows a large gap between hashes is more likely to be found. Skipping a few members reduces that bias.
+            // A member that follows a large gap between hashes is more likely to be found. Skipping
+            // a few members reduces that bias.
             (false, _) => {
                 match from(db, object, hash).chain(from(db, object, 0)).nth(hash as usize % 8) {
                     Some((_, member, value)) => (db.copy(member), db.copy(value)),
@@ -107,7 +109,8 @@ pub(super) fn sample(db: &mut Db<'_>, object: &Object, count: i64) -> Answer<Vec
     Ok(chosen)
 }
 
-/// Runs `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. `with` names the option that adds the values to the reply.
+/// Runs `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. `with` names the option that adds the values
+/// to the reply.
 pub(super) fn random(
     db: &mut Db<'_>,
     args: &mut Args<'_>,
@@ -154,7 +157,8 @@ impl Scan {
     }
 }
 
-/// Runs `SSCAN`, `HSCAN` and `ZSCAN`. `without` names the option that omits the values from the reply.
+/// Runs `SSCAN`, `HSCAN` and `ZSCAN`. `without` names the option that omits the values from the
+/// reply.
 pub(super) fn scan(
     db: &mut Db<'_>,
     args: &mut Args<'_>,

@@ -1,4 +1,5 @@
-//! Shared code of the commands that pop from the first non-empty of several lists or sorted sets, optionally blocking.
+//! Shared code of the commands that pop from the first non-empty of several lists or sorted sets,
+//! optionally blocking.
 //!
 //! Pure.
 
@@ -24,7 +25,8 @@ impl<'a> Pop<'a> {
         Ok(Self { keys, timeout: Some(args.timeout()?), is_last, count: 1, words: args.all })
     }
 
-    /// Reads `[timeout] number key... end [COUNT count]`. `ends` holds the two keywords allowed for `end`: first the one for the front of the collection, then the one for the back.
+    /// Reads `[timeout] number key... end [COUNT count]`. `ends` holds the two keywords allowed for
+    /// `end`: first the one for the front of the collection, then the one for the back.
     pub(super) fn many(args: &mut Args<'a>, blocks: bool, ends: [&'static str; 2]) -> Answer<Self> {
         let (timeout, keys) = (blocks.then(|| args.timeout()).transpose()?, args.keys()?);
         let is_last = args.option(&ends).ok_or(Error::SYNTAX)? == ends[1];

@@ -1,6 +1,8 @@
 //! The score index of a sorted set, and range queries over it.
 //!
-//! Each [member](super::members) stores its score as its value, and has a second element, `s | score (8) | member`, that orders it by score. A rank is found by counting from the nearer end of the set.
+//! Each [member](super::members) stores its score as its value, and has a second element,
+//! `s | score (8) | member`, that orders it by score. A rank is found by counting from the nearer
+//! end of the set.
 //!
 //! Pure.
 
@@ -148,7 +150,8 @@ fn member_bound(db: &Db<'_>, set: &Object, word: &[u8], is_high: bool) -> Answer
     let all = |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse);
     Ok(match all(false).next().zip(all(true).next()) {
         Some(((_, lowest), (_, highest))) if lowest == highest => sort_key(lowest, &least),
-        // The scores differ. Redis defines lexicographic ranges only for equal scores, but they also work there if score order and member order agree, so support that case.
+        // The scores differ. Redis defines lexicographic ranges only for equal scores, but they
+        // also work there if score order and member order agree, so support that case.
         _ => {
             all(false).find(|(it, _)| **it >= *least).map_or(end, |(it, score)| sort_key(score, it))
         }

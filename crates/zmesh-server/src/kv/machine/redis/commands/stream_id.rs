@@ -99,7 +99,8 @@ pub(super) fn packed(numbers: &[u64], rest: &[u8]) -> Bytes {
     numbers.iter().flat_map(|number| number.to_be_bytes()).chain(rest.iter().copied()).collect()
 }
 
-/// Reads the arguments `from to [COUNT count]` of `XRANGE` or `XREVRANGE`. Returns the lowest id, the highest id and the count.
+/// Reads the arguments `from to [COUNT count]` of `XRANGE` or `XREVRANGE`. Returns the lowest id,
+/// the highest id and the count.
 pub fn interval(args: &mut Args<'_>, is_reverse: bool) -> Answer<(Id, Id, usize)> {
     let (from, to) = (Id::bound(args.word()?, is_reverse)?, Id::bound(args.word()?, !is_reverse)?);
     let count =

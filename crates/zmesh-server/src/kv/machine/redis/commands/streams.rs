@@ -75,7 +75,8 @@ impl Stream {
         db.elements(self.object.element(&[b"x"]), range, is_reverse).map(|(id, _)| Id::decode(id))
     }
 
-    /// The ids of up to `count` entries after `id`. The entries total at most 1 MiB, except that the first is included regardless of its size.
+    /// The ids of up to `count` entries after `id`. The entries total at most 1 MiB, except that
+    /// the first is included regardless of its size.
     pub(super) fn after(&self, db: &Db<'_>, id: Id, count: usize) -> Vec<Id> {
         let mut bytes = 0;
         let entries =

@@ -51,7 +51,8 @@ fn get_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(value[part(first, last, value.len())].into())
 }
 
-/// Like [`positions`], but for strings: an end index that lies before the start of the string is clamped to the first byte.
+/// Like [`positions`], but for strings: an end index that lies before the start of the string is
+/// clamped to the first byte.
 pub(super) fn part(first: i64, last: i64, length: usize) -> Range<usize> {
     match first < 0 && first > last {
         true => 0..0,
