@@ -76,7 +76,8 @@ spec:
             - |
               umask 077
               # zmesh refuses a key file that others can read, and secret files are group-readable.
-              cp "/secret/$POD.key" /data/node.key
+              # `install` also replaces the copy from an earlier start and resets its mode, which fsGroup widens.
+              install -m 600 "/secret/$POD.key" /data/node.key
               peers=$(grep -v "^$POD@" /secret/peers | tr '\n' ,)
               exec zmesh serve --id "$POD" --data-dir /data/zmesh \
                 --members zmesh-0,zmesh-1,zmesh-2 --peer "${peers%,}" \
@@ -103,7 +104,9 @@ spec:
             periodSeconds: 5
           resources:
             requests: {cpu: 250m, memory: 256Mi}
-            limits: {memory: 2Gi}
+            # Covers the default store quota (2 GiB), its history (256 MiB), full message queues (2 GiB) and
+            # allocator overhead. To use less, lower the quota first: see docs/operating/size.md.
+            limits: {memory: 6Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
