@@ -69,8 +69,8 @@
 //! | serve programs without a zmesh node | [`gateway`] over HTTP, [`tcp`] over Redis or plain TCP |
 //! | test | [`testing::TestCluster`], [`transport::memory`] |
 //!
-//! The other modules are the lower layers, from [`transport`] up to [`consensus`]; they are public
-//! so that tools and tests can use them.
+//! The manual in the repository's `docs` folder has a guide to each feature. Internal layers, such
+//! as `wal`, `consensus`, `link` and `protocol`, are exported but hidden from these pages.
 //!
 //! # General guarantees
 //!

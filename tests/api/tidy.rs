@@ -156,7 +156,9 @@ fn a_cycle_of_modules_is_found() {
 #[test]
 fn pure_modules_touch_nothing() {
     for (file, text) in source_folders().flat_map(|folder| sources(&folder)) {
-        if text.starts_with("//! Shell:") || file.starts_with("src/cli") || file == "src/main.rs" {
+        // Public modules keep the marker out of their documentation.
+        let is_shell = text.starts_with("//! Shell:") || text.contains("\n// Shell:");
+        if is_shell || file.starts_with("src/cli") || file == "src/main.rs" {
             continue;
         }
         let code = code(&text).replace("transport::libzmq::", "");

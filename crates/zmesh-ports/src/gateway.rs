@@ -1,8 +1,10 @@
-//! Shell: The HTTP gateway: metrics, health probes, and an API for programs without a zmesh node.
+//! The HTTP gateway: metrics, health probes, and an API for programs without a zmesh node.
 //!
 //! [`Gateway::start`] serves a node on an address. HTTP clients can do what any mesh client can,
 //! under the node's name; see docs/reference/http.md. The gateway runs on a dedicated thread, so a
 //! large response never delays the node's heartbeats.
+
+// Shell: this module does I/O.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,4 @@
-//! Shell: The store and the log over plain TCP.
+//! The store and the log over plain TCP.
 //!
 //! [`Server::kv`] serves SET, GET, CLEAR and PING; [`Server::log`] appends and reads records.
 //! docs/reference/tcp.md specifies both wire formats. Neither protocol has authentication: any
@@ -7,6 +7,8 @@
 //!
 //! All three run on any node and write through the regular mesh clients, with the same guarantees.
 //! The requests of one connection are processed sequentially, in order.
+
+// Shell: this module does I/O.
 
 use std::fmt;
 use std::io;

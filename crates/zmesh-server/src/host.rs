@@ -1,4 +1,4 @@
-//! Shell: The replicas that one node runs: the key-value store and the log's Raft groups.
+//! The replicas that one node runs: the key-value store and the log's Raft groups.
 //!
 //! Each replica has its own subdirectory in the node's data directory:
 //!
@@ -14,6 +14,8 @@
 //!
 //! Invariant: no replica starts in a directory that was created for a different number of Raft
 //! groups.
+
+// Shell: this module does I/O.
 
 use std::io;
 use std::path::{Path, PathBuf};

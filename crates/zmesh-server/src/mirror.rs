@@ -1,4 +1,4 @@
-//! Shell: Mirrors: continuous copies of a topic or a key prefix in another cluster.
+//! Mirrors: continuous copies of a topic or a key prefix in another cluster.
 //!
 //! A [`Mirror`] copies from a source cluster to a target cluster as fast as both allow, and resumes
 //! after any interruption. Records keep their offsets and timestamps. The copy is read-only for
@@ -7,6 +7,8 @@
 //!
 //! Invariant: the position is written atomically with the copied data, so a crash at any point
 //! neither loses nor duplicates anything.
+
+// Shell: this module does I/O.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,10 +1,12 @@
-//! Shell: An in-process cluster of real nodes, for testing programs that use this crate.
+//! An in-process cluster of real nodes, for testing programs that use this crate.
 //!
 //! Every node has its own runtime on a dedicated thread, as it would in its own process. It can
 //! therefore be killed in the middle of any operation, and none of its pending work runs
 //! afterwards. Sockets, disks and timers are real.
 //!
 //! Uses only the public API.
+
+// Shell: this module does I/O.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

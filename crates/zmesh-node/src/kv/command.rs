@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Unless stated otherwise, a key is preceded by its length (2 bytes) and a value by its length (4
-//! bytes). [Transactions](transaction), [queries](query) and [responses](response) have their own
+//! bytes). Transactions, queries and responses have their own
 //! files.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.

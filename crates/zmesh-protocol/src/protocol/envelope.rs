@@ -152,7 +152,7 @@ pub struct Envelope {
     pub kind: Kind,
     /// How the payload is encoded.
     pub format: Format,
-    /// For [`Kind::Error`]: the number of an [`ErrorCode`](crate::error::ErrorCode). Otherwise 0.
+    /// For [`Kind::Error`]: the number of an [`ErrorCode`](zmesh_base::ErrorCode). Otherwise 0.
     pub code: u16,
     /// The sequence number per link and direction, starting at 0 and wrapping. A gap means a lost
     /// envelope.

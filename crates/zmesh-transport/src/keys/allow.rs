@@ -83,7 +83,7 @@ impl Allowed {
 /// `b peer 8f…  2027-01-31T00:00:00Z`. Empty lines and comments starting with `#` are ignored. A
 /// key may appear on several lines if they agree.
 ///
-/// A line `NAME speaks-for NAMES` allows the node `NAME`, typically a [site](crate::site) node or a
+/// A line `NAME speaks-for NAMES` allows the node `NAME`, typically a site node or a
 /// hub, to relay messages from the nodes in `NAMES`, which this node does not see directly. The
 /// names are separated by spaces, and a trailing `*` is a wildcard.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

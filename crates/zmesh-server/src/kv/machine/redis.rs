@@ -1,6 +1,6 @@
 //! Redis commands, implemented as store commands and queries.
 //!
-//! Every replica runs a [`Batch`] on a [`draft`] of the store and commits the draft in one
+//! Every replica runs a [`Batch`] on a `draft` of the store and commits the draft in one
 //! revision. All data is stored in ordinary keys (see [`keyspace`] for the layout), so snapshots,
 //! dumps, limits and history need no special handling.
 //!
