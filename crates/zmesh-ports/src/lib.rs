@@ -15,9 +15,13 @@ mod problem;
 #[cfg(feature = "tcp")]
 pub mod tcp;
 
-use zmesh_base::{error, id, text, time};
-use zmesh_node::{node, publish, replica, service, status};
+use zmesh_base::{error, text, time};
+use zmesh_node::{node, publish, replica};
 use zmesh_protocol::protocol;
-use zmesh_server::{host, kv, log, mirror};
-use zmesh_storage::wal;
+use zmesh_server::{host, kv, log};
 use zmesh_transport::transport;
+#[cfg(feature = "http")]
+use {
+    zmesh_base::id, zmesh_node::service, zmesh_node::status, zmesh_server::mirror,
+    zmesh_storage::wal,
+};

@@ -12,6 +12,7 @@ pub mod testing;
 
 use zmesh_base::{error, id, text};
 use zmesh_node::{node, replica, service};
-use zmesh_protocol::{codec, link, protocol};
+use zmesh_protocol::{codec, protocol};
 use zmesh_storage::{consensus, cow, wal};
-use zmesh_transport::transport;
+#[cfg(feature = "testing")]
+use {zmesh_protocol::link, zmesh_transport::transport};

@@ -46,7 +46,7 @@ pub enum Unfit {
 /// Returns an [`Unfit`] that describes the problem and its position.
 pub fn parse(text: &[u8]) -> Result<Value, Unfit> {
     let not_json = |reason: String| Unfit::NotJson { reason };
-    let text = crate::text::decode(text).map_err(|error| not_json(error.to_string()))?;
+    let text = zmesh_base::text::decode(text).map_err(|error| not_json(error.to_string()))?;
     let value: Value = serde_json::from_str(&text).map_err(|error| {
         let reason = error.to_string();
         if reason.starts_with("recursion limit") { Unfit::TooDeep } else { not_json(reason) }
