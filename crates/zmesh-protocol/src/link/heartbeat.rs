@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(zero.check(), Err(InvalidHeartbeat::Zero { name: "handshake_timeout" }));
     }
 
-    /// The presets match the table in the architecture guide, and each is valid.
+    /// The presets have their documented values, and each is valid.
     #[test]
     fn presets_are_valid_and_as_documented() {
         for (preset, ping, check, ghost) in [

@@ -21,7 +21,7 @@ mod world;
 
 use world::{World, dial_only, message, name};
 
-// ---- the timelines of the architecture guide ---------------------------------------------------
+// ---- timelines ----------------------------------------------------------------------------------
 
 /// The dialer's side of a lost connection: every layer reports immediately, from the bottom up.
 #[test]
