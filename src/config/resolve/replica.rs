@@ -61,9 +61,10 @@ impl Resolver {
     fn warn_about_sync(&mut self, sync: Sync) {
         match sync {
             Sync::Always => {}
+            // The stored output of the first release's `config print --json` pins this text.
             Sync::Interval | Sync::Never => self.warnings.push(format!(
-                "sync {}: a power failure can lose acknowledged writes, and if all members lose \
-                 power together, one data directory must be recovered with `zmesh recover`",
+                "sync {}: a power cut may take acknowledged writes back, and if all members lose \
+                 power at once, one directory has to be recovered by force",
                 sync.name(),
             )),
         }
