@@ -24,6 +24,7 @@ pub const NODE_ID_BYTES_MAX: usize = 64;
 /// # Examples
 ///
 /// ```
+/// # use zmesh_base as zmesh;
 /// use zmesh::NodeId;
 /// let id: NodeId = "adder-1".parse()?;
 /// assert_eq!(id.as_str(), "adder-1");

@@ -175,6 +175,7 @@ pub struct Recovered {
 ///
 /// ```
 /// use std::{path::Path, sync::Arc};
+/// # use zmesh_storage as zmesh;
 /// use zmesh::wal::{Entry, EntryKind, Identity, MemoryDisk, Options, Wal};
 ///
 /// let identity = Identity { cluster: uuid::Uuid::nil(), node: "alpha".parse()?, raft_id: 1 };

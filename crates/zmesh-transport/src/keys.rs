@@ -30,6 +30,7 @@ pub const KEY_BYTES: usize = 32;
 /// # Examples
 ///
 /// ```
+/// # use zmesh_transport as zmesh;
 /// use zmesh::keys::{KeyPair, PublicKey};
 /// let public = KeyPair::generate()?.public();
 /// assert_eq!(public.to_string().parse::<PublicKey>()?, public);

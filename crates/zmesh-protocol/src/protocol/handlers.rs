@@ -35,6 +35,7 @@ const REGEX_NEST_MAX: u32 = 50;
 /// # Examples
 ///
 /// ```
+/// # use zmesh_protocol as zmesh;
 /// use zmesh::protocol::handlers::Pattern;
 /// let pattern = Pattern::new("metrics.*.cpu")?;
 /// assert!(pattern.matches("metrics.alpha.cpu"));

@@ -40,6 +40,7 @@ pub const ELEMENTS_MAX: u64 = 1 << 20;
 /// # Examples
 ///
 /// ```
+/// # use zmesh_protocol as zmesh;
 /// use zmesh::protocol::payload;
 ///
 /// #[derive(serde::Serialize)]

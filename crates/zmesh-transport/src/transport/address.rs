@@ -20,6 +20,7 @@ const NAME_BYTES_MAX: usize = 107;
 /// # Examples
 ///
 /// ```
+/// # use zmesh_transport::transport as zmesh;
 /// use zmesh::Address;
 /// let address: Address = "tcp://[::1]:7001".parse()?;
 /// assert_eq!(address.to_string(), "tcp://[::1]:7001");

@@ -20,6 +20,7 @@ pub const SUBJECT_BYTES_MAX: usize = 255;
 /// # Examples
 ///
 /// ```
+/// # use zmesh_protocol as zmesh;
 /// use zmesh::protocol::envelope::Subject;
 /// assert_eq!(Subject::new("math.sum")?.as_str(), "math.sum");
 /// assert!(Subject::new("math..sum").is_err());
