@@ -24,6 +24,8 @@
 //!   once those are compacted. Return like `get`.
 //! - [`Kv::watch`]: yields every change after a revision, in order and exactly once, or fails with
 //!   [`Failure::Compacted`]. Returns when a change is available. Based on etcd.
+//! - [`Set::ttl`], [`Kv::expire`]: the key is absent for every reader once its TTL has elapsed on the
+//!   cluster's replicated clock. Returns like `set`. Based on Redis.
 //! - [`Kv::grant`]: the keys attached to a lease expire together. They never expire early by the
 //!   leader's clock, but may expire late after a leader change. Returns like `set`. Based on the
 //!   leases of Gray and Cheriton.
@@ -40,10 +42,10 @@ pub use zmesh_node::kv::{
     Txn, Watch, WatchFrom, Written,
 };
 pub use zmesh_node::kv::{
-    Command, Comparison, Condition, Entry, Event, EventQuery, Events, Failure, Field,
-    InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Lease, Limits, OPERATIONS_MAX,
-    Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Query, Response, Selection, Settled,
-    State, StepResult, Transaction, Unmet, VALUE_BYTES_MAX,
+    Attributes, Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction,
+    Failure, Field, InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits,
+    OPERATIONS_MAX, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Query, Response,
+    Selection, Settled, State, StepResult, Transaction, Unmet, Usage, VALUE_BYTES_MAX,
 };
 #[cfg(feature = "replica")]
 pub use zmesh_server::kv::{

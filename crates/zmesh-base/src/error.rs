@@ -222,6 +222,10 @@ error_codes! {
     NotFormed = 80, "NOT_FORMED", None, true;
     /// The replicas belong to a different cluster than the operation; nothing was done.
     OtherCluster = 81, "OTHER_CLUSTER", None, false;
+    /// The key holds a Redis collection, which has no single value.
+    WrongType = 82, "WRONG_TYPE", None, false;
+    /// A member runs an earlier release that lacks the feature.
+    Outdated = 83, "OUTDATED", None, false;
 }
 
 impl fmt::Display for ErrorCode {

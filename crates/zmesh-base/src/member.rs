@@ -32,4 +32,4 @@ pub enum FollowerState {
 pub const LEVEL_MIN: u32 = 1;
 /// The highest feature level that this build supports. The build rejects entries and snapshots of a
 /// higher level rather than misinterpret them.
-pub const LEVEL_MAX: u32 = 3;
+pub const LEVEL_MAX: u32 = 4;

@@ -5,13 +5,13 @@ pub mod command;
 mod error;
 
 pub use client::{
-    Add, Clear, Fence, Get, Guard, InvalidRevision, Kv, List, Pages, Revision, SERVICE, Set, Stale,
-    Txn, Watch, WatchFrom, Written,
+    Add, Clear, Fence, Get, Guard, InvalidRevision, Kv, List, Pages, Revision, SERVICE, Set,
+    Snapshot, Stale, Txn, Watch, WatchFrom, Written,
 };
 pub use command::{
-    Command, Comparison, Condition, Entry, Event, EventQuery, Events, Failure, Field,
-    InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Lease, Limits, OPERATIONS_MAX,
-    Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Query, Response, Selection, Settled,
-    State, StepResult, Transaction, Unmet, VALUE_BYTES_MAX,
+    Attributes, Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction,
+    Failure, Field, InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits,
+    OPERATIONS_MAX, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Query, Response,
+    Selection, Settled, State, StepResult, Transaction, Unmet, Usage, VALUE_BYTES_MAX,
 };
 pub use error::Error;

@@ -26,6 +26,7 @@ mod labels;
 mod levels;
 mod operation;
 mod roster;
+mod stamp;
 mod submission;
 mod successor;
 
@@ -134,6 +135,7 @@ pub use sessions::Sessions;
 pub use setup::Setup;
 #[cfg(feature = "replica")]
 pub use shared::{Leadership, Progress};
+pub use stamp::{CLOCK_SKEW_MAX, Stamp};
 #[cfg(feature = "replica")]
 pub use status::{
     Acknowledging, Hashes, InSync, Repair, Scrub, Snapshots, Status, Transfer, Waiting,

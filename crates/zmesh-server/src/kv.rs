@@ -1,5 +1,7 @@
 //! The state machine of the key-value store. Commands and client are re-exported from `zmesh-node`.
 
+#[doc(hidden)]
+pub mod layout;
 mod machine;
 pub(crate) mod mirror;
 pub mod script;

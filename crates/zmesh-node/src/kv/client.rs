@@ -6,7 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::command::{Command, Entry, Events, KeyRange, Lease, Limits, Query, Response, State};
+use super::command::edit::Expiry;
+use super::command::extension::LEVEL;
+use super::command::{
+    Command, Entry, Events, Failure, KeyRange, Lease, Limits, Query, Response, State,
+};
 use super::error::Error;
 use crate::id::NodeId;
 use crate::node::Node;
@@ -15,20 +19,31 @@ use crate::replica::Replica;
 use crate::replica::session::{IdempotencyKey, Inquiry};
 use crate::replica::{AckLevel, Acknowledged, Acks, Applied, Client, ClientError, CommandId};
 
+mod capacity;
 mod lock;
+mod query;
 mod read;
 mod revision;
+mod snapshot;
 mod watch;
 mod write;
+
+use query::Reader;
 
 pub use lock::{Fence, Guard};
 pub use read::{Get, List, Pages, Stale};
 pub use revision::{InvalidRevision, Revision};
+pub use snapshot::Snapshot;
 pub use watch::{Watch, WatchFrom};
 pub use write::{Add, Clear, Set, Txn};
 
 /// The service name shared by all replicas of the store.
 pub const SERVICE: &str = "kv";
+
+/// How long a write waits for the members of a new cluster to agree on their feature level, and how
+/// often it checks.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+const AGREEMENT_POLL: Duration = Duration::from_millis(20);
 
 /// An operation in progress.
 type Task<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
@@ -63,6 +78,8 @@ pub struct Kv {
     client: Client,
     timeout: Duration,
     acks: Acks,
+    /// Whether the handle sees [rows](Self::rows) instead of keys.
+    sees_rows: bool,
 }
 
 /// The result of an acknowledged write.
@@ -96,7 +113,7 @@ impl Kv {
     }
 
     fn with(client: Client) -> Self {
-        Self { client, timeout: Duration::from_secs(5), acks: Acks::Quorum }
+        Self { client, timeout: Duration::from_secs(5), acks: Acks::Quorum, sees_rows: false }
     }
 
     /// Sets the operation timeout, including retries [default: 5 s].
@@ -138,6 +155,13 @@ impl Kv {
     #[doc(hidden)]
     pub fn acks(self, acks: Acks) -> Self {
         self.with_acks(acks)
+    }
+
+    /// Returns a handle that reads and writes the rows in which keys are stored, including those
+    /// with the [reserved prefix](super::command::RESERVED).
+    #[doc(hidden)]
+    pub fn rows(&self) -> Self {
+        Self { sees_rows: true, ..self.clone() }
     }
 
     /// Returns a handle pinned to the given cluster. See [`Client::of_cluster`].
@@ -190,12 +214,40 @@ impl Kv {
     /// quorum and applied, unless changed with [`with_acks`](Self::with_acks).
     ///
     /// Keys are 1 to 4,096 bytes and values up to 8 MiB; both may contain any bytes. A node with a
-    /// lower payload limit accepts less.
+    /// lower payload limit accepts less. The write replaces the whole key, including its type and
+    /// expiry.
     pub fn set(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Set {
         Set::new(self, key.into(), value.into())
     }
 
-    /// Deletes a key. Succeeds if the key does not exist, unless a condition requires it.
+    /// Makes a key of any type expire after `ttl`, replacing its earlier expiry. Returns whether the
+    /// key exists. See [`Set::ttl`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Set`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn expire(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<bool, Error> {
+        write::expire(self, key.into(), Expiry::After(ttl)).await
+    }
+
+    /// Removes a key's expiry. Returns whether the key exists.
+    ///
+    /// # Errors
+    ///
+    /// As [`Set`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn persist(&self, key: impl Into<Bytes>) -> Result<bool, Error> {
+        write::expire(self, key.into(), Expiry::Never).await
+    }
+
+    /// Deletes a key of any type. Succeeds if the key does not exist, unless a condition requires it.
     pub fn clear(&self, key: impl Into<Bytes>) -> Clear {
         Clear::new(self, key.into())
     }
@@ -238,10 +290,10 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn get_stale(&self, replica: &NodeId, key: impl Into<Bytes>) -> Result<Stale, Error> {
-        let query = Query::Entry { key: key.into(), revision: 0 }.encode()?;
-        let answer = self.client.query_stale(replica, query).await?;
-        let index = answer.1.index;
-        Ok(Stale { entry: read::entry(&answer)?, index })
+        let query = Query::Entry { key: key.into(), revision: 0 };
+        let answer = self.ask(Reader::Stale(replica), &query, 0).await?;
+        let index = answer.index;
+        Ok(Stale { entry: read::value(self.entry(answer)?)?, index })
     }
 
     /// Lists keys and their values in key order, in pages.
@@ -340,9 +392,8 @@ impl Kv {
     /// Grants a lease. Keys [attached](Set::lease) to it are deleted if it is not renewed within
     /// `ttl` (100 ms to one year).
     ///
-    /// The lease expires through a replicated command, which the leader proposes only after the
-    /// full TTL has elapsed on its clock. A new leader restarts the TTL, so a leader change delays
-    /// expiry.
+    /// A lease never expires early. A new leader restarts the TTL, and so does a step of the
+    /// members' clocks, so either delays expiry.
     ///
     /// # Errors
     ///
@@ -427,7 +478,11 @@ impl Kv {
 
     /// Submits a command and returns the store's response once it is applied.
     async fn command(&self, command: &Command) -> Result<(NodeId, Applied, Response), Error> {
-        let bytes = command.encode()?;
+        self.submit(command.encode()?).await
+    }
+
+    /// Like [`command`](Self::command), for an encoded command.
+    async fn submit(&self, bytes: Bytes) -> Result<(NodeId, Applied, Response), Error> {
         let acks = match self.acks {
             Acks::None | Acks::Leader => Acks::Quorum,
             acks @ (Acks::Quorum | Acks::All { .. }) => acks,
@@ -467,13 +522,26 @@ impl Kv {
         leases.first().copied().ok_or_else(|| unexpected_answer(node))
     }
 
-    /// Sends a query to the leader.
-    async fn query_leader(&self, query: &Query) -> Result<(NodeId, Response), Error> {
-        let (node, applied) = self.client.query(query.encode()?).await?;
-        let Ok(response) = Response::decode(&applied.response) else {
-            return Err(unexpected_answer(node));
+    /// Waits until the members have agreed on the feature level that has expiry and typed keys. A
+    /// new cluster needs a moment for that.
+    ///
+    /// # Errors
+    ///
+    /// [`Failure::Outdated`] if a member holds the level back.
+    #[doc(hidden)]
+    pub async fn require_level(&self) -> Result<(), Error> {
+        if self.client.agreed_level() >= LEVEL {
+            return Ok(());
+        }
+        // The level is unknown until a replica has answered.
+        self.state().await?;
+        let agreement = async {
+            while self.client.agreed_level() < LEVEL {
+                tokio::time::sleep(AGREEMENT_POLL).await;
+            }
         };
-        Ok((node, response.accepted()?))
+        let agreed = tokio::time::timeout(AGREEMENT_TIMEOUT.min(self.timeout), agreement).await;
+        Ok(agreed.map_err(|_| Failure::Outdated)?)
     }
 }
 

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Unless stated otherwise, a key is preceded by its length (2 bytes) and a value by its length (4
-//! bytes). Transactions, queries and responses have their own
+//! bytes). Transactions, queries, responses and the later [extensions](extension) have their own
 //! files.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
@@ -23,13 +23,20 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+mod attributes;
+#[doc(hidden)]
+pub mod edit;
 mod entry;
+#[doc(hidden)]
+pub mod extension;
 mod query;
 mod range;
 mod response;
 mod transaction;
 
+pub use attributes::{Annotated, Annotation, Attributes, Kind, LogTime, RESERVED};
 pub use entry::{Entry, Event, Events, Page};
+pub use extension::{Eviction, Usage};
 pub use query::{EventQuery, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Selection};
 pub use range::KeyRange;
 pub use response::{Failure, InvalidResponse, Lease, Response, Settled, State, StepResult, Unmet};
@@ -130,6 +137,12 @@ pub enum InvalidCommand {
     /// The key is empty or too long.
     #[error("a key must be 1 to {KEY_BYTES_MAX} bytes")]
     Key,
+    /// The key starts with the bytes `\xffredis/`, which the store uses itself.
+    #[error("keys that start with \\xffredis/ are reserved")]
+    Reserved,
+    /// The TTL is zero.
+    #[error("a TTL must be greater than zero")]
+    Ttl,
     /// The transaction has too many conditions and operations.
     #[error("a transaction is limited to {OPERATIONS_MAX} conditions and operations")]
     TooMany,

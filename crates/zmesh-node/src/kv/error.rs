@@ -94,8 +94,11 @@ impl Failure {
             Self::LeaseFull | Self::Quota { .. } => ErrorCode::QuotaExceeded,
             Self::LeaseUnknown { .. } => ErrorCode::LeaseNotFound,
             Self::Mirrored => ErrorCode::Refused,
+            Self::NoCollection { .. } => ErrorCode::NotFound,
             Self::NotNumber => ErrorCode::NotANumber,
+            Self::Outdated => ErrorCode::Outdated,
             Self::ResultsTooLarge => ErrorCode::PayloadTooLarge,
+            Self::WrongType { .. } => ErrorCode::WrongType,
         }
     }
 }

@@ -381,6 +381,14 @@ impl Replica {
         self.handle.shared.agreed.load(Ordering::Relaxed)
     }
 
+    /// How far this node's wall clock is ahead of the cluster's time, which is the median of the
+    /// voters' clocks, in milliseconds. A negative number means that it is behind. `None` if the
+    /// service has no replicated clock, or too few voters have reported theirs. See
+    /// [`CLOCK_SKEW_MAX`](super::CLOCK_SKEW_MAX).
+    pub fn clock_skew_ms(&self) -> Option<i64> {
+        *self.handle.shared.clock_skew.lock()
+    }
+
     /// The applied index last announced to clients, who use it as the start index of named
     /// commands.
     pub(crate) fn announced_applied(&self) -> u64 {

@@ -114,6 +114,8 @@ pub(super) struct Shared {
     pub(super) progress: Mutex<Phase>,
     /// The agreed feature level; zero until known.
     pub(super) agreed: AtomicU32,
+    /// How far the wall clock is ahead of the other voters' clocks, in milliseconds.
+    pub(super) clock_skew: Mutex<Option<i64>>,
     /// The applied index that was last announced.
     pub(super) applied: AtomicU64,
     /// The Raft id, once the driver runs.
@@ -196,6 +198,7 @@ impl Shared {
             unanswered_dropped: AtomicU64::new(0),
             progress: Mutex::new(Phase::Forming(missing)),
             agreed: AtomicU32::new(0),
+            clock_skew: Mutex::new(None),
             applied: AtomicU64::new(0),
             raft_id: OnceLock::new(),
             term: AtomicU64::new(0),

@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 
+use super::query::{Answer, Reader};
 use super::{Kv, Revision, Task, unexpected_answer};
 use crate::id::NodeId;
-use crate::kv::command::{Entry, KeyRange, Page, Query, Response, Selection};
+use crate::kv::command::{
+    Attributes, Entry, Failure, KeyRange, Kind, Page, Query, Response, Selection,
+};
 use crate::kv::error::Error;
-use crate::replica::Applied;
 
 /// A read of one key, created by [`Kv::get`]. Await it to run it.
 ///
@@ -15,6 +17,7 @@ use crate::replica::Applied;
 /// [`Error`]; a read has no side effects. [`Failure::Compacted`](super::super::Failure::Compacted)
 /// if the revision was compacted; [`Failure::Behind`](super::super::Failure::Behind) if the store
 /// has not reached the revision, or the replica does not reach it within the timeout.
+/// [`Failure::WrongType`] if the key holds a collection.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read unless it is awaited"]
 pub struct Get {
@@ -36,6 +39,9 @@ pub struct Stale {
 
 /// A key listing, created by [`Kv::list`]. Await it for the first page, or iterate over [all
 /// pages](Self::pages).
+///
+/// A collection is listed as one entry, whose value is a description such as `(hash of length 3)`.
+/// [`with_attributes`](Self::with_attributes) tells it apart from a string.
 ///
 /// # Errors
 ///
@@ -66,6 +72,8 @@ pub struct Pages {
     kv: Kv,
     /// The next page to read; `None` after the last.
     selection: Option<Selection>,
+    /// The log time of the first page, which decides what has expired.
+    as_of: u64,
 }
 
 impl Get {
@@ -94,20 +102,31 @@ impl Get {
         self
     }
 
-    async fn run(self) -> Result<Option<Entry>, Error> {
+    /// Reads the key with its type and expiry. The value of a collection is a description, as in a
+    /// [`List`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Get`], except that a collection is not an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn with_attributes(self) -> Result<Option<(Entry, Attributes)>, Error> {
         let Self { kv, key, revision, at_least, replica } = self;
         let query = Query::Entry { key, revision };
-        let answer = match at_least {
-            None => kv.client.query(query.encode()?).await?,
+        let (reader, query) = match at_least {
+            None => (Reader::Leader, query),
             Some(revision) => {
-                let query = Query::AtLeast { revision, query: Box::new(query) }.encode()?;
-                match replica {
-                    None => kv.client.wait(query).await?,
-                    Some(replica) => kv.client.wait_on(&replica, query).await?,
-                }
+                let query = Query::AtLeast { revision, query: Box::new(query) };
+                (Reader::Waiting(replica.as_ref()), query)
             }
         };
-        entry(&answer)
+        kv.entry(kv.ask(reader, &query, 0).await?)
+    }
+
+    async fn run(self) -> Result<Option<Entry>, Error> {
+        value(self.with_attributes().await?)
     }
 }
 
@@ -165,11 +184,24 @@ impl List {
 
     /// Iterates over all pages, each read at the same revision as the first page.
     pub fn pages(self) -> Pages {
-        Pages { kv: self.kv, selection: Some(self.selection) }
+        Pages { kv: self.kv, selection: Some(self.selection), as_of: 0 }
+    }
+
+    /// Reads the first page, with the type and expiry of each entry.
+    ///
+    /// # Errors
+    ///
+    /// As [`List`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn with_attributes(self) -> Result<(Page, Vec<Attributes>), Error> {
+        self.kv.page(self.kv.ask(Reader::Leader, &Query::List(self.selection), 0).await?)
     }
 
     async fn run(self) -> Result<Page, Error> {
-        read(&self.kv, self.selection).await
+        Ok(self.with_attributes().await?.0)
     }
 }
 
@@ -194,37 +226,74 @@ impl Pages {
     ///
     /// Dropping the future does not skip a page.
     pub async fn next(&mut self) -> Result<Option<Page>, Error> {
+        Ok(self.next_with_attributes().await?.map(|(page, _)| page))
+    }
+
+    /// Like [`next`](Self::next), with the type and expiry of each entry.
+    ///
+    /// # Errors
+    ///
+    /// As [`next`](Self::next).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`next`](Self::next).
+    pub async fn next_with_attributes(&mut self) -> Result<Option<(Page, Vec<Attributes>)>, Error> {
         let Some(selection) = &self.selection else { return Ok(None) };
         // All pages share a revision, which is valid in one cluster only.
         let kv = self.kv.pinned().await?;
-        let page = read(&kv, selection.clone()).await?;
+        let answer = kv.ask(Reader::Leader, &Query::List(selection.clone()), self.as_of).await?;
+        if selection.revision == 0 {
+            self.as_of = answer.found.time.now;
+        }
+        let (page, attributes) = kv.page(answer)?;
         self.kv = kv;
         self.selection = page.next.as_ref().map(|next| Selection {
             revision: page.revision,
             range: selection.range.starting_at(next, selection.is_reverse),
             ..selection.clone()
         });
-        Ok(Some(page))
+        Ok(Some((page, attributes)))
     }
 }
 
-async fn read(kv: &Kv, selection: Selection) -> Result<Page, Error> {
-    let (node, response) = kv.query_leader(&Query::List(selection)).await?;
-    let Response::Page(page) = response else { return Err(unexpected_answer(node)) };
-    Ok(page)
+impl Kv {
+    /// Decodes the response to a single-key read.
+    pub(super) fn entry(&self, answer: Answer) -> Result<Option<(Entry, Attributes)>, Error> {
+        let attributes = match answer.found.annotations.is_empty() {
+            true => Attributes::default(),
+            false => self.attributes(&answer, 1)[0],
+        };
+        if let Response::Absent { .. } = answer.found.response {
+            return Ok(None);
+        }
+        let Response::Entry { entry, .. } = answer.found.response else {
+            return Err(unexpected_answer(answer.node));
+        };
+        Ok(Some((entry, attributes)))
+    }
+
+    fn page(&self, answer: Answer) -> Result<(Page, Vec<Attributes>), Error> {
+        let count =
+            if let Response::Page(it) = &answer.found.response { it.entries.len() } else { 0 };
+        let attributes = self.attributes(&answer, count);
+        let Response::Page(page) = answer.found.response else {
+            return Err(unexpected_answer(answer.node));
+        };
+        Ok((page, attributes))
+    }
+
+    fn attributes(&self, answer: &Answer, count: usize) -> Vec<Attributes> {
+        answer.found.attributes(count, || self.client.node().wall().unix_ms())
+    }
 }
 
-/// Decodes the response to a single-key read.
-pub(super) fn entry((node, applied): &(NodeId, Applied)) -> Result<Option<Entry>, Error> {
-    let Ok(response) = Response::decode(&applied.response) else {
-        return Err(unexpected_answer(node.clone()));
-    };
-    let response = response.accepted()?;
-    if let Response::Absent { .. } = response {
-        return Ok(None);
+/// Returns the entry of a string, and rejects a collection.
+pub(super) fn value(found: Option<(Entry, Attributes)>) -> Result<Option<Entry>, Error> {
+    match found {
+        Some((_, Attributes { kind, .. })) if kind != Kind::String => {
+            Err(Failure::WrongType { kind }.into())
+        }
+        found => Ok(found.map(|(entry, _)| entry)),
     }
-    let Response::Entry { entry, .. } = response else {
-        return Err(unexpected_answer(node.clone()));
-    };
-    Ok(Some(entry))
 }

@@ -14,14 +14,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use super::query::{Answer, Reader};
 use super::{Kv, Revision, Task, unexpected_answer};
-use crate::id::NodeId;
+use crate::kv::command::extension::NewQuery;
 use crate::kv::command::{
-    Event, EventQuery, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Response,
+    Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Response,
 };
 use crate::kv::error::Error;
 use crate::pending::Pending;
-use crate::replica::Applied;
 
 /// How long a replica holds a long poll open if nothing changes. This also bounds how long a watch
 /// waits on a partitioned replica before it switches to another.
@@ -74,26 +74,29 @@ pub struct Watch {
 impl Kv {
     /// Reads one page of changes from the leader. The page may be empty.
     #[doc(hidden)]
-    pub async fn changes(&self, query: EventQuery) -> Result<crate::kv::Events, Error> {
-        let (node, response) = self.query_leader(&Query::Events(query)).await?;
-        if let Response::Events(found) = response {
-            Ok(found)
-        } else {
-            Err(unexpected_answer(node))
-        }
+    pub async fn changes(&self, query: EventQuery) -> Result<Events, Error> {
+        events(self.ask(Reader::Leader, &Query::Events(query), 0).await?)
     }
 
     /// Reads one page of changes from any replica, waiting up to the timeout for a change.
     #[doc(hidden)]
-    pub async fn next_changes(&self, query: EventQuery) -> Result<crate::kv::Events, Error> {
-        let (node, applied) = long_poll(self, query).await?;
-        let response =
-            Response::decode(&applied.response).map_err(|_| unexpected_answer(node.clone()))?;
-        if let Response::Events(found) = response.accepted()? {
-            Ok(found)
-        } else {
-            Err(unexpected_answer(node))
-        }
+    pub async fn next_changes(&self, query: EventQuery) -> Result<Events, Error> {
+        let query = Query::Events(query);
+        events(long_poll(|| self.ask(Reader::Waiting(None), &query, 0)).await?)
+    }
+
+    /// Like [`next_changes`](Self::next_changes), for the rows that store the keys in the query's
+    /// range. The page may also have rows of other keys: those of Redis consumer groups, and any if
+    /// the replica is of an earlier release.
+    #[doc(hidden)]
+    pub async fn next_row_changes(&self, query: EventQuery) -> Result<Events, Error> {
+        let all = Query::Events(EventQuery { range: KeyRange::all(), ..query.clone() }).encode()?;
+        let query = NewQuery::RowEvents(query).encode()?;
+        let poll = || async {
+            let answer = self.send_either(Reader::Waiting(None), query.clone(), all.clone());
+            Answer::decode(answer.await?)
+        };
+        events(long_poll(poll).await?)
     }
 }
 
@@ -211,12 +214,8 @@ impl Watch {
         let (kv, answer) = ready!(self.in_flight.poll(cx, || fetch(kv.clone(), query.clone())));
         // Keep the pinned handle even if the query failed.
         self.kv = kv;
-        let (node, applied) = answer?;
-        let response =
-            Response::decode(&applied.response).map_err(|_| unexpected_answer(node.clone()))?;
-        let Response::Events(found) = response.accepted()? else {
-            return Poll::Ready(Err(unexpected_answer(node)));
-        };
+        let answer = answer?;
+        let (node, found) = (answer.node.clone(), events(answer)?);
         let is_old = |event: &Event| event.revision < self.query.from.revision;
         if found.next < self.query.from || found.events.iter().any(is_old) {
             return Poll::Ready(Err(unexpected_answer(node)));
@@ -229,7 +228,7 @@ impl Watch {
 
 /// The result of one long poll: the handle, which is pinned once its cluster is known, and the
 /// replica's response.
-type PollResult = (Kv, Result<(NodeId, Applied), Error>);
+type PollResult = (Kv, Result<Answer, Error>);
 
 async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {
     if !kv.client.is_pinned() {
@@ -238,19 +237,30 @@ async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {
             Err(error) => return (kv, Err(error)),
         }
     }
-    let answer = long_poll(&kv, query).await;
+    let query = Query::Events(query);
+    let answer = long_poll(|| kv.ask(Reader::Waiting(None), &query, 0)).await;
     (kv, answer)
 }
 
 /// Long-polls for changes, moving to another replica if one does not respond.
-async fn long_poll(kv: &Kv, query: EventQuery) -> Result<(NodeId, Applied), Error> {
-    let query = Query::Events(query).encode()?;
+async fn long_poll<F>(poll: impl Fn() -> F) -> Result<Answer, Error>
+where
+    F: Future<Output = Result<Answer, Error>>,
+{
     let mut lost = 0;
     loop {
-        match kv.client.wait(query.clone()).await {
-            Err(error) if error.is_retryable() && lost + 1 < LOST_MAX => lost += 1,
-            answer => return Ok(answer?),
+        match poll().await {
+            Err(Error::Client(error)) if error.is_retryable() && lost + 1 < LOST_MAX => lost += 1,
+            answer => return answer,
         }
+    }
+}
+
+fn events(Answer { node, found, .. }: Answer) -> Result<Events, Error> {
+    if let Response::Events(found) = found.response {
+        Ok(found)
+    } else {
+        Err(unexpected_answer(node))
     }
 }
 

@@ -1,10 +1,15 @@
 //! Shell: Writes: single keys, counters and transactions.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::{Fence, Kv, Revision, Task, Written, unexpected_answer};
+use crate::kv::command::edit::{Edit, Expiry, Step};
+use crate::kv::command::extension::NewCommand;
 use crate::kv::command::{
-    Command, Condition, Operation, Response, Settled, StepResult, Transaction,
+    Command, Condition, InvalidCommand, Operation, RESERVED, Response, Settled, StepResult,
+    Transaction,
 };
 use crate::kv::error::Error;
 
@@ -29,6 +34,7 @@ pub struct Set {
     key: Bytes,
     value: Bytes,
     lease: Option<u64>,
+    ttl: Option<Duration>,
     wants_previous: bool,
     conditions: Vec<Condition>,
 }
@@ -84,7 +90,7 @@ pub struct Add {
 #[must_use = "nothing is written unless it is awaited"]
 pub struct Txn {
     kv: Kv,
-    transaction: Transaction,
+    edit: Edit,
 }
 
 macro_rules! conditions {
@@ -138,12 +144,26 @@ conditions!(Set);
 impl Set {
     pub(super) fn new(kv: &Kv, key: Bytes, value: Bytes) -> Self {
         let (kv, conditions) = (kv.clone(), Vec::new());
-        Self { kv, key, value, lease: None, wants_previous: false, conditions }
+        Self { kv, key, value, lease: None, ttl: None, wants_previous: false, conditions }
     }
 
     /// Attaches the key to a lease, so that it is deleted when the lease expires or is revoked.
     pub fn lease(mut self, lease: u64) -> Self {
         self.lease = Some(lease);
+        self
+    }
+
+    /// Makes the key expire after `ttl`, rounded up to milliseconds. From then on it is absent for
+    /// every reader, and watchers see one deletion.
+    ///
+    /// The TTL starts when the leader proposes the write, and runs on the cluster's replicated
+    /// clock, also while the cluster is down. It needs no lease. A later write without a TTL makes
+    /// the key permanent, except for [`Kv::add`], which keeps the expiry.
+    ///
+    /// The write fails with [`Failure::Outdated`](super::super::Failure::Outdated) while a member
+    /// runs a release without expiry.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
         self
     }
 
@@ -154,11 +174,14 @@ impl Set {
     }
 
     async fn run(self) -> Result<Written, Error> {
-        let Self { kv, key, value, lease, wants_previous, conditions } = self;
-        if conditions.is_empty() && lease.is_none() && !wants_previous {
+        let Self { kv, key, value, lease, ttl, wants_previous, conditions } = self;
+        let is_plain = conditions.is_empty() && lease.is_none() && ttl.is_none() && !wants_previous;
+        if is_plain && !key.starts_with(RESERVED) {
             return kv.write(&Command::Set { key, value }).await;
         }
-        transact_one(&kv, conditions, Operation::Set { key, value, lease, wants_previous }).await
+        let expire = ttl.map(|ttl| Step::Expire { key: key.clone(), expiry: Expiry::After(ttl) });
+        let set = Step::Operation(Operation::Set { key, value, lease, wants_previous });
+        write_one(&kv, conditions, [set].into_iter().chain(expire).collect()).await
     }
 }
 
@@ -175,10 +198,11 @@ impl Clear {
 
     async fn run(self) -> Result<Written, Error> {
         let Self { kv, key, wants_previous, conditions } = self;
-        if conditions.is_empty() && !wants_previous {
+        if conditions.is_empty() && !wants_previous && !key.starts_with(RESERVED) {
             return kv.write(&Command::Clear { key }).await;
         }
-        transact_one(&kv, conditions, Operation::Clear { key, wants_previous }).await
+        let clear = Step::Operation(Operation::Clear { key, wants_previous });
+        write_one(&kv, conditions, vec![clear]).await
     }
 }
 
@@ -189,10 +213,10 @@ impl Add {
 
     async fn run(self) -> Result<i64, Error> {
         let Self { kv, key, delta, conditions } = self;
-        let then = vec![Operation::Add { key, delta }];
-        let transaction = Transaction { conditions, then, otherwise: Vec::new() };
-        let (node, _, settled) = transact(&kv, transaction).await?;
-        match single(settled)? {
+        let then = vec![Step::Operation(Operation::Add { key, delta })];
+        let (node, _, settled) =
+            transact(&kv, Edit { conditions, then, otherwise: Vec::new() }).await?;
+        match first(settled)? {
             StepResult::Added(number) => Ok(number),
             StepResult::Cleared { .. }
             | StepResult::ClearedRange { .. }
@@ -205,12 +229,12 @@ impl Add {
 
 impl Txn {
     pub(super) fn new(kv: &Kv) -> Self {
-        Self { kv: kv.clone(), transaction: Transaction::default() }
+        Self { kv: kv.clone(), edit: Edit::default() }
     }
 
     /// Adds a condition. The [`then`](Self::then) operations run only if all conditions hold.
     pub fn when(mut self, condition: Condition) -> Self {
-        self.transaction.conditions.push(condition);
+        self.edit.conditions.push(condition);
         self
     }
 
@@ -220,33 +244,64 @@ impl Txn {
     }
 
     /// Adds an operation to run if all conditions hold.
-    pub fn then(mut self, operation: Operation) -> Self {
-        self.transaction.then.push(operation);
+    pub fn then(self, operation: Operation) -> Self {
+        self.then_step(Step::Operation(operation))
+    }
+
+    /// Adds an operation that runs if all conditions hold, and [sets the TTL](Kv::expire) of a key
+    /// or, with `None`, removes it. Its result is [`StepResult::Got`] with the key's entry, without
+    /// the value.
+    pub fn then_expire(self, key: impl Into<Bytes>, ttl: Option<Duration>) -> Self {
+        self.then_step(expire_step(key.into(), ttl))
+    }
+
+    /// Adds a step to run if all conditions hold.
+    #[doc(hidden)]
+    pub fn then_step(mut self, step: Step) -> Self {
+        self.edit.then.push(step);
         self
     }
 
     /// Adds an operation to run if any condition fails.
     pub fn otherwise(mut self, operation: Operation) -> Self {
-        self.transaction.otherwise.push(operation);
+        self.edit.otherwise.push(Step::Operation(operation));
         self
+    }
+
+    /// Like [`then_expire`](Self::then_expire), if any condition fails.
+    pub fn otherwise_expire(mut self, key: impl Into<Bytes>, ttl: Option<Duration>) -> Self {
+        self.edit.otherwise.push(expire_step(key.into(), ttl));
+        self
+    }
+
+    /// Creates a transaction from its parts.
+    #[doc(hidden)]
+    pub fn of_edit(kv: &Kv, edit: Edit) -> Self {
+        Self { kv: kv.clone(), edit }
     }
 }
 
 impl From<(&Kv, Transaction)> for Txn {
     fn from((kv, transaction): (&Kv, Transaction)) -> Self {
-        Self { kv: kv.clone(), transaction }
+        Self::of_edit(kv, transaction.into())
     }
 }
 
-/// Runs one operation as a conditional transaction.
-async fn transact_one(
-    kv: &Kv,
-    conditions: Vec<Condition>,
-    operation: Operation,
-) -> Result<Written, Error> {
-    let transaction = Transaction { conditions, then: vec![operation], otherwise: Vec::new() };
-    let (node, written, settled) = transact(kv, transaction).await?;
-    match single(settled)? {
+fn expire_step(key: Bytes, ttl: Option<Duration>) -> Step {
+    Step::Expire { key, expiry: ttl.map_or(Expiry::Never, Expiry::After) }
+}
+
+/// Changes a key's expiry, and returns whether the key exists.
+pub(super) async fn expire(kv: &Kv, key: Bytes, expiry: Expiry) -> Result<bool, Error> {
+    let settled = kv.txn().then_step(Step::Expire { key, expiry }).await?;
+    Ok(matches!(first(settled)?, StepResult::Got(Some(_))))
+}
+
+/// Sets or deletes one key in a conditional transaction.
+async fn write_one(kv: &Kv, conditions: Vec<Condition>, then: Vec<Step>) -> Result<Written, Error> {
+    let (node, written, settled) =
+        transact(kv, Edit { conditions, then, otherwise: Vec::new() }).await?;
+    match first(settled)? {
         StepResult::Cleared { previous, .. } | StepResult::Set { previous } => {
             Ok(Written { previous, ..written })
         }
@@ -257,40 +312,46 @@ async fn transact_one(
     }
 }
 
-/// Returns the result of the single operation, or a conflict if a condition failed.
-fn single(mut settled: Settled) -> Result<StepResult, Error> {
+/// Returns the result of the first operation, or a conflict if a condition failed.
+fn first(settled: Settled) -> Result<StepResult, Error> {
     match settled.unmet {
         Some(unmet) => Err(Error::Conflict { current: unmet.current }),
         // Callers reject this placeholder as a result of the wrong kind.
-        None => Ok(settled.results.pop().unwrap_or(StepResult::Got(None))),
+        None => Ok(settled.results.into_iter().next().unwrap_or(StepResult::Got(None))),
     }
 }
 
-async fn transact(
-    kv: &Kv,
-    transaction: Transaction,
-) -> Result<(crate::id::NodeId, Written, Settled), Error> {
-    let kv = match issued_number(&transaction) {
+async fn transact(kv: &Kv, edit: Edit) -> Result<(crate::id::NodeId, Written, Settled), Error> {
+    if !kv.sees_rows && edit.names_reserved_row() {
+        return Err(InvalidCommand::Reserved.into());
+    }
+    let kv = match issued_number(&edit) {
         Some(number) => &kv.of_number(number),
         None => kv,
     };
-    let (node, applied, response) = kv.command(&Command::Transaction(transaction)).await?;
+    let command = match edit.into_transaction() {
+        Ok(transaction) => Command::Transaction(transaction).encode()?,
+        Err(edit) => {
+            let command = NewCommand::Edit(edit).encode()?;
+            Box::pin(kv.require_level()).await?;
+            command
+        }
+    };
+    let (node, applied, response) = kv.submit(command).await?;
     let Response::Transaction(settled) = response else { return Err(unexpected_answer(node)) };
     Ok((node, Written::of(settled.revision, &applied), settled))
 }
 
 /// Finds a fencing token or lease id in the transaction. Either is valid only in the cluster that
 /// issued it.
-fn issued_number(transaction: &Transaction) -> Option<u64> {
+fn issued_number(edit: &Edit) -> Option<u64> {
     let token = |condition: &Condition| {
         if let Condition::Held { token, .. } = condition { Some(*token) } else { None }
     };
-    let lease = |operation: &Operation| {
-        if let Operation::Set { lease, .. } = operation { *lease } else { None }
+    let lease = |step: &Step| {
+        if let Step::Operation(Operation::Set { lease, .. }) = step { *lease } else { None }
     };
-    let Transaction { conditions, then, otherwise } = transaction;
-    let token = conditions.iter().find_map(token);
-    token.or_else(|| then.iter().chain(otherwise).find_map(lease))
+    edit.conditions.iter().find_map(token).or_else(|| edit.steps().find_map(lease))
 }
 
 impl IntoFuture for Set {
@@ -326,7 +387,7 @@ impl IntoFuture for Txn {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let (_, _, settled) = transact(&self.kv, self.transaction).await?;
+            let (_, _, settled) = transact(&self.kv, self.edit).await?;
             Ok(settled)
         })
     }

@@ -289,7 +289,7 @@ impl Query {
 }
 
 impl EventQuery {
-    fn write(&self, out: &mut BytesMut) {
+    pub(super) fn write(&self, out: &mut BytesMut) {
         out.put_u8(u8::from(self.wants_previous));
         self.from.write(out);
         out.put_u32_le(self.limit);
@@ -297,7 +297,7 @@ impl EventQuery {
         self.range.write(out);
     }
 
-    fn read(mut input: Bytes) -> Result<Self, InvalidCommand> {
+    pub(super) fn read(mut input: Bytes) -> Result<Self, InvalidCommand> {
         let wants_previous = match input.u8()? {
             0 => false,
             1 => true,

@@ -33,7 +33,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::entry::{Entry, Events, Page, read_optional, write_optional};
-use super::{InvalidCommand, Limits};
+use super::{InvalidCommand, Kind, Limits};
 use crate::codec::{Malformed, Reader, Writer};
 
 const DONE: u8 = 0;
@@ -209,8 +209,8 @@ pub enum Failure {
     /// The lock is no longer held with this fencing token.
     #[error("the lock is not held with this token")]
     Fenced,
-    /// The lease has reached its limit of attached keys.
-    #[error("too many keys are attached to the lease")]
+    /// The store has reached its limit of leases, or the lease its limit of attached keys.
+    #[error("there are too many leases, or too many keys are attached to the lease")]
     LeaseFull,
     /// The lease does not exist: it has expired or was revoked.
     #[error("there is no lease {lease}")]
@@ -221,9 +221,19 @@ pub enum Failure {
     /// The key is mirrored from another cluster and can only be changed in that cluster.
     #[error("the key is a mirror of a key in another cluster, and only `zmesh mirror` changes it")]
     Mirrored,
+    /// The collection that a step of a restore or mirror continues has expired or was deleted.
+    #[doc(hidden)]
+    #[error("step {step} refers to a collection that does not exist")]
+    NoCollection {
+        /// The zero-based index of the step.
+        step: u64,
+    },
     /// The value is not an integer, or the sum overflows 64 bits.
     #[error("the value is not a counter, or the sum would overflow")]
     NotNumber,
+    /// The operation needs a feature level that the members have not agreed on.
+    #[error("a member runs an earlier release or has never started: upgrade or start it")]
+    Outdated,
     /// The store would exceed its size limit. Deleting keys still works.
     #[error("the store is limited to {bytes_max} bytes: clear keys, or raise the limit")]
     Quota {
@@ -233,6 +243,12 @@ pub enum Failure {
     /// The transaction's results are too large for one response.
     #[error("the results of the transaction are too large")]
     ResultsTooLarge,
+    /// The key holds a collection, which has no single value.
+    #[error("the key holds a {kind}: read it through the Redis port")]
+    WrongType {
+        /// The type of the key.
+        kind: Kind,
+    },
 }
 
 /// The bytes are not a valid response.
@@ -250,48 +266,52 @@ impl Response {
     /// Encodes the response.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
+        self.write(&mut out);
+        out.freeze()
+    }
+
+    pub(super) fn write(&self, out: &mut BytesMut) {
         match self {
-            Self::Absent { revision } => numbers(&mut out, ABSENT, [*revision]),
-            Self::Done { revision } => numbers(&mut out, DONE, [*revision]),
+            Self::Absent { revision } => numbers(out, ABSENT, [*revision]),
+            Self::Done { revision } => numbers(out, DONE, [*revision]),
             Self::Entry { revision, entry } => {
                 out.reserve(9 + entry.encoded_len());
-                numbers(&mut out, ENTRY, [*revision]);
-                entry.write(&mut out);
+                numbers(out, ENTRY, [*revision]);
+                entry.write(out);
             }
             Self::Events(events) => {
                 out.put_u8(EVENTS);
-                events.write(&mut out);
+                events.write(out);
             }
             Self::Failed { operation, failure } => {
                 out.put_u8(FAILED);
                 out.put_u8(if *failure == Failure::Mirrored { MIRRORED } else { *operation });
                 let (kind, number) = failure.numbers();
-                numbers(&mut out, kind, [number]);
+                numbers(out, kind, [number]);
             }
             Self::Leases { revision, leases } => {
-                numbers(&mut out, LEASES, [*revision]);
+                numbers(out, LEASES, [*revision]);
                 out.put_list(leases, |out, lease| lease.write(out));
             }
             Self::Page(page) => {
                 out.put_u8(PAGE);
-                page.write(&mut out);
+                page.write(out);
             }
             Self::Refused(reason) => {
                 out.put_u8(REFUSED);
                 out.put_u8(reason_number(*reason));
             }
-            Self::State(state) => numbers(&mut out, STATE, state.numbers()),
+            Self::State(state) => numbers(out, STATE, state.numbers()),
             Self::Transaction(settled) => {
                 out.put_u8(TRANSACTION);
-                settled.write(&mut out);
+                settled.write(out);
             }
             Self::Value { revision, value } => {
                 out.reserve(9 + value.len());
-                numbers(&mut out, VALUE, [*revision]);
+                numbers(out, VALUE, [*revision]);
                 out.put_slice(value);
             }
         }
-        out.freeze()
     }
 
     /// Decodes a response. Keys and values are slices of `bytes`.
@@ -468,6 +488,9 @@ impl Failure {
             Self::NotNumber => (6, 0),
             Self::Quota { bytes_max } => (7, bytes_max),
             Self::ResultsTooLarge => (8, 0),
+            Self::NoCollection { step } => (9, step),
+            Self::Outdated => (10, 0),
+            Self::WrongType { kind } => (11, kind as u64),
         }
     }
 
@@ -481,13 +504,20 @@ impl Failure {
             (6, 0) => Self::NotNumber,
             (7, bytes_max) => Self::Quota { bytes_max },
             (8, 0) => Self::ResultsTooLarge,
+            (9, step) => Self::NoCollection { step },
+            (10, 0) => Self::Outdated,
+            (11, kind) => {
+                Self::WrongType { kind: Kind::from_number(kind.try_into().unwrap_or(u8::MAX))? }
+            }
             _ => return Err(Malformed),
         })
     }
 }
 
-pub(super) const REASONS: [InvalidCommand; 5] = [
+pub(super) const REASONS: [InvalidCommand; 7] = [
     InvalidCommand::Key,
+    InvalidCommand::Reserved,
+    InvalidCommand::Ttl,
     InvalidCommand::TooMany,
     InvalidCommand::Truncated,
     InvalidCommand::Unknown,
@@ -501,6 +531,8 @@ const fn reason_number(reason: InvalidCommand) -> u8 {
         InvalidCommand::Unknown => 3,
         InvalidCommand::Value => 4,
         InvalidCommand::TooMany => 5,
+        InvalidCommand::Reserved => 6,
+        InvalidCommand::Ttl => 7,
     }
 }
 

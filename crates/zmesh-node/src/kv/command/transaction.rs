@@ -210,14 +210,14 @@ impl Condition {
         }
     }
 
-    fn check(&self) -> Result<(), InvalidCommand> {
+    pub(super) fn check(&self) -> Result<(), InvalidCommand> {
         if let Self::Value { value, .. } = self {
             check_value(value)?;
         }
         check_key(self.key())
     }
 
-    fn write(&self, out: &mut BytesMut) {
+    pub(super) fn write(&self, out: &mut BytesMut) {
         let number = match self {
             Self::Exists { .. } => 1,
             Self::Absent { .. } => 2,
@@ -242,7 +242,7 @@ impl Condition {
         }
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
+    pub(super) fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
         let (number, key) = (input.u8()?, input.key()?);
         let condition = match number {
             1 => Self::Exists { key },
@@ -282,7 +282,7 @@ impl Operation {
         Self::Set { key: key.into(), value: value.into(), lease: None, wants_previous: false }
     }
 
-    fn check(&self) -> Result<(), InvalidCommand> {
+    pub(super) fn check(&self) -> Result<(), InvalidCommand> {
         match self {
             Self::Add { key, .. } | Self::Clear { key, .. } | Self::Get { key } => check_key(key),
             Self::ClearRange { range } => range.check(),
@@ -295,7 +295,7 @@ impl Operation {
         }
     }
 
-    fn write(&self, out: &mut BytesMut) {
+    pub(super) fn write(&self, out: &mut BytesMut) {
         match self {
             Self::Set { key, value, lease, wants_previous } => {
                 out.put_u8(1);
@@ -329,7 +329,7 @@ impl Operation {
         }
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
+    pub(super) fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
         let operation = match input.u8()? {
             1 => {
                 let wants_previous = flag(input)?;

@@ -80,7 +80,7 @@ impl Waiters {
     }
 
     async fn follow(&self, kv: &Kv) -> Result<(), crate::kv::Error> {
-        let mut watch = kv.watch(KeyRange::prefix(HEADERS)).await?;
+        let mut watch = kv.rows().watch(KeyRange::prefix(HEADERS)).await?;
         // Changes may have been missed before the watch started.
         self.by_key.lock().values().for_each(wake);
         loop {

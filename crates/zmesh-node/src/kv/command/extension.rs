@@ -1,0 +1,222 @@
+//! The commands and queries of feature level 4, which the exhaustive [`Command`](super::Command)
+//! and [`Query`](super::Query) cannot hold.
+//!
+//! ```text
+//! command   12 | edit                                    EDIT
+//!           13 | id u64                                  PIN the current state, or renew the pin
+//!           14 | id u64                                  UNPIN
+//!           15 | eviction u8                             EVICTION
+//! query     13 | events query without its number         ROW EVENTS of the keys in its range
+//!           14                                           USAGE
+//! response  13 | revision u64 | clock                    pinned
+//!           14 | clock | expiring u64 | leases u64 | evicted u64 | reserve u64 | is full u8
+//!              | eviction u8 | response to STATE         usage
+//! ```
+//!
+//! Pure. See the [parent module](super) for the encoding of lengths and numbers.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::attributes::LogTime;
+use super::edit::Edit;
+use super::{EventQuery, InvalidCommand, InvalidResponse, Response, State};
+use crate::codec::{Malformed, Reader};
+
+/// The first [feature level](crate::replica::FEATURE_LEVEL) at which the store has a replicated
+/// clock and accepts these commands.
+pub const LEVEL: u32 = 4;
+
+const EDIT: u8 = 12;
+const PIN: u8 = 13;
+const UNPIN: u8 = 14;
+const EVICTION: u8 = 15;
+
+const ROW_EVENTS: u8 = 13;
+const USAGE: u8 = 14;
+
+const PINNED: u8 = 13;
+
+/// A command of feature level 4.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum NewCommand {
+    Edit(Edit),
+    Eviction(Eviction),
+    Pin { id: u64 },
+    Unpin { id: u64 },
+}
+
+/// A query that members of earlier releases refuse.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum NewQuery {
+    /// The changes of the rows that store the keys in the query's range.
+    RowEvents(EventQuery),
+    Usage,
+}
+
+/// What a full store does with a write that needs space.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Eviction {
+    /// It rejects the write.
+    #[default]
+    Off = 0,
+    /// It deletes keys that have an expiry, least recently written first.
+    Expiring = 1,
+}
+
+/// How much of its capacity the store uses.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The size and the limits.
+    #[serde(flatten)]
+    pub state: State,
+    /// The number of keys that have an expiry.
+    pub expiring: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// The number of keys that the responding replica has evicted since it started.
+    pub evicted: u64,
+    /// The bytes beyond the limit that only locks, leased keys and queue consumers may use.
+    pub reserve_bytes: u64,
+    /// Whether the store rejects ordinary writes for lack of space, or is about to.
+    pub is_full: bool,
+    /// The eviction policy.
+    pub eviction: Eviction,
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub time: LogTime,
+}
+
+/// The response to [`NewCommand::Pin`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Pinned {
+    pub revision: u64,
+    pub time: LogTime,
+}
+
+impl NewCommand {
+    /// Whether the bytes start like one of these commands.
+    pub fn is_one(bytes: &[u8]) -> bool {
+        matches!(bytes.first(), Some(EDIT..=EVICTION))
+    }
+
+    pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
+        let mut out = BytesMut::new();
+        match self {
+            Self::Edit(edit) => {
+                edit.check()?;
+                out.put_u8(EDIT);
+                edit.write(&mut out);
+            }
+            Self::Eviction(eviction) => out.put_slice(&[EVICTION, *eviction as u8]),
+            Self::Pin { id } => {
+                out.put_u8(PIN);
+                out.put_u64_le(*id);
+            }
+            Self::Unpin { id } => {
+                out.put_u8(UNPIN);
+                out.put_u64_le(*id);
+            }
+        }
+        Ok(out.freeze())
+    }
+
+    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
+        let mut input = bytes.clone();
+        let command = match input.u8()? {
+            EDIT => Self::Edit(Edit::read(&mut input)?),
+            EVICTION => Self::Eviction(Eviction::from_number(input.u8()?)?),
+            PIN => Self::Pin { id: input.u64()? },
+            UNPIN => Self::Unpin { id: input.u64()? },
+            _ => return Err(InvalidCommand::Unknown),
+        };
+        input.end()?;
+        Ok(command)
+    }
+}
+
+impl NewQuery {
+    pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
+        let mut out = BytesMut::new();
+        match self {
+            Self::RowEvents(events) => {
+                events.range.check()?;
+                out.put_u8(ROW_EVENTS);
+                events.write(&mut out);
+            }
+            Self::Usage => out.put_u8(USAGE),
+        }
+        Ok(out.freeze())
+    }
+
+    /// Decodes a query, or returns `None` if it is not one of these.
+    pub fn decode(bytes: &Bytes) -> Option<Self> {
+        match &bytes[..] {
+            [ROW_EVENTS, ..] => EventQuery::read(bytes.slice(1..)).ok().map(Self::RowEvents),
+            [USAGE] => Some(Self::Usage),
+            _ => None,
+        }
+    }
+}
+
+impl Eviction {
+    /// The policy with this stored number.
+    #[doc(hidden)]
+    pub fn from_number(number: u8) -> Result<Self, Malformed> {
+        [Self::Off, Self::Expiring].get(usize::from(number)).copied().ok_or(Malformed)
+    }
+}
+
+impl Usage {
+    /// Milliseconds since the Unix epoch on the store's replicated clock, or `None` while a member
+    /// runs a release without that clock.
+    pub fn unix_ms(&self) -> Option<u64> {
+        (self.time.now > 0).then(|| self.time.to_wall(self.time.now))
+    }
+
+    #[doc(hidden)]
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u8(USAGE);
+        self.time.write(&mut out);
+        for number in [self.expiring, self.leases, self.evicted, self.reserve_bytes] {
+            out.put_u64_le(number);
+        }
+        out.put_slice(&[u8::from(self.is_full), self.eviction as u8]);
+        Response::State(self.state).write(&mut out);
+        out.freeze()
+    }
+
+    /// Decodes the response to `USAGE`, or to `STATE` from a member of an earlier release.
+    #[doc(hidden)]
+    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidResponse> {
+        let (mut input, mut usage) = (bytes.clone(), Self::default());
+        if input.first() == Some(&USAGE) {
+            input.u8()?;
+            usage.time = LogTime::read(&mut input)?;
+            (usage.expiring, usage.leases) = (input.u64()?, input.u64()?);
+            (usage.evicted, usage.reserve_bytes) = (input.u64()?, input.u64()?);
+            (usage.is_full, usage.eviction) = (input.flag()?, Eviction::from_number(input.u8()?)?);
+        }
+        let Response::State(state) = Response::decode(&input)? else { return Err(InvalidResponse) };
+        Ok(Self { state, ..usage })
+    }
+}
+
+impl Pinned {
+    pub fn encode(self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u8(PINNED);
+        out.put_u64_le(self.revision);
+        self.time.write(&mut out);
+        out.freeze()
+    }
+
+    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidResponse> {
+        let mut input = bytes.clone();
+        let PINNED = input.u8()? else { return Err(InvalidResponse) };
+        Ok(Self { revision: input.u64()?, time: LogTime::read(&mut input)? })
+    }
+}

@@ -1,0 +1,171 @@
+//! The rows in which keys are stored. The state machine, dumps and mirrors share this layout.
+//!
+//! The store is a sorted, versioned map of rows. A string is the row with its own name. Everything
+//! else is under the reserved prefix `\xffredis/`:
+//!
+//! ```text
+//! e | id | part       an element of a collection
+//! g | id              garbage: a deleted collection whose elements are still to be reclaimed
+//! h | key             the header of a collection, or of a string that expires:
+//!                     kind u8 | expiry u64, 0 none | id u64 | length u64 | head u64
+//! r | id | part       a trim: the elements from this part up to the part in the value, exclusive,
+//!                     are deleted and still to be reclaimed
+//! t | expiry | key    an index of expiry times, which feature level 3 maintains
+//! ```
+//!
+//! Numbers in row names are big endian, so that they sort numerically. The Redis commands of each
+//! type define its parts. Clients of earlier releases can write these rows, so they may be corrupt.
+//! That may cause wrong replies, but never a panic.
+//!
+//! Pure. Invariants: a collection's header takes precedence over a string row of the same name.
+//! Every change to a collection rewrites its header, except for changes to the consumer groups of a
+//! stream. Trims are disjoint, and no element is written inside one.
+
+use bytes::{BufMut, Bytes};
+
+use super::command::edit::Shape;
+use super::command::{KEY_BYTES_MAX, KeyRange, Kind, RESERVED};
+use crate::codec::{Malformed, Reader};
+
+pub const ELEMENTS: &[u8] = b"\xffredis/e";
+pub const GARBAGE: &[u8] = b"\xffredis/g";
+pub const HEADERS: &[u8] = b"\xffredis/h";
+pub const TRIMS: &[u8] = b"\xffredis/r";
+pub const EXPIRIES: &[u8] = b"\xffredis/t";
+
+/// The longest row name: the longest key or part, behind a prefix and an id.
+pub const ROW_BYTES_MAX: usize = ELEMENTS.len() + size_of::<u64>() + KEY_BYTES_MAX;
+/// The head of a new list, from which it can grow in both directions.
+pub const LIST_HEAD: u64 = 1 << 63;
+
+/// What a row stores, by its name.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Row<'a> {
+    String {
+        key: &'a [u8],
+    },
+    Header {
+        key: &'a [u8],
+    },
+    Element {
+        id: u64,
+        part: &'a [u8],
+    },
+    Trim {
+        id: u64,
+        start: &'a [u8],
+    },
+    /// Bookkeeping that belongs to no key, including the header of a staged collection.
+    Other,
+}
+
+/// The type, expiry and size of a key.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Header {
+    pub kind: Kind,
+    /// In log time.
+    pub expiry: Option<u64>,
+    /// Identifies the elements. It is 0 for a string.
+    pub id: u64,
+    pub length: usize,
+    /// The number of the first element of a list.
+    pub head: u64,
+}
+
+impl<'a> Row<'a> {
+    pub fn of(name: &'a [u8]) -> Self {
+        let Some(rest) = name.strip_prefix(RESERVED) else { return Self::String { key: name } };
+        let Some((tag, rest)) = rest.split_first() else { return Self::Other };
+        match (tag, rest.split_first_chunk().map(|(id, part)| (u64::from_be_bytes(*id), part))) {
+            (b'h', _) if !rest.starts_with(RESERVED) => Self::Header { key: rest },
+            (b'e', Some((id, part))) => Self::Element { id, part },
+            (b'r', Some((id, start))) => Self::Trim { id, start },
+            _ => Self::Other,
+        }
+    }
+
+    /// The key whose value or header this is.
+    pub fn key(self) -> Option<&'a [u8]> {
+        match self {
+            Self::String { key } | Self::Header { key } => Some(key),
+            Self::Element { .. } | Self::Trim { .. } | Self::Other => None,
+        }
+    }
+}
+
+impl Header {
+    pub fn decode(mut value: &[u8]) -> Result<Self, Malformed> {
+        let kind = Kind::from_number(value.u8()?)?;
+        let (expiry, id) = (Some(value.u64()?).filter(|it| *it > 0), value.u64()?);
+        let length = u32::try_from(value.u64()?).map_err(|_| Malformed)? as usize;
+        Ok(Self { kind, expiry, id, length, head: value.u64()? })
+    }
+
+    pub fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(1 + 4 * size_of::<u64>());
+        out.put_u8(self.kind as u8);
+        for number in [self.expiry.unwrap_or(0), self.id, self.length as u64, self.head] {
+            out.put_u64_le(number);
+        }
+        out.into()
+    }
+
+    pub fn is_collection(&self) -> bool {
+        self.kind != Kind::String
+    }
+
+    pub fn shape(&self) -> Shape {
+        Shape { kind: self.kind, length: self.length as u64, head: self.head }
+    }
+}
+
+pub fn header_row(key: &[u8]) -> Bytes {
+    [HEADERS, key].concat().into()
+}
+
+/// The name of an element's row or, with a partial `part`, the prefix of several.
+pub fn element_row(id: u64, part: &[u8]) -> Bytes {
+    [ELEMENTS, &id.to_be_bytes(), part].concat().into()
+}
+
+/// The name of a trim's row or, with an empty `start`, the prefix of a collection's trims.
+pub fn trim_row(id: u64, start: &[u8]) -> Bytes {
+    [TRIMS, &id.to_be_bytes(), start].concat().into()
+}
+
+/// The rows that hold the headers of the keys in a range.
+pub fn header_rows(keys: &KeyRange) -> KeyRange {
+    let end = match keys.end.is_empty() {
+        true => KeyRange::prefix(HEADERS).end,
+        false => header_row(&keys.end),
+    };
+    KeyRange::between(header_row(&keys.start), end)
+}
+
+/// The rows that hold the strings in a range: those before and those after the reserved prefix.
+/// Either range may be empty.
+pub fn string_rows(keys: &KeyRange) -> [KeyRange; 2] {
+    let reserved = KeyRange::prefix(RESERVED);
+    let end = if keys.end.is_empty() { &reserved.start } else { (&keys.end).min(&reserved.start) };
+    let before = KeyRange::between(keys.start.clone(), end.clone());
+    [before, KeyRange::between(reserved.end.max(keys.start.clone()), keys.end.clone())]
+}
+
+/// For a member of a sorted set, the part of its entry in the score index. A trim covers only that
+/// entry, and deletes the member with it.
+pub fn score_part(part: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    let [b'm', _, _, _, _, member @ ..] = part else { return None };
+    (value.len() == size_of::<u64>()).then(|| [b"s", value, member].concat())
+}
+
+/// The part of a member of a hash, set or sorted set: `m | hash (4) | member`.
+pub fn member_part(member: &[u8]) -> Vec<u8> {
+    [b"m", &mixed(crc32c::crc32c(member).into()).to_be_bytes()[..4], member].concat()
+}
+
+/// A bit mixer that maps 0 to 0.
+pub(crate) fn mixed(number: u64) -> u64 {
+    let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ number >> 31
+}
